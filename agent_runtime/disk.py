@@ -11,15 +11,17 @@ from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.room import Room
-from pyswarm.agent_runtime.volume import OWN
+from pyswarm.agent_runtime.room import ImageGcMonitor
+from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class Disk:
-    def __init__(self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes, room: Room | None) -> None:
-        self.room = room
+    def __init__(
+        self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes, image_gc: ImageGcMonitor | None
+    ) -> None:
+        self.image_gc = image_gc
         self._images = images
         self._inventory = inventory
         self._volumes = volumes
@@ -29,12 +31,12 @@ class Disk:
     async def usage(self, *, containers_only: bool, ids: Sequence[str] = ()) -> pb.DiskUsage:
         """Return the disk usage. If `ids` is given, only those containers are counted; unknown IDs are skipped."""
         entries = filter(None, map(self._inventory.find, ids)) if ids else self._inventory
-        usage = await asyncio.to_thread(_of_containers, {entry.record.id: entry.directory for entry in entries})
+        usage = await asyncio.to_thread(_container_usage, {entry.record.id: entry.directory for entry in entries})
         if not containers_only:
-            usage.MergeFrom(await self._kept())
+            usage.MergeFrom(await self._image_and_volume_usage())
         return usage
 
-    async def _kept(self) -> pb.DiskUsage:
+    async def _image_and_volume_usage(self) -> pb.DiskUsage:
         """Return the usage of what outlives containers: layers and volumes."""
         images = []
         for image in await self._images.images():
@@ -53,18 +55,18 @@ class Disk:
         )
 
 
-def _of_containers(folders: Mapping[str, Path]) -> pb.DiskUsage:
+def _container_usage(folders: Mapping[str, Path]) -> pb.DiskUsage:
     usage = pb.DiskUsage()
     for name, folder in folders.items():
         upper = f"{folder}/upper"
         written = tree_bytes(upper)
-        usage.containers[name] = written + tree_bytes(str(folder), but=(upper, f"{folder}/{OWN}"))
+        usage.containers[name] = written + tree_bytes(str(folder), exclude=(upper, f"{folder}/{CONTAINER_VOLUMES}"))
         # The /etc files generated at each start do not count as written by the container; Docker stores them elsewhere.
-        usage.written[name] = max(0, written - _bytes_of_ours(upper))
+        usage.written[name] = max(0, written - _generated_etc_bytes(upper))
     return usage
 
 
-def _bytes_of_ours(upper: str) -> int:
+def _generated_etc_bytes(upper: str) -> int:
     total = 0
     with suppress(FileNotFoundError, NotADirectoryError):
         etc = os.open(f"{upper}/etc", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)

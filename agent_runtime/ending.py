@@ -13,41 +13,41 @@ import asyncio
 from collections.abc import Callable
 
 from pyswarm.agent_runtime.container.images import ImageStore
-from pyswarm.agent_runtime.parts import Parts, put_together
+from pyswarm.agent_runtime.parts import RuntimeComponents, assemble
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.supervisor_client import tell_supervisor
+from pyswarm.proto.supervisor_client import notify_supervisor
 
 log = get_logger(__name__)
 
-BECAUSE = "the machine was shut down while it was running"
+SHUTDOWN_REASON = "the machine was shut down while it was running"
 
 _DAEMONS_SECONDS = 15.0
 """How long pyswarmd may take to stop its daemons after the tasks."""
 
-_LEAST_SECONDS = 1.0
+_MIN_GRACE_SECONDS = 1.0
 """Grace period for containers when the tasks used up all the time. Most have already received their stop signal."""
 
 
-async def end_everything(
+async def stop_all_containers(
     paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore], *, seconds: float
 ) -> None:
     """Stop every container; takes little more than `seconds`. Raises the same errors as `assemble`."""
     now = asyncio.get_running_loop().time
     ends_at = now() + seconds
-    await tell_supervisor(
+    await notify_supervisor(
         paths.supervisor_socket, {"op": "end-tasks", "seconds": seconds}, seconds=seconds + _DAEMONS_SECONDS
     )
     async with asyncio.TaskGroup() as tasks:
-        parts = await put_together(paths, config, open_images, tasks)
-        await _end(parts, seconds=max(_LEAST_SECONDS, ends_at - now()))
+        parts = await assemble(paths, config, open_images, tasks)
+        await _stop_running(parts, seconds=max(_MIN_GRACE_SECONDS, ends_at - now()))
         parts.close()
 
 
-async def _end(parts: Parts, *, seconds: float) -> None:
+async def _stop_running(parts: RuntimeComponents, *, seconds: float) -> None:
     running = [record.id for record in parts.inventory.running()]
     log.info("ending containers", running=len(running), seconds=seconds)
     async with asyncio.TaskGroup() as group:
         for container_id in running:
-            group.create_task(parts.stopping.end(container_id, seconds=seconds, because=BECAUSE))
+            group.create_task(parts.stopping.stop_for_shutdown(container_id, seconds=seconds, reason=SHUTDOWN_REASON))

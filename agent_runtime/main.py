@@ -19,33 +19,33 @@ from typing import Any
 import uvloop
 
 from pyswarm.agent_runtime.builder.door import BuilderService
-from pyswarm.agent_runtime.container.adjust import Adjustments
-from pyswarm.agent_runtime.container.execs import Execs
-from pyswarm.agent_runtime.container.files import Files
+from pyswarm.agent_runtime.container.adjust import ContainerUpdater
+from pyswarm.agent_runtime.container.execs import ExecLauncher
+from pyswarm.agent_runtime.container.files import FileCopier
 from pyswarm.agent_runtime.container.images import ImageStore
-from pyswarm.agent_runtime.container.statistics import Statistics
+from pyswarm.agent_runtime.container.statistics import StatsCollector
 from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.ending import end_everything
+from pyswarm.agent_runtime.ending import stop_all_containers
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
-from pyswarm.agent_runtime.image.web import Web
+from pyswarm.agent_runtime.image.web import HttpTransport
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.syscalls import trim_heap
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.parts import put_together
-from pyswarm.agent_runtime.room import Room
+from pyswarm.agent_runtime.parts import assemble
+from pyswarm.agent_runtime.room import ImageGcMonitor
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.free_memory import give_back_at_rest
+from pyswarm.proto.free_memory import trim_heap_when_idle
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.server import serve_unix
-from pyswarm.proto.settings_file import begin_with_settings
+from pyswarm.proto.settings_file import load_startup_settings
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
@@ -53,7 +53,7 @@ from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server
 
 log = get_logger(__name__)
 
-_GOODBYE_SECONDS = 1.0
+_SERVER_STOP_GRACE_SECONDS = 1.0
 
 
 def main() -> None:
@@ -74,12 +74,12 @@ def main() -> None:
                 "the runtime daemon needs root: it makes overlay mounts, and cgroups in every hierarchy",
                 remedy="Run it as root; an ordinary user's single containers are run by `pyswarm-oci`.",
             )
-        config = begin_with_settings(paths, component="runtime")
+        config = load_startup_settings(paths, component="runtime")
         images = partial(_registry_images, paths, config)
         if arguments.end_containers is None:
             run(serve(paths, config, images))
         else:
-            run(end_everything(paths, config, images, seconds=arguments.end_containers))
+            run(stop_all_containers(paths, config, images, seconds=arguments.end_containers))
     except* SwarmError as group:
         failure = group.exceptions[0]
     if failure is not None:
@@ -87,7 +87,7 @@ def main() -> None:
 
 
 def _registry_images(paths: NodePaths, config: NodeSettings) -> ImageStore:
-    web = Web(insecure=config.insecure_registries, certificates=paths.registry_certificates)
+    web = HttpTransport(insecure=config.insecure_registries, certificates=paths.registry_certificates)
     return RegistryImages(paths.runtime, web=web, logins=paths.registry_logins)
 
 
@@ -105,18 +105,18 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
     async with asyncio.TaskGroup() as tasks:
-        parts = await put_together(paths, config, open_images, tasks)
+        parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        execs = Execs(parts.preparer, parts.spawner, inventory.joinable, SYSTEM_ENTROPY)
-        adjustments = Adjustments(inventory, parts.turns, parts.preparer)
-        statistics = Statistics(inventory, cgroups, SYSTEM_CLOCK)
-        files = Files(parts.turns, parts.preparer, parts.mounted)
+        execs = ExecLauncher(parts.preparer, parts.spawner, inventory.joinable, SYSTEM_ENTROPY)
+        adjustments = ContainerUpdater(inventory, parts.locks, parts.preparer)
+        statistics = StatsCollector(inventory, cgroups, SYSTEM_CLOCK)
+        files = FileCopier(parts.locks, parts.preparer, parts.mounted)
         volumes = NodeVolumes(parts.volumes, Plugins(str(paths.volumes)), inventory, parts.preparer.host)
-        room = None
+        image_gc = None
         if isinstance(parts.images, RegistryImages):
-            room = Room(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
-        disk = Disk(parts.images, inventory, volumes, room)
+            image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
+        disk = Disk(parts.images, inventory, volumes, image_gc)
         service = RuntimeService(parts, execs, adjustments, statistics, files, volumes, disk, tasks)
         builder = BuilderService(paths.runtime / "build", parts, adjustments, tasks)
         services = [partial(add_RuntimeServicer_to_server, service), partial(add_BuilderServicer_to_server, builder)]
@@ -127,16 +127,16 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         # Everything allocated so far is long-lived, so the garbage collector need not scan it again.
         gc.collect()
         gc.freeze()
-        sparing = tasks.create_task(give_back_at_rest(trim_heap), name="memory")
-        watching = [tasks.create_task(room.keep(), name="room")] if room else []
-        watching.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
+        heap_trimmer = tasks.create_task(trim_heap_when_idle(trim_heap), name="memory")
+        monitors = [tasks.create_task(image_gc.run(), name="room")] if image_gc else []
+        monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         await stopping.wait()
-        for task in (sparing, *watching):
+        for task in (heap_trimmer, *monitors):
             task.cancel()
         log.info("stopping; containers go on")
         with suppress(FileNotFoundError):
             paths.runtime_socket.unlink()
-        await server.stop(_GOODBYE_SECONDS)
+        await server.stop(_SERVER_STOP_GRACE_SECONDS)
         service.close()
         await builder.close()
         parts.close()

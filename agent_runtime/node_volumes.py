@@ -4,9 +4,9 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 
-from pyswarm.agent_runtime.bundle.build import HostFacts
+from pyswarm.agent_runtime.bundle.build import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.own_volumes import OwnVolume, holders, own_volumes
+from pyswarm.agent_runtime.container.own_volumes import AnonymousVolume, anonymous_volumes_of, containers_by_volume
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins
@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class NodeVolumes:
-    def __init__(self, volumes: Volumes, plugins: Plugins, inventory: Inventory, host: HostFacts) -> None:
+    def __init__(self, volumes: Volumes, plugins: Plugins, inventory: Inventory, host: HostInfo) -> None:
         self._volumes = volumes
         self._plugins = plugins
         self._inventory = inventory
@@ -27,10 +27,10 @@ class NodeVolumes:
     async def all(self) -> list[pb.Volume]:
         """Return every volume, named ones first."""
         stored = await asyncio.to_thread(self._volumes.all)
-        held = holders(entry.record for entry in self._inventory)
-        return [*(self._named(volume, held) for volume in stored), *map(_message, self._own())]
+        users = containers_by_volume(entry.record for entry in self._inventory)
+        return [*(self._named(volume, users) for volume in stored), *map(_message, self._unnamed())]
 
-    def _named(self, volume: Volume, held: Mapping[str, Sequence[str]]) -> pb.Volume:
+    def _named(self, volume: Volume, users: Mapping[str, Sequence[str]]) -> pb.Volume:
         return pb.Volume(
             name=volume.name,
             created_at=volume.created_at,
@@ -38,12 +38,12 @@ class NodeVolumes:
             options=volume.options,
             driver=volume.driver,
             directory=str(self._volumes.directory(volume.name)),
-            containers=held.get(volume.name, ()),
+            containers=users.get(volume.name, ()),
             anonymous=ANONYMOUS_LABEL in volume.labels,
         )
 
-    def _own(self) -> list[OwnVolume]:
-        return [volume for entry in self._inventory for volume in own_volumes(entry.record, self._host)]
+    def _unnamed(self) -> list[AnonymousVolume]:
+        return [volume for entry in self._inventory for volume in anonymous_volumes_of(entry.record, self._host)]
 
     async def create(self, request: pb.CreateVolumeRequest) -> pb.Volume:
         if request.anonymous:
@@ -55,22 +55,22 @@ class NodeVolumes:
             try:
                 await asyncio.to_thread(self._plugins.create, request.name, origin)
             except SwarmError:
-                await asyncio.to_thread(self._volumes.erase, self._volumes.take_away(request.name))
+                await asyncio.to_thread(self._volumes.erase, self._volumes.unlink(request.name))
                 raise
-        return self._named(volume, holders(entry.record for entry in self._inventory))
+        return self._named(volume, containers_by_volume(entry.record for entry in self._inventory))
 
     async def remove(self, name: str) -> None:
         """Remove a volume and wait until its files are gone. Raises NotFound, or FailedPrecondition if it is in use."""
-        ids = holders(entry.record for entry in self._inventory).get(name)
+        ids = containers_by_volume(entry.record for entry in self._inventory).get(name)
         if ids is None:
-            ids = [volume.record.id for volume in self._own() if volume.name == name]
+            ids = [volume.record.id for volume in self._unnamed() if volume.name == name]
         if ids:
             raise FailedPrecondition(
                 f"volume {name} is in use by {', '.join(ids)}", remedy="Remove these containers first."
             )
         # Before the first await: a container that is created meanwhile would lose what it writes.
         origin = self._volumes.origin_of(name)
-        removed = self._volumes.take_away(name)
+        removed = self._volumes.unlink(name)
         await asyncio.to_thread(self._volumes.erase, removed)
         if origin.driver:
             try:
@@ -80,7 +80,7 @@ class NodeVolumes:
                 raise
 
 
-def _message(volume: OwnVolume) -> pb.Volume:
+def _message(volume: AnonymousVolume) -> pb.Volume:
     return pb.Volume(
         name=volume.name,
         created_at=volume.record.created.created_at,

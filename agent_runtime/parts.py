@@ -11,38 +11,38 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.bundle.build import HostFacts, limits_of
+from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
 from pyswarm.agent_runtime.container.adoption import Adoption
 from pyswarm.agent_runtime.container.containers import Containers
-from pyswarm.agent_runtime.container.endings import Endings
+from pyswarm.agent_runtime.container.endings import ExitHandler
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.kept_volumes import KeptVolumes
+from pyswarm.agent_runtime.container.kept_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.recovery import discover
-from pyswarm.agent_runtime.container.removal import Removals
+from pyswarm.agent_runtime.container.removal import BackgroundEraser
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
-from pyswarm.agent_runtime.container.stopping import Stopping
-from pyswarm.agent_runtime.container.turns import Turns
+from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.kernel import cgroup_layout, mounts, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.cgroup_limits import Limits
-from pyswarm.agent_runtime.kernel.cgroup_places import Places
+from pyswarm.agent_runtime.kernel.cgroup_places import CgroupPaths
 from pyswarm.agent_runtime.kernel.cgroup_view import CgroupView, make_view
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
-from pyswarm.agent_runtime.kernel.delegation import place_of_containers
+from pyswarm.agent_runtime.kernel.delegation import find_parent
 from pyswarm.agent_runtime.kernel.init_program import INIT_PROGRAM
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.process import machine_identity
 from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
 from pyswarm.agent_runtime.protection.node_protection import NodeProtection
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
-from pyswarm.agent_runtime.volume.mounting import KernelMounting
+from pyswarm.agent_runtime.volume.mounting import KernelMounter
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -53,7 +53,7 @@ from pyswarm.proto.paths import NodePaths
 
 
 @dataclass(frozen=True)
-class Parts:
+class RuntimeComponents:
     """The adopted containers and the components that manage them."""
 
     images: ImageStore
@@ -66,8 +66,8 @@ class Parts:
     spawner: SpawnerClient
     preparer: Preparer
     inventory: Inventory
-    turns: Turns
-    stopping: Stopping
+    locks: ContainerLocks
+    stopping: ContainerStopper
     containers: Containers
     protection: NodeProtection
 
@@ -80,18 +80,18 @@ class Parts:
         self.ooms.close()
 
 
-async def put_together(
+async def assemble(
     paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore], tasks: asyncio.TaskGroup
-) -> Parts:
+) -> RuntimeComponents:
     """Adopt the containers of this root. Raises FailedPrecondition if a running daemon owns them."""
-    _only_daemon(paths)
+    _acquire_daemon_lock(paths)
     images = open_images()
     _raise_descriptor_limit()
     # A container that runs as the same user must not be able to read this process through /proc.
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     layout = cgroup_layout.detect()
-    place = place_of_containers(config.cgroup_parent, layout, paths.given_cgroup)
-    cgroups = Cgroups(layout, place.parent, place.given, Places(paths.run / "runtime/places"))
+    place = find_parent(config.cgroup_parent, layout, paths.given_cgroup)
+    cgroups = Cgroups(layout, place.parent, place.given, CgroupPaths(paths.run / "runtime/places"))
     cgroups.prepare()
     state = StateDirectory(paths.containers)
     state.prepare()
@@ -99,9 +99,9 @@ async def put_together(
         syscalls.unmount(point)
     paths.logs.mkdir(parents=True, exist_ok=True)
     inventory = Inventory(SYSTEM_CLOCK)
-    volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _teller_of_volumes(inventory.events))
+    volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events))
     volumes.prepare()
-    removals = Removals(tasks)
+    removals = BackgroundEraser(tasks)
 
     exits = ExitWatch()
     ooms = OomWatch(cgroups, lambda container_id, kills: endings.on_oom_kill(container_id, kills))
@@ -113,15 +113,15 @@ async def put_together(
         on_lost=lambda: adoption.on_spawner_lost(),
     )
     view = make_view(cgroups.layout, cgroups.parent, paths.run / "runtime/cgroup")
-    protection = NodeProtection(paths, config, cgroups, partial(_own_limits, inventory))
+    protection = NodeProtection(paths, config, cgroups, partial(_configured_limits, inventory))
     protection.priority.lower_own_oom_score()
-    host = _host_facts(cgroups, paths, view)
+    host = _host_info(cgroups, paths, view)
     preparer = Preparer(state, cgroups, SeccompFilters(paths.runtime / "seccomp"), volumes, host, view, protection.caps)
-    kept = KeptVolumes(preparer, inventory, private=paths.run / "secrets")
-    turns = Turns(inventory, tasks)
-    mounted = MountedVolumes(volumes, KernelMounting(), Plugins(str(paths.volumes)), tasks)
+    persistent_volumes = PersistentVolumes(preparer, inventory, private=paths.run / "secrets")
+    locks = ContainerLocks(inventory, tasks)
+    mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)
     launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK, tasks)
-    endings = Endings(
+    endings = ExitHandler(
         inventory=inventory,
         state=state,
         cgroups=cgroups,
@@ -139,31 +139,31 @@ async def put_together(
         cgroups=cgroups,
         launcher=launcher,
         spawner=spawner,
-        kept=kept,
+        persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,
     )
-    stopping = Stopping(inventory, turns, cgroups)
+    stopping = ContainerStopper(inventory, locks, cgroups)
     containers = Containers(
         inventory=inventory,
-        turns=turns,
+        locks=locks,
         stopping=stopping,
         endings=endings,
         launcher=launcher,
         preparer=preparer,
         images=images,
         removals=removals,
-        kept=kept,
+        persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,
     )
     await spawner.connect()
-    found = state.load_all()
-    adoption.adopt(discover(found, owned=spawner.owned, machine=machine_identity()))
+    stored = state.load_all()
+    adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
     mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
-    removals.begin([*state.halves(), *volumes.halves()])
-    images.spare(inventory.layers)
-    return Parts(
+    removals.begin([*state.leftovers(), *volumes.leftovers()])
+    images.protect_layers(inventory.layers)
+    return RuntimeComponents(
         images,
         cgroups,
         state,
@@ -174,32 +174,32 @@ async def put_together(
         spawner,
         preparer,
         inventory,
-        turns,
+        locks,
         stopping,
         containers,
         protection,
     )
 
 
-def _own_limits(inventory: Inventory, container_id: str) -> Limits | None:
+def _configured_limits(inventory: Inventory, container_id: str) -> Limits | None:
     entry = inventory.find(container_id)
-    return None if entry is None else limits_of(entry.record.present_config.limits)
+    return None if entry is None else limits_of(entry.record.current_config.limits)
 
 
-def _teller_of_volumes(events: Events) -> Callable[[str, str, str], None]:
+def _volume_event_emitter(events: Events) -> Callable[[str, str, str], None]:
     """Return a thread-safe emitter of volume events. On the loop's thread it emits at once, to preserve event order."""
-    loop, own = asyncio.get_running_loop(), threading.get_ident()
+    loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
     def tell(action: str, name: str, driver: str) -> None:
-        if threading.get_ident() == own:
-            events.tell_of("volume", action, name, {"driver": driver or LOCAL})
+        if threading.get_ident() == loop_thread:
+            events.emit_for("volume", action, name, {"driver": driver or LOCAL})
         else:
             loop.call_soon_threadsafe(tell, action, name, driver)
 
     return tell
 
 
-def _only_daemon(paths: NodePaths) -> None:
+def _acquire_daemon_lock(paths: NodePaths) -> None:
     """Hold a lock until the process exits, so that two daemons never manage the same containers."""
     paths.runtime.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(paths.runtime / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -216,8 +216,8 @@ def _raise_descriptor_limit() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def _host_facts(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None) -> HostFacts:
-    return HostFacts(
+def _host_info(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None) -> HostInfo:
+    return HostInfo(
         capabilities=own_capabilities("CapBnd"),
         nofile_hard=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         cgroup_parent=cgroups.parent,
@@ -227,7 +227,7 @@ def _host_facts(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None) -> 
         volumes=str(paths.volumes),
         oom_score_adj=int(Path("/proc/self/oom_score_adj").read_text()),
         cgroup_names=(*view.folders, *view.shared) if view else (),
-        all_cgroups=tuple(cgroups.shown_to_the_privileged),
+        all_cgroups=tuple(cgroups.privileged_view),
         root=str(paths.root),
         hostname=socket.gethostname,
     )

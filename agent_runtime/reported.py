@@ -6,10 +6,10 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-_QUEUE = 256
+_QUEUE_SIZE = 256
 
 
-async def reported(
+async def stream_progress(
     work: Callable[[Callable[[T], None]], Awaitable[Sequence[T]]], tasks: asyncio.TaskGroup
 ) -> AsyncGenerator[T]:
     """Yield the progress that `work` reports, then its results; raise what it raises. Closing the stream cancels
@@ -17,13 +17,13 @@ async def reported(
 
     If the reader is too slow, the oldest progress updates are dropped. Results are never dropped.
     """
-    news: asyncio.Queue[T | None] = asyncio.Queue(_QUEUE)
+    updates: asyncio.Queue[T | None] = asyncio.Queue(_QUEUE_SIZE)
     results: Sequence[T] | Exception = ()
 
     def report(step: T | None) -> None:
-        if news.full():
-            news.get_nowait()
-        news.put_nowait(step)
+        if updates.full():
+            updates.get_nowait()
+        updates.put_nowait(step)
 
     async def do() -> None:
         nonlocal results
@@ -33,13 +33,13 @@ async def reported(
             results = error
         report(None)
 
-    doing = tasks.create_task(do())
+    task = tasks.create_task(do())
     try:
-        while (step := await news.get()) is not None:
+        while (step := await updates.get()) is not None:
             yield step
         if isinstance(results, Exception):
             raise results
         for result in results:
             yield result
     finally:
-        doing.cancel()
+        task.cancel()

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.image.leaving import Fullness, bytes_to_free
+from pyswarm.agent_runtime.image.leaving import DiskUsage, bytes_to_free
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import SwarmError
@@ -18,47 +18,47 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.image.clearing import Clearing
+    from pyswarm.agent_runtime.image.clearing import ImageCollector
 
 log = get_logger(__name__)
 
-LOOK_SECONDS = 60.0
+CHECK_INTERVAL_SECONDS = 60.0
 """Polled, because the kernel has no event for a disk that fills up."""
 
 
-class Room:
+class ImageGcMonitor:
     def __init__(
-        self, paths: NodePaths, store: ImageStore, inventory: Inventory, mark_percent: int, clock: Clock
+        self, paths: NodePaths, store: ImageStore, inventory: Inventory, threshold_percent: int, clock: Clock
     ) -> None:
         self._paths = paths
         self._store = store
         self._inventory = inventory
-        self._mark_percent = mark_percent
+        self._threshold_percent = threshold_percent
         self._clock = clock
         self._used_at: dict[str, float] = {}
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Check disk usage periodically until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS)
             try:
-                await self.look()
+                await self.check()
             except (SwarmError, OSError) as error:
                 log.warning("image garbage collection failed", error=error)
 
-    async def look(self) -> None:
-        self._note_use()
-        if bytes_to_free(disk := self._fullness(), self._mark_percent):
-            await self._clearing.make_room(disk, self._mark_percent)
+    async def check(self) -> None:
+        self._record_use()
+        if bytes_to_free(disk := self._disk_usage(), self._threshold_percent):
+            await self._collector.free_space(disk, self._threshold_percent)
 
     async def forecast(self) -> pb.ImagesLeaving:
-        self._note_use()
-        return await self._clearing.forecast(self._fullness(), self._mark_percent)
+        self._record_use()
+        return await self._collector.forecast(self._disk_usage(), self._threshold_percent)
 
-    def _note_use(self) -> None:
-        known, now, used = self._store.making.known, self._clock.now(), self._in_use()
+    def _record_use(self) -> None:
+        known, now, used = self._store.writer.catalogue, self._clock.now(), self._in_use()
         self._inventory.wanted_images.clear()
-        ids = {digest: known.facts(digest).listed.id for digest in known.references.digests()}
+        ids = {digest: known.info(digest).listed.id for digest in known.references.digests()}
         for gone in self._used_at.keys() - ids.values():
             del self._used_at[gone]
         self._used_at |= dict.fromkeys(used, now)
@@ -67,19 +67,19 @@ class Room:
     def _in_use(self) -> set[str]:
         return {entry.record.created.image_id for entry in self._inventory} | self._inventory.wanted_images
 
-    def _fullness(self) -> Fullness:
+    def _disk_usage(self) -> DiskUsage:
         disk = os.statvfs(self._paths.runtime)
-        return Fullness((disk.f_blocks - disk.f_bfree) * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+        return DiskUsage((disk.f_blocks - disk.f_bfree) * disk.f_frsize, disk.f_bavail * disk.f_frsize)
 
     @cached_property
-    def _clearing(self) -> "Clearing":
-        from pyswarm.agent_runtime.image.clearing import Clearing
+    def _collector(self) -> "ImageCollector":
+        from pyswarm.agent_runtime.image.clearing import ImageCollector
 
-        return Clearing(
+        return ImageCollector(
             self._store,
             kept=self._paths.kept_images_file,
             used_at=self._used_at,
             in_use=self._in_use,
-            tell=lambda image: self._inventory.events.tell_of("image", "delete", image, {"name": image}),
+            on_removed=lambda image: self._inventory.events.emit_for("image", "delete", image, {"name": image}),
             clock=self._clock,
         )

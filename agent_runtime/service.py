@@ -9,22 +9,22 @@ from typing import Any
 import grpc
 import msgspec
 
-from pyswarm.agent_runtime.container.adjust import Adjustments
+from pyswarm.agent_runtime.container.adjust import ContainerUpdater
 from pyswarm.agent_runtime.container.attach import Attachment
 from pyswarm.agent_runtime.container.exec_session import ExecSession
-from pyswarm.agent_runtime.container.exec_streams import Streams
-from pyswarm.agent_runtime.container.execs import CannotExecute, Execs, Running
-from pyswarm.agent_runtime.container.files import Files
-from pyswarm.agent_runtime.container.lives.attachment import LifelongAttachment
+from pyswarm.agent_runtime.container.exec_streams import ExecStreams
+from pyswarm.agent_runtime.container.execs import CannotExecute, ExecLauncher, ExecProcess
+from pyswarm.agent_runtime.container.files import FileCopier
+from pyswarm.agent_runtime.container.lives.attachment import RestartableAttachment
 from pyswarm.agent_runtime.container.log_records import log_records
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Record
-from pyswarm.agent_runtime.container.statistics import Statistics
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerRecord
+from pyswarm.agent_runtime.container.statistics import StatsCollector
 from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.kernel.cgroup_extras import lacks_of
+from pyswarm.agent_runtime.kernel.cgroup_extras import missing_features
 from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.parts import Parts
-from pyswarm.agent_runtime.reported import reported
+from pyswarm.agent_runtime.parts import RuntimeComponents
+from pyswarm.agent_runtime.reported import stream_progress
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import SwarmError
@@ -42,11 +42,11 @@ class RuntimeService(rpc.RuntimeServicer):
 
     def __init__(
         self,
-        parts: Parts,
-        execs: Execs,
-        adjustments: Adjustments,
-        statistics: Statistics,
-        files: Files,
+        parts: RuntimeComponents,
+        execs: ExecLauncher,
+        adjustments: ContainerUpdater,
+        statistics: StatsCollector,
+        files: FileCopier,
         volumes: NodeVolumes,
         disk: Disk,
         tasks: asyncio.TaskGroup,
@@ -62,7 +62,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._sessions: set[asyncio.Task[None]] = set()
         self._images = parts.images
         self._volumes = volumes
-        self._lacks = sorted(lacks_of(parts.cgroups))
+        self._missing_features = sorted(missing_features(parts.cgroups))
         self._cgroup_version = parts.cgroups.layout.version
         self._tasks = tasks
 
@@ -71,7 +71,7 @@ class RuntimeService(rpc.RuntimeServicer):
             version=VERSION,
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
-            lacks=self._lacks,
+            lacks=self._missing_features,
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,
                 memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
@@ -89,10 +89,10 @@ class RuntimeService(rpc.RuntimeServicer):
             )
             self._inventory.wanted_images.add(pulled.id)
             images = await self._images.detailed(pulled.id, with_sizes=False)
-            self._tell_of_name("pull", request.reference)
+            self._emit_reference_event("pull", request.reference)
             return [pb.PullProgress(status="done", image=image) for image in images]
 
-        async with aclosing(reported(pull, self._tasks)) as steps:
+        async with aclosing(stream_progress(pull, self._tasks)) as steps:
             async for step in steps:
                 yield step
 
@@ -105,18 +105,18 @@ class RuntimeService(rpc.RuntimeServicer):
                 compression=request.compression or "gzip",
                 login=request.login,
             )
-            self._tell_of_name("push", request.reference)
+            self._emit_reference_event("push", request.reference)
             return [
                 pb.PushProgress(tag=each.tag, digest=each.digest, size_bytes=each.size, former_digest=each.former)
                 for each in pushed
             ]
 
-        async with aclosing(reported(push, self._tasks)) as steps:
+        async with aclosing(stream_progress(push, self._tasks)) as steps:
             async for step in steps:
                 yield step
 
     async def ResolveImage(self, request: pb.ResolveImageRequest, context: Any) -> pb.ResolveImageResponse:
-        return pb.ResolveImageResponse(digest=await self._images.ask_digest(request.reference, request.login))
+        return pb.ResolveImageResponse(digest=await self._images.resolve_digest(request.reference, request.login))
 
     async def DescribeRemoteImage(self, request: pb.ResolveImageRequest, context: Any) -> pb.RemoteImage:
         return await self._images.describe_remote(request.reference, request.login)
@@ -132,7 +132,7 @@ class RuntimeService(rpc.RuntimeServicer):
         loaded = await self._images.load(chunk.data async for chunk in request_iterator)
         ids = {image.id for image in loaded}
         for image_id in sorted(ids):
-            self._tell_of_image("load", image_id, image_id)
+            self._emit_image_event("load", image_id, image_id)
         return pb.LoadImageResponse(
             images=[image for image in await self._images.images() if image.id in ids],
             lone_tags={image.id: image.lone_tag for image in loaded if image.lone_tag},
@@ -151,16 +151,16 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.ImageConfig(json=msgspec.json.encode(image.config), layer_sizes=sizes)
 
     async def SaveImages(self, request: pb.SaveImagesRequest, context: Any) -> AsyncIterator[pb.TarPiece]:
-        async with aclosing(self._images.save(request.references)) as pieces:
-            async for piece in pieces:
-                yield pb.TarPiece(data=piece)
+        async with aclosing(self._images.save(request.references)) as chunks:
+            async for chunk in chunks:
+                yield pb.TarPiece(data=chunk)
         for name in request.references:
-            self._tell_of_image("save", name, name)
+            self._emit_image_event("save", name, name)
 
     async def TagImage(self, request: pb.TagImageRequest, context: Any) -> pb.TagImageResponse:
         await self._images.tag(request.source, request.target)
         image = await self._images.resolve(request.target)
-        self._tell_of_image("tag", image.id, parse_reference(request.target).familiar)
+        self._emit_image_event("tag", image.id, parse_reference(request.target).familiar)
         return pb.TagImageResponse()
 
     async def RemoveImage(self, request: pb.RemoveImageRequest, context: Any) -> pb.RemoveImageResponse:
@@ -169,17 +169,17 @@ class RuntimeService(rpc.RuntimeServicer):
             request.reference, force=request.force, in_use=self._inventory.uses_image
         )
         for action in ["untag"] * len(untagged) + ["delete"] * len(deleted):
-            self._tell_of_image(action, listed[0].id, listed[0].id)
+            self._emit_image_event(action, listed[0].id, listed[0].id)
         return pb.RemoveImageResponse(untagged=untagged, deleted=deleted)
 
-    def _tell_of_name(self, action: str, name: str) -> None:
+    def _emit_reference_event(self, action: str, name: str) -> None:
         reference = parse_reference(name)
-        self._tell_of_image(
+        self._emit_image_event(
             action, reference.familiar, ImageReference(reference.registry, reference.repository).familiar
         )
 
-    def _tell_of_image(self, action: str, about: str, name: str) -> None:
-        self._inventory.events.tell_of("image", action, about, {"name": name})
+    def _emit_image_event(self, action: str, actor_id: str, name: str) -> None:
+        self._inventory.events.emit_for("image", action, actor_id, {"name": name})
 
     async def ListVolumes(self, request: pb.ListVolumesRequest, context: Any) -> pb.ListVolumesResponse:
         return pb.ListVolumesResponse(volumes=await self._volumes.all())
@@ -204,7 +204,7 @@ class RuntimeService(rpc.RuntimeServicer):
         return await self._containers.note_failed_start(request.id, request.error)
 
     async def GetContainerInTurn(self, request: pb.ContainerId, context: Any) -> pb.Container:
-        return await self._containers.in_turn(request.id)
+        return await self._containers.get_when_idle(request.id)
 
     async def RenameContainer(self, request: pb.RenameContainerRequest, context: Any) -> pb.Container:
         return await self._containers.rename(request.id, request.name)
@@ -243,9 +243,9 @@ class RuntimeService(rpc.RuntimeServicer):
         return await self._files.stat(request)
 
     async def ReadFiles(self, request: pb.FileRequest, context: Any) -> AsyncIterator[pb.TarPiece]:
-        async with aclosing(self._files.read(request)) as pieces:
-            async for piece in pieces:
-                yield pb.TarPiece(data=piece)
+        async with aclosing(self._files.read(request)) as chunks:
+            async for chunk in chunks:
+                yield pb.TarPiece(data=chunk)
 
     async def WriteFiles(
         self, request_iterator: AsyncIterator[pb.WriteFilesRequest], context: Any
@@ -272,8 +272,8 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def GetDiskUsage(self, request: pb.GetDiskUsageRequest, context: Any) -> pb.DiskUsage:
         usage = await self._disk.usage(containers_only=request.containers_only, ids=request.ids)
-        if request.with_leaving and self._disk.room is not None:
-            usage.leaving.CopyFrom(await self._disk.room.forecast())
+        if request.with_leaving and self._disk.image_gc is not None:
+            usage.leaving.CopyFrom(await self._disk.image_gc.forecast())
         return usage
 
     async def TopContainer(self, request: pb.ContainerId, context: Any) -> pb.TopContainerResponse:
@@ -285,7 +285,7 @@ class RuntimeService(rpc.RuntimeServicer):
         inputs = aiter(request_iterator)
         config = (await anext(inputs, pb.ExecInput())).start
         record = self._inventory.record(config.container)
-        streams = Streams(tty=config.tty, stdin=config.stdin and not config.detach)
+        streams = ExecStreams(tty=config.tty, stdin=config.stdin and not config.detach)
         try:
             streams.resize(config.size.rows, config.size.columns)
             running = await self._execs.start(config, streams)
@@ -296,7 +296,7 @@ class RuntimeService(rpc.RuntimeServicer):
         except BaseException:
             streams.close()
             raise
-        self._tell_of(config, record, running)
+        self._emit_exec_events(config, record, running)
         session = ExecSession(running, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
         self._sessions.add(session.task)
         session.task.add_done_callback(self._sessions.discard)
@@ -304,22 +304,22 @@ class RuntimeService(rpc.RuntimeServicer):
         try:
             yield pb.ExecOutput(pid=running.process.pid)
             if not config.detach:
-                async for output in session.hear():
+                async for output in session.outputs():
                     yield output
         finally:
             feeding.cancel()
             session.abandon()
 
-    def _tell_of(self, config: pb.ExecConfig, record: Record, running: Running) -> None:
+    def _emit_exec_events(self, config: pb.ExecConfig, record: ContainerRecord, running: ExecProcess) -> None:
         events = self._inventory.events
-        about = {"command": " ".join(config.args)} | ({"execID": config.id} if config.id else {})
-        events.tell("exec_start", record, **about)
+        attributes = {"command": " ".join(config.args)} | ({"execID": config.id} if config.id else {})
+        events.emit("exec_start", record, **attributes)
 
         def tell_of_end(ended: asyncio.Future[int | None]) -> None:
             if not ended.cancelled():
                 status = ended.result()
                 code = LOST_EXIT_CODE if status is None else exit_code(status)
-                events.tell("exec_die", record, **about, exitCode=code)
+                events.emit("exec_die", record, **attributes, exitCode=code)
 
         running.ended.add_done_callback(tell_of_end)
 
@@ -330,8 +330,8 @@ class RuntimeService(rpc.RuntimeServicer):
     async def TellEvent(self, request: pb.ContainerEvent, context: Any) -> pb.TellEventResponse:
         kind = "" if request.kind == "container" else request.kind
         entry = None if kind else self._inventory.find(request.id)
-        about = request.id if entry is None else entry.record
-        self._inventory.events.tell_of(kind, request.action, about, dict(request.attributes))
+        actor = request.id if entry is None else entry.record
+        self._inventory.events.emit_for(kind, request.action, actor, dict(request.attributes))
         return pb.TellEventResponse()
 
     async def AttachContainer(
@@ -340,11 +340,11 @@ class RuntimeService(rpc.RuntimeServicer):
         inputs = aiter(request_iterator)
         config = (await anext(inputs, pb.ExecInput())).attach
         entry = self._inventory.entry(config.container)
-        attach = LifelongAttachment if entry.record.config.restartable else Attachment
+        attach = RestartableAttachment if entry.record.config.restartable else Attachment
         attachment = attach(entry, config, self._stopping.kill, self._inventory.events)
         feeding = self._tasks.create_task(_feed(attachment, inputs))
         try:
-            async for output in attachment.hear():
+            async for output in attachment.outputs():
                 yield output
         finally:
             feeding.cancel()
@@ -362,7 +362,7 @@ class RuntimeService(rpc.RuntimeServicer):
                 yield record
 
 
-async def _feed(session: ExecSession | Attachment | LifelongAttachment, inputs: AsyncIterator[pb.ExecInput]) -> None:
+async def _feed(session: ExecSession | Attachment | RestartableAttachment, inputs: AsyncIterator[pb.ExecInput]) -> None:
     try:
         await session.feed(inputs)
     except (SwarmError, grpc.RpcError, OSError) as error:

@@ -7,11 +7,11 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-_LONG_AT_ONCE = 6
-_LONG = ThreadPoolExecutor(_LONG_AT_ONCE, "long")
+_MAX_LONG_JOBS = 6
+_LONG_JOB_POOL = ThreadPoolExecutor(_MAX_LONG_JOBS, "long")
 
 
-async def to_its_end(work: Callable[[], T], *, takes_long: bool = False) -> T:
+async def run_to_completion(work: Callable[[], T], *, takes_long: bool = False) -> T:
     """Run `work` in a thread. On cancellation, wait for it to finish, then re-raise.
 
     Otherwise it would keep using resources that its caller has closed, reused or deleted. Pass `takes_long` for work
@@ -19,7 +19,7 @@ async def to_its_end(work: Callable[[], T], *, takes_long: bool = False) -> T:
     one may have only five threads and is needed for container starts and execs: a health check must not wait for a
     pull.
     """
-    done = asyncio.get_running_loop().run_in_executor(_LONG if takes_long else None, work)
+    done = asyncio.get_running_loop().run_in_executor(_LONG_JOB_POOL if takes_long else None, work)
     try:
         return await asyncio.shield(done)
     except asyncio.CancelledError:

@@ -19,7 +19,7 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         return error.format_message(), 0
     if isinstance(error, click.UsageError):
-        status = EXIT_BAD_FLAG if _is_of_a_flag(error) else EXIT_FAILURE
+        status = EXIT_BAD_FLAG if _is_flag_error(error) else EXIT_FAILURE
         path = error.ctx.command_path if error.ctx is not None else "pyswarm"
         text = error.format_message()
         return f"Error: {text}" if "\n" in text else f"Error: {text}\nSee `{path} --help`.", status
@@ -28,8 +28,8 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, SwarmError):
         return error_text(error), EXIT_FAILURE
     if isinstance(error, OSError):
-        place = f"{error.filename}: " if error.filename else ""
-        return f"Error: {place}{error.strerror or error}", EXIT_FAILURE
+        prefix = f"{error.filename}: " if error.filename else ""
+        return f"Error: {prefix}{error.strerror or error}", EXIT_FAILURE
     if isinstance(error, UnicodeEncodeError):
         text = error.object[error.start : error.end]
         return f"Error: {text!r} is not valid Unicode\nWrite names and texts in UTF-8.", EXIT_FAILURE
@@ -43,7 +43,7 @@ def error_text(error: SwarmError) -> str:
     return f"Error: {cause}\n{escape_text(error.remedy)}" if error.remedy else f"Error: {cause}"
 
 
-def _is_of_a_flag(error: click.UsageError) -> bool:
+def _is_flag_error(error: click.UsageError) -> bool:
     """Whether the error is about an unknown flag or a bad flag value, as opposed to a positional argument."""
     if isinstance(error, click.BadParameter):
         return not isinstance(error, click.MissingParameter) and not isinstance(error.param, click.Argument)

@@ -46,7 +46,7 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         known = self.list_commands(ctx)
         if args and not args[0].startswith("-") and args[0] not in known:
-            remedy = self._instead.get(args[0]) or _guess(ctx.command_path, args[0], known)
+            remedy = self._instead.get(args[0]) or _suggestion(ctx.command_path, args[0], known)
             raise click.UsageError(f"`{ctx.command_path}` has no command {args[0]}\n{remedy}", ctx)
         return super().resolve_command(ctx, args)
 
@@ -57,6 +57,6 @@ class LazyGroup(click.Group):
             formatter.write_dl(rows)
 
 
-def _guess(path: str, word: str, known: Sequence[str]) -> str:
+def _suggestion(path: str, word: str, known: Sequence[str]) -> str:
     near = get_close_matches(word, known, n=1)
     return f"Did you mean `{path} {near[0]}`?" if near else f"See `{path} --help` for a list of commands."

@@ -11,7 +11,7 @@ from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
 from pyswarm.cli.lazy_group import Lazy, LazyGroup
 from pyswarm.cli.output import escaped_streams
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.standard_streams import drop_what_cannot_be_written, prepare
+from pyswarm.cli.standard_streams import flush_or_discard_output, prepare
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.version import VERSION
@@ -66,7 +66,7 @@ _ALL: Mapping[str, Lazy] = {
     "system": Lazy("pyswarm.cli.main:system", "Show disk usage and remove unused data"),
 }
 
-_SHORT: Mapping[str, Lazy] = {
+_SHORTCUTS: Mapping[str, Lazy] = {
     name: Lazy(f"{_COMMANDS}.{target}", f"The same as `{words}`", is_hidden=True)
     for name, words, target in (
         ("attach", "container attach", "containers.container:attach"),
@@ -104,7 +104,7 @@ _SHORT: Mapping[str, Lazy] = {
 """Docker's top-level shortcuts, such as `ps` for `container ls`."""
 
 
-_INSTEAD: Mapping[str, str] = {
+_ALTERNATIVES: Mapping[str, str] = {
     "buildx": "`pyswarm build` has the options of `docker buildx build`.",
     "compose": "Deploy the file as a stack: `pyswarm stack deploy -c compose.yaml NAME`.",
     "context": "Specify a manager instead: `pyswarm --host HOST`, or PYSWARM_HOST.",
@@ -133,8 +133,8 @@ class _Root(LazyGroup):
 @click.group(
     "pyswarm",
     cls=_Root,
-    lazy={**_ALL, **_SHORT},
-    instead=_INSTEAD,
+    lazy={**_ALL, **_SHORTCUTS},
+    instead=_ALTERNATIVES,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
     help="A cluster orchestrator with Docker Swarm's commands. Run `pyswarm COMMAND --help` for more information.",
 )
@@ -178,4 +178,4 @@ def main() -> None:
     try:
         cli(prog_name="pyswarm")
     finally:
-        drop_what_cannot_be_written()
+        flush_or_discard_output()

@@ -18,7 +18,7 @@ _ALIASES = {"list": "ls", "remove": "rm"}
 class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = {name: p for p in self.get_params(ctx) if isinstance(p, click.Option) for name in p.opts}
-        return super().parse_args(ctx, list(_plain(args, options, is_mixed=ctx.allow_interspersed_args)))
+        return super().parse_args(ctx, list(_normalize(args, options, is_mixed=ctx.allow_interspersed_args)))
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_epilog(ctx, formatter)
@@ -28,7 +28,7 @@ class Command(click.Command):
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
 
 
-class Noun(click.Group):
+class CommandGroup(click.Group):
     """A group of such commands, for example `service`. `list` and `remove` are aliases of `ls` and `rm`."""
 
     command_class = Command
@@ -37,7 +37,7 @@ class Noun(click.Group):
         return super().get_command(ctx, cmd_name) or super().get_command(ctx, _ALIASES.get(cmd_name, ""))
 
 
-def _plain(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: bool) -> Iterator[str]:
+def _normalize(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: bool) -> Iterator[str]:
     """Yield the arguments with options in Click's syntax. Option values and unknown arguments are left unchanged."""
     rest = iter(words)
     for word in rest:
@@ -47,9 +47,9 @@ def _plain(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: 
         name, equals, value = word.partition("=")
         option = options.get(name)
         if option is not None and option.is_flag and equals and value.lower() in _VALUES:
-            yield from _switched(name, option, is_on=_VALUES[value.lower()])
+            yield from _boolean_flag(name, option, is_on=_VALUES[value.lower()])
             continue
-        at = _value_of_letter(word, options)
+        at = _short_option_value_index(word, options)
         if at and word[at : at + 1] == "=" and len(word) > at + 1:
             yield word[:at] + word[at + 1 :]
             continue
@@ -59,12 +59,12 @@ def _plain(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: 
     yield from rest
 
 
-def _switched(name: str, option: click.Option, *, is_on: bool) -> Sequence[str]:
+def _boolean_flag(name: str, option: click.Option, *, is_on: bool) -> Sequence[str]:
     """Return the arguments that set a boolean flag. A flag without a negative form is turned off by omitting it."""
     return (name,) if is_on else option.secondary_opts[:1]
 
 
-def _value_of_letter(word: str, options: dict[str, click.Option]) -> int:
+def _short_option_value_index(word: str, options: dict[str, click.Option]) -> int:
     """Return the index at which a short option's value starts, as in `-nx` and `-qnx`; 0 if no option takes a value.
 
     If the index is the end of `word`, the value is the next argument.

@@ -22,14 +22,14 @@ def prepare() -> None:
             stream.reconfigure(encoding="utf-8", errors="surrogateescape")
 
 
-def drop_what_cannot_be_written() -> None:
+def flush_or_discard_output() -> None:
     """Flush stdout, or discard its buffer if it is broken: Python would report the error again at exit."""
     try:
         sys.stdout.flush()
     except OSError:
-        abandon_output()
+        discard_output()
 
 
-def abandon_output() -> None:
+def discard_output() -> None:
     """Redirect buffered and future standard output to /dev/null."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -9,7 +9,7 @@ from typing import BinaryIO, cast
 
 
 @contextmanager
-def written_whole(path: Path) -> Iterator[BinaryIO]:
+def open_atomic(path: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file that replaces `path` at the end of the block, or is deleted if the block fails.
 
     As in Docker, only its owner can read it. Anything but a regular file, such as /dev/null or a pipe, is written
@@ -19,11 +19,11 @@ def written_whole(path: Path) -> Iterator[BinaryIO]:
         with path.open("wb") as file:
             yield file
         return
-    descriptor, aside = tempfile.mkstemp(prefix=f".{path.name}-", dir=path.parent)
+    descriptor, temporary_path = tempfile.mkstemp(prefix=f".{path.name}-", dir=path.parent)
     try:
-        with os.fdopen(descriptor, "wb") as whole:
-            yield cast("BinaryIO", whole)
-        Path(aside).replace(path)
+        with os.fdopen(descriptor, "wb") as temporary_file:
+            yield cast("BinaryIO", temporary_file)
+        Path(temporary_path).replace(path)
     except BaseException:
-        Path(aside).unlink(missing_ok=True)
+        Path(temporary_path).unlink(missing_ok=True)
         raise

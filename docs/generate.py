@@ -94,7 +94,7 @@ anything is changed. [Compose files](../guides/compose-files.md) has examples.
 Privileges and devices need [a node that allows them](container-security.md#what-services-may-have).
 """
 
-_SECTIONS: Mapping[str, v.Vocabulary] = {
+_SECTIONS: Mapping[str, v.KnownKeys] = {
     "top level": v.TOP,
     "services.NAME": v.SERVICE,
     "….healthcheck, ….readiness": v.HEALTHCHECK,

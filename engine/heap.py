@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any, Final
 
-_ROOMY: Final = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 << 20), "MALLOC_MMAP_THRESHOLD_": (-3, 4 << 20)}
+_STREAMING_THRESHOLDS: Final = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 << 20), "MALLOC_MMAP_THRESHOLD_": (-3, 4 << 20)}
 """By the environment variable that set it at startup: the mallopt(3) parameter, and its value while streaming."""
 
 _users: Final[set[object]] = set()
@@ -33,17 +33,19 @@ def trim_heap() -> None:
 @contextmanager
 def roomy_heap() -> Iterator[None]:
     """Raise the thresholds for the duration of the block. Does nothing without those variables, or without glibc."""
-    if not all(os.environ.get(name, "").isdecimal() for name in _ROOMY) or not hasattr(_libc(), "malloc_trim"):
+    if not all(os.environ.get(name, "").isdecimal() for name in _STREAMING_THRESHOLDS) or not hasattr(
+        _libc(), "malloc_trim"
+    ):
         yield
         return
     _users.add(user := object())
-    for number, value in _ROOMY.values():
+    for number, value in _STREAMING_THRESHOLDS.values():
         _libc().mallopt(number, value)
     try:
         yield
     finally:
         _users.remove(user)
         if not _users:
-            for name, (number, _) in _ROOMY.items():
+            for name, (number, _) in _STREAMING_THRESHOLDS.items():
                 _libc().mallopt(number, int(os.environ[name]))
             trim_heap()

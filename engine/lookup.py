@@ -22,7 +22,7 @@ def is_task(container: pb.Container) -> bool:
     return TASK_LABEL in container.config.labels
 
 
-def is_own(container: pb.Container) -> bool:
+def is_standalone(container: pb.Container) -> bool:
     """Whether it is a standalone container, which the worker's `Local` service manages."""
     return container.config.restartable and not is_task(container)
 
@@ -56,7 +56,7 @@ async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
     return await find_cluster_task(node, reference)
 
 
-async def tell(node: Node, container: pb.Container, action: str, **attributes: str) -> None:
+async def emit_event(node: Node, container: pb.Container, action: str, **attributes: str) -> None:
     """Record a container event that only the engine knows about."""
     await node.runtime.TellEvent(pb.ContainerEvent(action=action, id=container.id, attributes=attributes))
 

@@ -31,8 +31,8 @@ from pyswarm.engine.node import Node
 from pyswarm.engine.server import Server
 from pyswarm.proto import engine_sockets
 from pyswarm.proto import log as logging
-from pyswarm.proto.engine_sockets import DOOR, EngineSettings, Sockets
-from pyswarm.proto.free_memory import give_back_at_rest
+from pyswarm.proto.engine_sockets import HANDOVER, EngineSettings, Sockets
+from pyswarm.proto.free_memory import trim_heap_when_idle
 from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.event_loop import GrpcSelectorLoop
@@ -49,9 +49,9 @@ async def serve(
     """Run until SIGTERM or SIGINT, or until the idle timeout."""
     start_heartbeat()
     loop = asyncio.get_running_loop()
-    told = asyncio.Event()
+    stopping = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, told.set)
+        loop.add_signal_handler(number, stopping.set)
     major, minor = settings.max_version.split(".")
     node = Node(paths, newest_version=(int(major), int(minor)))
     server = Server(node)
@@ -60,29 +60,29 @@ async def serve(
         await server.until_idle(idle_seconds)
         while engine_sockets.is_mounted(paths.docker_socket):
             await server.until_idle(idle_seconds)
-        told.set()
+        stopping.set()
 
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(end_when_idle()), group.create_task(give_back_at_rest(_give_back))]
+        tasks = [group.create_task(end_when_idle()), group.create_task(trim_heap_when_idle(_release_memory))]
         for name, listener in sockets.items():
-            if name == DOOR:
+            if name == HANDOVER:
                 listener.setblocking(False)
                 loop.add_reader(listener.fileno(), _hand_over, sockets, settings)
             elif listener.family == socket.AF_UNIX:
                 tasks.append(group.create_task(server.serve(listener)))
             else:
-                from pyswarm.engine.http.tls import Doorkeeper
+                from pyswarm.engine.http.tls import TlsAcceptor
 
-                tasks.append(group.create_task(server.serve(listener, Doorkeeper(paths, settings).admit)))
+                tasks.append(group.create_task(server.serve(listener, TlsAcceptor(paths, settings).admit)))
         log.info("serving")
-        await told.wait()
+        await stopping.wait()
         for task in tasks:
             task.cancel()
     await node.close()
     log.info("stopped")
 
 
-def _give_back() -> None:
+def _release_memory() -> None:
     # Finished calls hold their buffers in reference cycles, and an idle engine allocates too little to trigger a GC.
     gc.collect()
     trim_heap()
@@ -91,7 +91,7 @@ def _give_back() -> None:
 def _hand_over(sockets: Sockets, settings: EngineSettings) -> None:
     """Pass the sockets to a new pyswarmd, which holds them for the next engine."""
     try:
-        with sockets[DOOR].accept()[0] as caller:
+        with sockets[HANDOVER].accept()[0] as caller:
             engine_sockets.hand_over(caller, sockets, settings)
     except OSError as error:
         log.debug("failed to hand the sockets over to the caller", reason=error)
@@ -122,8 +122,8 @@ def main() -> None:
     os.chdir("/")
     settings = EngineSettings.of(json.loads(os.environ.get(engine_sockets.SETTINGS_VARIABLE, "{}")))
     logging.configure(component="engine", level=settings.log_level)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     repair_timeouts()
     gc.freeze()  # a collection that traversed all modules would count as activity and trigger the next one
     with asyncio.Runner(loop_factory=GrpcSelectorLoop) as runner:

@@ -19,26 +19,26 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 
 if TYPE_CHECKING:
-    from pyswarm.engine.buildkit.meeting import Meetings
+    from pyswarm.engine.buildkit.meeting import BuildKitState
     from pyswarm.proto.v1.build_pb2_grpc import BuilderAsyncStub
     from pyswarm.proto.v1.control_pb2_grpc import ControlAsyncStub
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
     from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeAsyncStub
 
-FOR_EVER_SECONDS: Final = 10.0 * 365 * 86400
+FOREVER_SECONDS: Final = 10.0 * 365 * 86400
 """The timeout of a call that lasts as long as a container runs."""
 
-WORKERS_CANNOT: Final = (
+WORKER_NOT_MANAGER_MESSAGE: Final = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this "
     "command on a manager node or promote the current node to a manager."
 )
 
-_ANSWER_BYTES_MAX: Final = 1 << 20
+_REPLY_BYTES_MAX: Final = 1 << 20
 
-_LITTLE_AHEAD = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 * 1024))
+_SMALL_READ_AHEAD = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 * 1024))
 """By default gRPC reads megabytes of each stream ahead of a slow client."""
 
-_OWN_ATTEMPTS = ("grpc.use_local_subchannel_pool", 1)
+_LOCAL_SUBCHANNEL_POOL = ("grpc.use_local_subchannel_pool", 1)
 """Otherwise a new channel shares the connection attempts of one that was just closed, and fails as that one did."""
 
 
@@ -54,7 +54,7 @@ class Node:
     def channel(self, socket: Path) -> grpc.aio.Channel:
         """For stubs that are not named here: `LogsStub(node.channel(node.paths.manager_socket))`."""
         if socket not in self._channels:
-            self._channels[socket] = open_unix_channel(socket, *_LITTLE_AHEAD, _OWN_ATTEMPTS)
+            self._channels[socket] = open_unix_channel(socket, *_SMALL_READ_AHEAD, _LOCAL_SUBCHANNEL_POOL)
         return self._channels[socket]
 
     @cached_property
@@ -70,10 +70,10 @@ class Node:
         return BuilderStub(self.channel(self.paths.runtime_socket))
 
     @cached_property
-    def buildkit(self) -> "Meetings":
-        from pyswarm.engine.buildkit.meeting import Meetings
+    def buildkit(self) -> "BuildKitState":
+        from pyswarm.engine.buildkit.meeting import BuildKitState
 
-        return Meetings()
+        return BuildKitState()
 
     @cached_property
     def local(self) -> "LocalAsyncStub":
@@ -99,7 +99,7 @@ class Node:
 
         return ControlStub(self.channel(self.paths.manager_socket))
 
-    async def try_manager_anew(self) -> None:
+    async def reset_manager_channel(self) -> None:
         """Make the next call reconnect.
 
         After a failed connection gRPC fails all calls immediately for up to a second, but clients call right after
@@ -124,7 +124,7 @@ class Node:
                 remedy="",
             )
         if not record.is_manager:
-            raise NotAManager(WORKERS_CANNOT, remedy="")
+            raise NotAManager(WORKER_NOT_MANAGER_MESSAGE, remedy="")
 
     async def managers(self, record: NodeRecord) -> ManagerPool:
         """Return a connection pool to the managers in `record`, authenticated with this node's certificate."""
@@ -145,12 +145,12 @@ class Node:
         socket = self.paths.supervisor_socket
         try:
             async with asyncio.timeout(timeout_seconds) as limit:
-                reader, writer = await asyncio.open_unix_connection(str(socket), limit=_ANSWER_BYTES_MAX)
+                reader, writer = await asyncio.open_unix_connection(str(socket), limit=_REPLY_BYTES_MAX)
                 try:
                     writer.write(json.dumps({"op": op, **arguments}).encode() + b"\n")
                     while line := await reader.readline():
-                        if "ok" in (answer := json.loads(line)):
-                            return _granted(answer)
+                        if "ok" in (reply := json.loads(line)):
+                            return _reply_or_raise(reply)
                         # A progress message resets the timeout; pyswarmd gives up by itself if it stalls.
                         limit.reschedule(asyncio.get_running_loop().time() + timeout_seconds)
                 finally:
@@ -171,7 +171,7 @@ class Node:
             await pool.close()
 
 
-def _granted(answer: dict[str, Any]) -> dict[str, Any]:
+def _reply_or_raise(answer: dict[str, Any]) -> dict[str, Any]:
     if answer["ok"]:
         return answer
     kinds = {

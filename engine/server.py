@@ -8,7 +8,7 @@ from typing import Final
 from pyswarm.engine import routes
 from pyswarm.engine.http.connection import serve_connection
 from pyswarm.engine.http.router import Router
-from pyswarm.engine.http.wire import PIECE_BYTES, Wire
+from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
 from pyswarm.engine.node import Node
 from pyswarm.proto.log import get_logger
 
@@ -38,13 +38,13 @@ class Server:
     async def serve(self, listener: socket.socket, admit: Admit = admit_all) -> None:
         """Run until cancelled, which ends all connections and leaves the listener as it is."""
         listener.setblocking(False)
-        room = asyncio.Semaphore(CONNECTIONS_MAX)
+        slots = asyncio.Semaphore(CONNECTIONS_MAX)
         async with asyncio.TaskGroup() as group:
             while True:
-                await room.acquire()
+                await slots.acquire()
                 connection = await _accept(listener)
                 self._count(+1)
-                group.create_task(self._serve(connection, admit)).add_done_callback(lambda _: room.release())
+                group.create_task(self._serve(connection, admit)).add_done_callback(lambda _: slots.release())
 
     async def until_idle(self, seconds: float) -> None:
         """Return once there has been no connection for `seconds`."""
@@ -64,7 +64,7 @@ class Server:
     async def _serve(self, connection: socket.socket, admit: Admit) -> None:
         try:
             opener = asyncio.open_unix_connection if connection.family == socket.AF_UNIX else asyncio.open_connection
-            reader, writer = await opener(sock=connection, limit=PIECE_BYTES)
+            reader, writer = await opener(sock=connection, limit=CHUNK_BYTES)
             try:
                 if (wire := await admit(reader, writer)) is not None:
                     await serve_connection(wire, self._router, self._node)

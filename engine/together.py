@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 
-async def beside(main: Awaitable[object], *others: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def run_alongside(main: Awaitable[object], *others: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Await `main` while the others run, and cancel them when it ends. They may finish earlier.
 
     The first failure cancels everything, and is raised as itself rather than in a group.

@@ -24,7 +24,7 @@ from pyswarm.manager.ca.renewal import check_renewable
 from pyswarm.manager.clock.cluster_clock import ClusterClock
 from pyswarm.manager.clock.monitor import ClockMonitor
 from pyswarm.manager.config import ManagerConfig
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.leader.aside import DecisionThread
@@ -33,18 +33,18 @@ from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.leader.tenure import during_leadership, follow_addresses
 from pyswarm.manager.leader.upgrade import raise_format
 from pyswarm.manager.member.admission import Admission
-from pyswarm.manager.member.agreement import Agreement
+from pyswarm.manager.member.agreement import CorruptionChecker
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.member.leaders_ca import LeadersCA
-from pyswarm.manager.member.recover import undo_half_exchange
+from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.checkpoints import Checkpoint
-from pyswarm.manager.store.collector import collect_now_and_then
+from pyswarm.manager.store.collector import collect_periodically
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -67,7 +67,7 @@ from pyswarm.proto.rpc.tls import (
     raft_ssl_contexts,
     server_credentials,
 )
-from pyswarm.proto.supervisor_client import tell_each_supervisor, tell_supervisor
+from pyswarm.proto.supervisor_client import notify_each_supervisor, notify_supervisor
 from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import (
     ca_pb2_grpc,
@@ -98,7 +98,7 @@ class ManagerDaemon:
         """
         self._config = config
         self._unlock_keys = unlock_keys
-        self._shown: Source = config.paths.certificates
+        self._certificate_source: Source = config.paths.certificates
         """The certificate presented to peers: the node's, until the manager has been issued a separate one."""
         self._admission = Admission(config, open_api=self._open_api)
         self._member = Member(config.raft_id, config.node_id, config.raft_addr, config.api_addr)
@@ -110,40 +110,40 @@ class ManagerDaemon:
         )
         self._store = Store(clock=self._clock)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
-        self._edge: DispatcherEdge | None = None
+        self._edge: Dispatcher | None = None
         self._engine: RaftEngine | None = None
         self._leaders_ca = LeadersCA(
-            self._leadership, shown=lambda: self._shown, open_api=self._open_api, clock=self._clock
+            self._leadership, shown=lambda: self._certificate_source, open_api=self._open_api, clock=self._clock
         )
 
     async def run(self) -> None:
         """Run until cancelled. Raises when this manager must stop taking part in consensus."""
         check_not_duplicate(self._config.paths)
-        self._must_remember()
+        self._check_journal_exists()
         keys = await self._open_keys()
         certificate = ManagerCertificate(keys, ask=self._leaders_ca.certify, clock=self._clock)
-        self._shown = certificate.certificates
-        engine = self._engine = await self._become_a_member(keys)
+        self._certificate_source = certificate.certificates
+        engine = self._engine = await self._open_engine(keys)
         # Restored objects are long-lived. A GC pass over a million objects blocks the event loop for 0.6 s, which can
         # exceed the followers' election timeout.
         gc.freeze()
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
                 group.create_task(engine.run(), name="consensus")
-                group.create_task(collect_now_and_then(), name="garbage")
+                group.create_task(collect_periodically(), name="garbage")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
                 if self._config.join_remote:
-                    await self._admission.join(self._member, self._shown)
+                    await self._admission.join(self._member, self._certificate_source)
                 writer = Writer(engine, self._store, clock=self._clock, entropy=SYSTEM_ENTROPY)
                 if self._config.is_first:
-                    await self._plant_initial_objects(engine, writer, keys.kek)
+                    await self._write_initial_objects(engine, writer, keys.kek)
                 lock = Autolock(
                     keys,
                     store=self._store,
                     rotate_data_key=engine.rotate_key,
                     renew_certificate=certificate.renew_soon,
-                    tell=self._tell_keys,
+                    send_keys=self._send_unlock_keys,
                 )
                 group.create_task(lock.run(), name="autolock")
                 group.create_task(certificate.run(), name="certificate")
@@ -151,13 +151,13 @@ class ManagerDaemon:
                     group.create_task(forwarder.follow(self._leaders()), name="follow-leadership")
                 lead_on = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
                 group.create_task(lead_on, name="leadership")
-                report = tell_each_supervisor(self._config.paths.supervisor_socket, partial(self._report, lock))
+                report = notify_each_supervisor(self._config.paths.supervisor_socket, partial(self._report, lock))
                 group.create_task(report, name="report-to-pyswarmd")
-                agreement = Agreement(
+                agreement = CorruptionChecker(
                     own_node_id=self._config.node_id,
                     members=engine.members,
                     store=self._store,
-                    ask=self._ask_checkpoints,
+                    ask=self._fetch_checkpoints,
                 )
                 group.create_task(agreement.run(), name="compare-states")
         finally:
@@ -182,7 +182,7 @@ class ManagerDaemon:
             await asyncio.sleep(DUPLICATE_POLL_SECONDS)
             check_not_duplicate(self._config.paths)
 
-    def _must_remember(self) -> None:
+    def _check_journal_exists(self) -> None:
         """Raise FailedPrecondition if this manager is a member but its journal is missing.
 
         It would vote under its old raft id as if it had acknowledged nothing, and could help elect a leader that lacks
@@ -190,7 +190,7 @@ class ManagerDaemon:
         """
         config = self._config
         directory = config.paths.manager / "raft"
-        undo_half_exchange(directory)
+        undo_interrupted_replace(directory)
         if not config.is_first and not config.join_remote and not RaftEngine.has_journal(directory):
             raise FailedPrecondition(
                 (
@@ -212,13 +212,13 @@ class ManagerDaemon:
             adopt_node_certificate(keys, config.paths.certificates)
             return keys
         certificates = await self._admission.certificates()
-        self._shown = lambda: certificates
+        self._certificate_source = lambda: certificates
         first = await self._admission.unlock_key()
         # Send the key before it is needed, so that pyswarmd can restart this process if it exits from here on.
-        await self._tell_keys([first.key] if first.key else [])
+        await self._send_unlock_keys([first.key] if first.key else [])
         return create_key_file(config.sealing, kek=first, certificates=certificates)
 
-    async def _become_a_member(self, keys: KeyFile) -> RaftEngine:
+    async def _open_engine(self, keys: KeyFile) -> RaftEngine:
         config = self._config
         directory = config.paths.manager / "raft"
         members: tuple[Member, ...] = (self._member,)
@@ -232,7 +232,7 @@ class ManagerDaemon:
             state_machine=self._store,
             directory=directory,
             sealer=keys.sealer,
-            tls=lambda: raft_ssl_contexts(self._shown),
+            tls=lambda: raft_ssl_contexts(self._certificate_source),
             listen=config.raft_listen,
             settings=config.raft_settings,
             is_removed=self._is_blacklisted,
@@ -240,7 +240,7 @@ class ManagerDaemon:
             clocks=self._clock_monitor,
         )
 
-    async def _plant_initial_objects(self, engine: RaftEngine, writer: Writer, kek: Kek) -> None:
+    async def _write_initial_objects(self, engine: RaftEngine, writer: Writer, kek: Kek) -> None:
         """Write the objects created by `pyswarm init` as the first manager's first entry."""
         file = initial_objects_file(self._config.paths)
         if not file.exists():
@@ -262,15 +262,15 @@ class ManagerDaemon:
 
     async def _report(self, lock: Autolock) -> bool:
         """Send pyswarmd the unlock keys for a restart, and report that this manager has joined."""
-        if not await lock.tell_again():
+        if not await lock.resend_keys():
             return False
-        return await tell_supervisor(self._config.paths.supervisor_socket, {"op": "joined"}) is not None
+        return await notify_supervisor(self._config.paths.supervisor_socket, {"op": "joined"}) is not None
 
-    async def _tell_keys(self, keys: Sequence[bytes]) -> bool:
+    async def _send_unlock_keys(self, keys: Sequence[bytes]) -> bool:
         """Send pyswarmd the unlock keys with which to restart this manager. It holds them in memory only."""
         texts = [format_unlock_key(key) for key in keys]
         request = {"op": "unlock-keys", "keys": texts}
-        return await tell_supervisor(self._config.paths.supervisor_socket, request) is not None
+        return await notify_supervisor(self._config.paths.supervisor_socket, request) is not None
 
     # -- serving
 
@@ -296,9 +296,9 @@ class ManagerDaemon:
             rotate_key=engine.rotate_key,
             members=engine.members,
             store=store,
-            ask=self._ask_report,
+            ask=self._fetch_report,
         )
-        for_people: list[AddServicer] = [
+        user_servicers: list[AddServicer] = [
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
             # Nodes call these two services as well; authorization is per method.
             lambda s: layers_pb2_grpc.add_ClusterImagesServicer_to_server(images, s),
@@ -308,36 +308,36 @@ class ManagerDaemon:
             lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
             lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),
         ]
-        issuing = {**parts, "check_time": self._clock_monitor.check_trusted}
-        ca = CAServicer(**issuing)
-        self._leaders_ca.here = ca.renew
-        for_nodes: list[AddServicer] = [
+        issuer_args = {**parts, "check_time": self._clock_monitor.check_trusted}
+        ca = CAServicer(**issuer_args)
+        self._leaders_ca.local_renew = ca.renew
+        node_servicers: list[AddServicer] = [
             lambda s: ca_pb2_grpc.add_CAServicer_to_server(ca, s),
             lambda s: control_pb2_grpc.add_DiscoveryServicer_to_server(DiscoveryServicer(store, engine), s),
             lambda s: dispatcher_pb2_grpc.add_DispatcherServicer_to_server(DispatcherServicer(lambda: self._edge), s),
             lambda s: logs_pb2_grpc.add_LogBrokerServicer_to_server(LogBrokerServicer(broker), s),
         ]
-        for_strangers: list[AddServicer] = [
-            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**issuing), s)
+        bootstrap_servicers: list[AddServicer] = [
+            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**issuer_args), s)
         ]
         mutual = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
         bootstrap = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
-        local_ca = LocalCAServicer(node_id=config.node_id, **issuing)
-        for_administrators: list[AddServicer] = [
-            *for_people,
+        local_ca = LocalCAServicer(node_id=config.node_id, **issuer_args)
+        admin_servicers: list[AddServicer] = [
+            *user_servicers,
             lambda s: ca_pb2_grpc.add_LocalCAServicer_to_server(local_ca, s),
         ]
         gate = Gate(Door.MUTUAL, cluster_id=config.cluster_id, is_blacklisted=self._is_blacklisted, clock=self._clock)
         duplicates = DuplicateFilter(lambda: self._edge.nodes.identities if self._edge is not None else None)
-        api = build_server(gate, [*for_people, *for_nodes], interceptors=[mutual, duplicates])
-        add_secure_port(api, config.api_listen, server_credentials(self._shown))
-        anonymous = build_server(Gate(Door.BOOTSTRAP), for_strangers, interceptors=[bootstrap])
-        add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._shown))
+        api = build_server(gate, [*user_servicers, *node_servicers], interceptors=[mutual, duplicates])
+        add_secure_port(api, config.api_listen, server_credentials(self._certificate_source))
+        anonymous = build_server(Gate(Door.BOOTSTRAP), bootstrap_servicers, interceptors=[bootstrap])
+        add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._certificate_source))
         for server in (api, anonymous):
             await server.start()
             stack.push_async_callback(server.stop, STOP_SECONDS)
         socket = config.paths.manager_socket
-        local = await serve_unix(socket, for_administrators, cluster_id=config.cluster_id, interceptors=[mutual])
+        local = await serve_unix(socket, admin_servicers, cluster_id=config.cluster_id, interceptors=[mutual])
         stack.push_async_callback(local.stop, STOP_SECONDS)
         stack.callback(lambda: socket.unlink(missing_ok=True))
         stack.push_async_callback(mutual.close)
@@ -365,38 +365,40 @@ class ManagerDaemon:
         except PermissionDenied as error:
             try:
                 check_renewable(self._store.view, x509.load_pem_x509_certificate(certificate_pem))
-            except SwarmError as why:
+            except SwarmError as renewal_error:
                 raise PermissionDenied(
-                    f"{error.message}, and is not renewed: {why.message}", remedy=why.remedy
-                ) from why
+                    f"{error.message}, and is not renewed: {renewal_error.message}", remedy=renewal_error.remedy
+                ) from renewal_error
 
     def _is_blacklisted(self, node_id: str) -> bool:
         cluster = self._store.view.cluster
         return cluster is not None and cluster.blacklist.get(node_id, 0.0) > self._clock.now()
 
     def _open_api(self, address: str) -> grpc.aio.Channel:
-        return open_channel(address, channel_credentials(self._shown))
+        return open_channel(address, channel_credentials(self._certificate_source))
 
     def _open_bootstrap(self, address: str) -> grpc.aio.Channel:
-        return open_channel(bootstrap_address(address), channel_credentials(self._shown))
+        return open_channel(bootstrap_address(address), channel_credentials(self._certificate_source))
 
     async def _ping(self, address: str) -> raft_pb2.RaftPingResponse:
         async with self._open_api(address) as channel:
             stub = raft_pb2_grpc.RaftMembershipStub(channel)
-            answer: raft_pb2.RaftPingResponse = await stub.Ping(raft_pb2.RaftPingRequest(), timeout=5)
-            return answer
+            response: raft_pb2.RaftPingResponse = await stub.Ping(raft_pb2.RaftPingRequest(), timeout=5)
+            return response
 
-    async def _ask_report(self, address: str) -> raft_pb2.RaftMemberReport:
+    async def _fetch_report(self, address: str) -> raft_pb2.RaftMemberReport:
         async with self._open_api(address) as channel:
             stub = raft_pb2_grpc.RaftOperationsStub(channel)
             report: raft_pb2.RaftMemberReport = await stub.Report(raft_pb2.RaftReportRequest(), timeout=5)
             return report
 
-    async def _ask_checkpoints(self, address: str) -> list[Checkpoint]:
+    async def _fetch_checkpoints(self, address: str) -> list[Checkpoint]:
         async with self._open_api(address) as channel:
             stub = raft_pb2_grpc.RaftOperationsStub(channel)
-            answer: raft_pb2.RaftCheckpoints = await stub.ListCheckpoints(raft_pb2.RaftCheckpointsRequest(), timeout=5)
-            return [from_message(c, Checkpoint) for c in answer.checkpoints]
+            response: raft_pb2.RaftCheckpoints = await stub.ListCheckpoints(
+                raft_pb2.RaftCheckpointsRequest(), timeout=5
+            )
+            return [from_message(c, Checkpoint) for c in response.checkpoints]
 
     # -- leading
 
@@ -404,19 +406,26 @@ class ManagerDaemon:
         """Run the leader's loops until cancelled."""
         log.info("leading", term=term)
         parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
-        edge = self._edge = DispatcherEdge(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
-        also = [
+        edge = self._edge = Dispatcher(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
+        extra_loops = [
             edge.run,
             lambda: follow_addresses(engine.watch_members(), writer),
             lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
             lambda: raise_format(engine, self._store, writer, ping=self._ping),
         ]
-        aside = DecisionThread("decisions")
+        decision_thread = DecisionThread("decisions")
         try:
-            may_place = edge.nodes.until_states_hold
-            await lead(entropy=SYSTEM_ENTROPY, consensus=engine, aside=aside, also=also, may_place=may_place, **parts)
+            may_place = edge.nodes.until_states_valid
+            await lead(
+                entropy=SYSTEM_ENTROPY,
+                consensus=engine,
+                offload=decision_thread,
+                also=extra_loops,
+                may_place=may_place,
+                **parts,
+            )
         finally:
-            aside.close()
+            decision_thread.close()
             log.info("no longer leading", term=term)
             self._edge = None
             self._broker.end_all()

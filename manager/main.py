@@ -32,7 +32,7 @@ from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc import core_log
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
-from pyswarm.proto.settings_file import begin_with_settings
+from pyswarm.proto.settings_file import load_startup_settings
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.proto.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
 
@@ -61,9 +61,9 @@ def main() -> None:
     paths = NodePaths.from_environment(arguments.root)
     try:
         hold_state(paths)
-        config = load_config(paths, begin_with_settings(paths, component="manager"))
+        config = load_config(paths, load_startup_settings(paths, component="manager"))
         unlock_keys = _read_unlock_keys() if arguments.unlock_keys_on_stdin else []
-        run(_until_told(ManagerDaemon(config, unlock_keys)))
+        run(_run_until_signal(ManagerDaemon(config, unlock_keys)))
     except Locked as error:
         # Remove a stale socket left by a killed manager, so that `pyswarm` does not wait on it.
         paths.manager_socket.unlink(missing_ok=True)
@@ -85,7 +85,7 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     An uncaught exception in any thread ends the process, because callers waiting for that thread would hang.
     """
     faulthandler.enable()
-    threading.excepthook = _end_process
+    threading.excepthook = _exit_on_thread_crash
     use_huge_pages()
     set_up_collector()
     sys.setswitchinterval(SWITCH_SECONDS)
@@ -93,7 +93,7 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     uvloop.run(work, loop_factory=GrpcUvloop)
 
 
-def _end_process(died: threading.ExceptHookArgs) -> None:
+def _exit_on_thread_crash(died: threading.ExceptHookArgs) -> None:
     """Exit immediately and let the supervisor restart the manager. Cleanup is skipped: it might wait for the thread."""
     threading.__excepthook__(died)
     name = died.thread.name if died.thread is not None else "?"
@@ -102,13 +102,13 @@ def _end_process(died: threading.ExceptHookArgs) -> None:
     os._exit(os.EX_SOFTWARE)
 
 
-async def _until_told(daemon: "ManagerDaemon") -> None:
+async def _run_until_signal(daemon: "ManagerDaemon") -> None:
     start_heartbeat()
-    told = asyncio.Event()
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, told.set)
+        asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)
     work = asyncio.create_task(daemon.run(), name="manager")
-    wait = asyncio.create_task(told.wait(), name="signal")
+    wait = asyncio.create_task(stop_requested.wait(), name="signal")
     await asyncio.wait({work, wait}, return_when=asyncio.FIRST_COMPLETED)
     wait.cancel()
     if not work.done():

@@ -28,7 +28,7 @@ class AcceptedTask(Struct, frozen=True):
         return f"{self.service_name}.{self.task.slot or self.task.node_id}.{self.task.id}"
 
     @property
-    def is_coming(self) -> bool:
+    def is_pending(self) -> bool:
         """Whether the task should run but has not started yet."""
         return self.status.state < TaskState.RUNNING and self.task.desired_state <= TaskState.COMPLETE
 
@@ -49,15 +49,15 @@ def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
         texts = journal_file(paths).read_bytes().splitlines()
     except FileNotFoundError:
         return {}
-    found: dict[str, AcceptedTask] = {}
+    tasks: dict[str, AcceptedTask] = {}
     decoder = json.Decoder(_Line)
     for text in texts:
         with suppress(ValueError):  # the agent is writing this line, or a power cut has torn it
             line = decoder.decode(text)
             if line.accepted is not None:
-                found[line.id] = line.accepted
+                tasks[line.id] = line.accepted
             elif line.status is None:
-                found.pop(line.id, None)
-            elif line.id in found:
-                found[line.id] = replace(found[line.id], status=line.status)
-    return found
+                tasks.pop(line.id, None)
+            elif line.id in tasks:
+                tasks[line.id] = replace(tasks[line.id], status=line.status)
+    return tasks

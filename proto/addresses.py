@@ -29,7 +29,7 @@ def advertise_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str
     Pure. Raises InvalidArgument or FailedPrecondition, listing the candidates.
     """
     if wanted:
-        return _named(wanted, addresses)
+        return _resolve_address(wanted, addresses)
     candidates = candidates_of(addresses)
     if len(candidates) == 1:
         return candidates[0].address
@@ -39,7 +39,7 @@ def advertise_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str
             remedy="Bring up a network interface, or give an address: --advertise-addr ADDRESS.",
         )
     raise FailedPrecondition(
-        f"could not choose an IP address to advertise since this machine has several: {_shown(candidates)}",
+        f"could not choose an IP address to advertise since this machine has several: {_format_addresses(candidates)}",
         remedy="Specify one with --advertise-addr.",
     )
 
@@ -66,15 +66,15 @@ def _is_ipv6(text: str) -> bool:
 
 def listen_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
     """Return the address to listen on, without its port: `wanted`, or that of the interface. Raises InvalidArgument."""
-    return _named(wanted, addresses) if wanted else "0.0.0.0"
+    return _resolve_address(wanted, addresses) if wanted else "0.0.0.0"
 
 
 def machine_addresses() -> list[InterfaceAddress]:
     """Return this machine's IPv4 addresses, in the kernel's order."""
     buffer = array.array("B", bytes(_IFREQ_BYTES * _INTERFACES_MAX))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
-        filled = struct.unpack("iL", fcntl.ioctl(asking, _SIOCGIFCONF, request))[0]
+        filled = struct.unpack("iL", fcntl.ioctl(sock, _SIOCGIFCONF, request))[0]
     entries = (buffer[start : start + _IFREQ_BYTES].tobytes() for start in range(0, filled, _IFREQ_BYTES))
     return [InterfaceAddress(entry[:16].split(b"\0")[0].decode(), socket.inet_ntoa(entry[20:24])) for entry in entries]
 
@@ -84,17 +84,17 @@ def candidates_of(addresses: Sequence[InterfaceAddress]) -> list[InterfaceAddres
     return [each for each in addresses if _is_candidate(each)]
 
 
-def _is_candidate(found: InterfaceAddress) -> bool:
-    address = ipaddress.ip_address(found.address)
-    is_ours = found.interface.startswith(_CONTAINER_INTERFACES)
-    return not (address.is_loopback or address.is_link_local or is_ours)
+def _is_candidate(entry: InterfaceAddress) -> bool:
+    address = ipaddress.ip_address(entry.address)
+    is_container_interface = entry.interface.startswith(_CONTAINER_INTERFACES)
+    return not (address.is_loopback or address.is_link_local or is_container_interface)
 
 
-def _shown(addresses: Sequence[InterfaceAddress]) -> str:
+def _format_addresses(addresses: Sequence[InterfaceAddress]) -> str:
     return ", ".join(f"{a.address} ({a.interface})" for a in addresses)
 
 
-def _named(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
+def _resolve_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
     """Return the address that `wanted` is, or that the interface of this name has."""
     on_interface = [a.address for a in addresses if a.interface == wanted]
     if len(on_interface) > 1:
@@ -102,10 +102,10 @@ def _named(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
             f"interface {wanted} has {len(on_interface)} addresses: {', '.join(on_interface)}",
             remedy="Give one of them instead.",
         )
-    return on_interface[0] if on_interface else _checked(wanted, _shown(candidates_of(addresses)))
+    return on_interface[0] if on_interface else _parse_address(wanted, _format_addresses(candidates_of(addresses)))
 
 
-def _checked(wanted: str, candidates: str) -> str:
+def _parse_address(wanted: str, candidates: str) -> str:
     """Return the address in `wanted`. A port is allowed only if it is the cluster's port."""
     host, colon, port = wanted.rpartition(":")
     if not colon or (":" in host.strip("[]") and not host.startswith("[")):

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 
-class BackupFacts(Struct, frozen=True):
+class BackupMetadata(Struct, frozen=True):
     """`version` is the store's version; `created_at` is in seconds since the epoch."""
 
     cluster_id: str

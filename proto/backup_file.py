@@ -20,7 +20,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes, hmac
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from pyswarm.proto.backup_facts import BackupFacts
+from pyswarm.proto.backup_facts import BackupMetadata
 from pyswarm.proto.certificate_files import sync_directory
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import InvalidArgument
@@ -34,7 +34,7 @@ _SALT_BYTES: Final = 32
 _PREAMBLE: Final = struct.Struct(f">8sI{_SALT_BYTES}s")
 _LENGTH_BYTES: Final = 4
 _NONCE_BYTES: Final = 12
-_FACTS, _PIECE, _END = b"F", b"P", b"E"
+_METADATA, _CHUNK, _END = b"F", b"P", b"E"
 
 
 class BackupUnreadable(InvalidArgument):
@@ -64,23 +64,23 @@ def parse_key(text: str) -> bytes:
 class BackupWriter:
     """Writes a backup to a temporary file, which `finish` syncs and renames, and `abort` removes."""
 
-    def __init__(self, path: Path, key: bytes, facts: BackupFacts, entropy: Entropy = SYSTEM_ENTROPY) -> None:
+    def __init__(self, path: Path, key: bytes, metadata: BackupMetadata, entropy: Entropy = SYSTEM_ENTROPY) -> None:
         """Raises OSError."""
         self._path = path
         # A random name, so that two concurrent backups to one path do not write into the same file.
-        self._aside = path.with_name(f"{path.name}.{entropy.bytes(4).hex()}.part")
+        self._temporary = path.with_name(f"{path.name}.{entropy.bytes(4).hex()}.part")
         salt = entropy.bytes(_SALT_BYTES)
         self._preamble = _PREAMBLE.pack(_MAGIC, _VERSION, salt)
         self._aead = _aead(key, salt)
         self._number = 0
-        descriptor = os.open(self._aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         self._file: BinaryIO = os.fdopen(descriptor, "wb")
         self._file.write(self._preamble)
-        self._add(_FACTS + msgspec.msgpack.encode(facts))
+        self._add(_METADATA + msgspec.msgpack.encode(metadata))
 
-    def add(self, piece: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         """Write a chunk of the store. Raises OSError."""
-        self._add(_PIECE + piece)
+        self._add(_CHUNK + chunk)
 
     def finish(self) -> int:
         """Sync the backup and rename it into place; return its size in bytes. Raises OSError."""
@@ -89,14 +89,14 @@ class BackupWriter:
         os.fsync(self._file.fileno())
         size = self._file.tell()
         self._file.close()
-        self._aside.rename(self._path)
+        self._temporary.rename(self._path)
         sync_directory(self._path.parent)
         return size
 
     def abort(self) -> None:
         with contextlib.suppress(OSError):  # on a full disk, flushing the buffer fails again
             self._file.close()
-        self._aside.unlink(missing_ok=True)
+        self._temporary.unlink(missing_ok=True)
 
     def _add(self, frame: bytes) -> None:
         assert len(frame) <= FRAME_BYTES_MAX, "pieces are small"
@@ -121,12 +121,12 @@ class BackupReader:
                 raise BackupUnreadable(f"{path} is a backup of format {version}, this version reads {_VERSION}")
             self._aead = _aead(key, salt)
             self._number = 0
-            self.facts = self._read_facts()
+            self.metadata = self._read_metadata()
         except BaseException:
             self._file.close()
             raise
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         """Yield the store's chunks. Raises BackupUnreadable at the first bad one, or if the end frame is missing."""
         while not (frame := self._next()).startswith(_END):
             yield frame[1:]
@@ -139,10 +139,10 @@ class BackupReader:
     def __exit__(self, *_: object) -> None:
         self._file.close()
 
-    def _read_facts(self) -> BackupFacts:
+    def _read_metadata(self) -> BackupMetadata:
         try:
             frame = self._next()
-            return msgspec.msgpack.decode(frame[1:], type=BackupFacts)
+            return msgspec.msgpack.decode(frame[1:], type=BackupMetadata)
         except (BackupUnreadable, msgspec.DecodeError, msgspec.ValidationError) as error:
             raise BackupUnreadable(f"{self._path} was sealed under another key, or is damaged") from error
 

@@ -29,7 +29,7 @@ def machine_capacity() -> Resources:
     )
 
 
-def within_own_container(capacity: Resources, cgroup_root: Path = Path("/sys/fs/cgroup")) -> Resources:
+def cap_to_enclosing_cgroup(capacity: Resources, cgroup_root: Path = Path("/sys/fs/cgroup")) -> Resources:
     """Lower a capacity to the limits of the container that this node runs in. A real root cgroup has none."""
 
     def lowest(amount: int, *files: str) -> int:

@@ -24,14 +24,14 @@ def make_csr() -> tuple[str, str]:
     return key_pem.decode(), request.public_bytes(serialization.Encoding.PEM).decode()
 
 
-def vouch(csr_pem: str, key_pem: bytes) -> bytes:
+def sign_renewal(csr_pem: str, key_pem: bytes) -> bytes:
     """Sign a certificate request with a key that was certified before."""
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey), "nodes have no other keys"
     return key.sign(_RENEWAL + csr_pem.encode(), ec.ECDSA(hashes.SHA256()))
 
 
-def is_vouched_for(csr_pem: str, signature: bytes, certificate: x509.Certificate) -> bool:
+def is_renewal_signed(csr_pem: str, signature: bytes, certificate: x509.Certificate) -> bool:
     """Whether `signature` was made by `sign_renewal` with the key of `certificate`."""
     key = certificate.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from pyswarm.proto.codec.cdi import Offered, offered_in, plain_nvidia
+from pyswarm.proto.codec.cdi import CdiDevice, nvidia_devices, parse_cdi_spec
 from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
@@ -18,19 +18,19 @@ _FOLDERS = ("etc/cdi", "var/run/cdi")
 """If two devices have the same name, the later folder wins."""
 
 
-def offered_devices(root: Path) -> list[Offered]:
+def offered_devices(root: Path) -> list[CdiDevice]:
     """Return the devices under all their names. An unreadable specification is logged and skipped."""
-    found: dict[str, Offered] = {}
+    devices: dict[str, CdiDevice] = {}
     for file in (file for folder in _FOLDERS for file in sorted((root / folder).glob("*"))):
         if file.suffix in (".json", ".yaml"):
             try:
-                found |= {device.full_name: device for device in offered_in(_document(file))}
+                devices |= {device.full_name: device for device in parse_cdi_spec(_document(file))}
             except (OSError, ValueError, RecursionError) as error:
                 log.warning("skipping an unreadable CDI specification", file=str(file), error=error)
     dev = root / "dev"
-    plain = plain_nvidia(str(dev), os.listdir(dev) if dev.is_dir() else (), _uuids(root))
-    described = {device.kind for device in found.values()}
-    return [*found.values(), *(device for device in plain if device.kind not in described)]
+    plain = nvidia_devices(str(dev), os.listdir(dev) if dev.is_dir() else (), _uuids(root))
+    described = {device.kind for device in devices.values()}
+    return [*devices.values(), *(device for device in plain if device.kind not in described)]
 
 
 def _document(file: Path) -> Any:
@@ -46,10 +46,10 @@ def _document(file: Path) -> Any:
 
 def _uuids(root: Path) -> dict[int, str]:
     """Return the UUIDs of NVIDIA GPUs by minor number."""
-    found = {}
+    uuids = {}
     for file in (root / "proc/driver/nvidia/gpus").glob("*/information"):
         text = file.read_text(errors="replace")
         uuid, minor = re.search(r"GPU UUID:\s*(GPU-[0-9a-f-]+)", text), re.search(r"Device Minor:\s*([0-9]+)", text)
         if uuid and minor:
-            found[int(minor[1])] = uuid[1]
-    return found
+            uuids[int(minor[1])] = uuid[1]
+    return uuids

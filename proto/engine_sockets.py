@@ -16,7 +16,7 @@ from typing import Final
 
 UNIX: Final = "unix"
 TCP: Final = "tcp"
-DOOR: Final = "door"
+HANDOVER: Final = "door"
 
 FIRST_DESCRIPTOR: Final = 3
 """The first inherited socket descriptor, as in sd_listen_fds(3)."""
@@ -46,25 +46,25 @@ class EngineSettings:
     log_level: str = "info"
 
     @classmethod
-    def of(cls, told: Mapping[str, object]) -> "EngineSettings":
+    def of(cls, received: Mapping[str, object]) -> "EngineSettings":
         """Build the settings, ignoring keys that only another release knows."""
-        return cls(**{each.name: told[each.name] for each in fields(cls) if each.name in told})  # type: ignore[arg-type]
+        return cls(**{each.name: received[each.name] for each in fields(cls) if each.name in received})  # type: ignore[arg-type]
 
 
-def hand_over(taker: socket.socket, sockets: Sockets, settings: EngineSettings) -> None:
+def hand_over(receiver: socket.socket, sockets: Sockets, settings: EngineSettings) -> None:
     message = json.dumps({"names": list(sockets), "settings": asdict(settings)})
-    socket.send_fds(taker, [message.encode()], [each.fileno() for each in sockets.values()])
+    socket.send_fds(receiver, [message.encode()], [each.fileno() for each in sockets.values()])
 
 
-def take_over(giver: socket.socket) -> tuple[dict[str, socket.socket], EngineSettings]:
+def take_over(sender: socket.socket) -> tuple[dict[str, socket.socket], EngineSettings]:
     """Return what `hand_over` has sent. Raises OSError."""
-    message, descriptors, _, _ = socket.recv_fds(giver, _MESSAGE_BYTES_MAX, 3)
+    message, descriptors, _, _ = socket.recv_fds(sender, _MESSAGE_BYTES_MAX, 3)
     sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
     for each in sockets:
         each.set_inheritable(False)
     try:
-        told = json.loads(message)
-        return dict(zip(told["names"], sockets, strict=True)), EngineSettings.of(told["settings"])
+        received = json.loads(message)
+        return dict(zip(received["names"], sockets, strict=True)), EngineSettings.of(received["settings"])
     except ValueError as error:
         for each in sockets:
             each.close()
@@ -73,17 +73,17 @@ def take_over(giver: socket.socket) -> tuple[dict[str, socket.socket], EngineSet
 
 def is_mounted(file: Path) -> bool:
     """Whether the file is bind-mounted in a container, which would keep a dead socket if the file were recreated."""
-    whole = os.fsencode(file.resolve()).replace(b" ", rb"\040")
-    seen = set()
+    full_path = os.fsencode(file.resolve()).replace(b" ", rb"\040")
+    checked_namespaces = set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended meanwhile
             namespace = os.readlink(process / "ns/mnt")
-            if namespace not in seen:
+            if namespace not in checked_namespaces:
                 # The fourth field is the path within the file system that the file is on: proc_pid_mountinfo(5).
                 for root, point in (line.split()[3:5] for line in (process / "mountinfo").read_bytes().splitlines()):
-                    if (whole.endswith(root) or root.endswith(whole)) and _is_same_file(process, point, file):
+                    if (full_path.endswith(root) or root.endswith(full_path)) and _is_same_file(process, point, file):
                         return True
-                seen.add(namespace)
+                checked_namespaces.add(namespace)
     return False
 
 

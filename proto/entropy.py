@@ -6,7 +6,7 @@ from typing import Protocol
 
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _DIGIT_OF_BYTE = (_ALPHABET * 8).encode()[:256]
-_BEYOND = bytes(range(256 - 256 % len(_ALPHABET), 256))
+_REJECTED_BYTES = bytes(range(256 - 256 % len(_ALPHABET), 256))
 """Bytes that are discarded to avoid modulo bias towards the first digits."""
 
 ID_LENGTH = 25
@@ -38,7 +38,7 @@ class SystemEntropy:
         # Digit by digit: dividing one large number would cost as much as the rest of creating an object.
         digits = b""
         while len(digits) < ID_LENGTH:
-            digits = secrets.token_bytes(ID_LENGTH + 7).translate(_DIGIT_OF_BYTE, _BEYOND)
+            digits = secrets.token_bytes(ID_LENGTH + 7).translate(_DIGIT_OF_BYTE, _REJECTED_BYTES)
         return digits[:ID_LENGTH].decode()
 
     def bytes(self, count: int) -> bytes:

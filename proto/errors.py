@@ -72,10 +72,10 @@ class InvalidArgument(SwarmError):
     code = "invalid-argument"
 
     def __init__(self, message: str, *, remedy: str | None = None) -> None:
-        super().__init__(_brief(message), remedy=None if remedy is None else _brief(remedy))
+        super().__init__(_shorten(message), remedy=None if remedy is None else _shorten(remedy))
 
 
-def _brief(text: str) -> str:
+def _shorten(text: str) -> str:
     if len(text) <= LINE_CHARACTERS_MAX:
         return text
     half = LINE_CHARACTERS_MAX // 2

@@ -18,17 +18,17 @@ STATE_MIB_MIN = 20
 def full_disk(paths: NodePaths) -> ResourceExhausted | None:
     """Return the error to report if there is no space for the node's state, logs or sockets."""
     for folder, least_mib in ((paths.state, STATE_MIB_MIN), (paths.logs, 1), (paths.run, 1)):
-        if lack := _lack_at(folder, least_mib):
-            return ResourceExhausted(f"the disk of {folder} is full: {lack}", remedy=MAKE_ROOM)
+        if shortage := _shortage_at(folder, least_mib):
+            return ResourceExhausted(f"the disk of {folder} is full: {shortage}", remedy=MAKE_ROOM)
     return None
 
 
-def _lack_at(folder: Path, least_mib: int) -> str:
+def _shortage_at(folder: Path, least_mib: int) -> str:
     try:
-        found = os.statvfs(folder)
+        stats = os.statvfs(folder)
     except OSError:
         return ""  # the machine is not a node yet, or this user has no access
     # Blocks reserved for root count as free, because the daemons run as root. Some file systems count no inodes.
-    if found.f_blocks and found.f_bfree * found.f_frsize < least_mib * MIB:
+    if stats.f_blocks and stats.f_bfree * stats.f_frsize < least_mib * MIB:
         return f"less than {least_mib} MiB is left"
-    return "no inodes are left" if found.f_files and not found.f_ffree else ""
+    return "no inodes are left" if stats.f_files and not stats.f_ffree else ""

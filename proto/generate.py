@@ -31,7 +31,9 @@ def generate(package: Path = HERE) -> None:
     wanted = [package / "v1" / (source.stem + ending) for source in sources for ending in endings]
     newest_source = max(source.stat().st_mtime for source in [*sources, Path(__file__)])
     # A copy in a build may have been made by other tools, however new it is.
-    if package != HERE or not all(made.exists() and made.stat().st_mtime >= newest_source for made in wanted):
+    if package != HERE or not all(
+        generated.exists() and generated.stat().st_mtime >= newest_source for generated in wanted
+    ):
         _run_protoc(sources, plugins, package / "v1")
 
 
@@ -47,7 +49,9 @@ def _write_version(file: Path) -> None:
 def _plugins_for_types() -> dict[str, str]:
     """Return mypy-protobuf's programs by their names for protoc; a node's environment has none."""
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", "")])
-    return {name: found for name in ("mypy", "mypy_grpc") if (found := shutil.which(f"protoc-gen-{name}", path=path))}
+    return {
+        name: program for name in ("mypy", "mypy_grpc") if (program := shutil.which(f"protoc-gen-{name}", path=path))
+    }
 
 
 def _run_protoc(sources: list[Path], plugins: dict[str, str], out: Path) -> None:
@@ -66,10 +70,10 @@ def _run_protoc(sources: list[Path], plugins: dict[str, str], out: Path) -> None
     )
     if status != 0:
         raise RuntimeError(f"protoc exited with {status}; see its message above")
-    for made in [*out.glob("*_pb2*.py"), *out.glob("*_pb2*.pyi")]:
-        text = made.read_text()
+    for generated in [*out.glob("*_pb2*.py"), *out.glob("*_pb2*.pyi")]:
+        text = generated.read_text()
         text = _PLAIN_IMPORT.sub(lambda m: f"from pyswarm.proto.v1 import {m[1]}{m[2] or ''}", text)
-        made.write_text(text)
+        generated.write_text(text)
 
 
 if __name__ == "__main__":

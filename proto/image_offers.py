@@ -42,7 +42,7 @@ class ImageOffers:
         request = pb.PushClusterImageRequest(name=name, offer=offer, node_id=self._node_id, only_for_all=only_for_all)
         return await self._cluster.PushClusterImage(request)
 
-    async def look(self, name: str) -> tuple[pb.KeptImage | None, pb.ImageOffer | None]:
+    async def lookup(self, name: str) -> tuple[pb.KeptImage | None, pb.ImageOffer | None]:
         """Return the cluster's image of this name, and this node's if it did not come from a registry."""
         kept = offer = None
         # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
@@ -56,34 +56,34 @@ class ImageOffers:
     async def resolve(
         self,
         name: str,
-        found: tuple[pb.KeptImage | None, pb.ImageOffer | None],
+        lookup_result: tuple[pb.KeptImage | None, pb.ImageOffer | None],
         ask_registry: Callable[[], Awaitable[str | SwarmError]],
         *,
-        only_looks: bool = False,
+        dry_run: bool = False,
     ) -> Resolved:
         """Resolve a name, given the result of `lookup`. `ask_registry` returns the name with its digest."""
-        kept, offer = found
+        kept, offer = lookup_result
         if kept is not None:
             if offer is None or kept.reference.endswith(offer.digest) or offer.tagged_at <= kept.pushed_at:
                 return Resolved(kept.reference, f"{name} is the image that the cluster keeps: no registry is asked.")
-            otherwise: str | SwarmError = kept.reference
-            why = f"This node has a newer {name} than the cluster"
+            fallback: str | SwarmError = kept.reference
+            reason = f"This node has a newer {name} than the cluster"
         else:
-            otherwise = await ask_registry()
-            if isinstance(otherwise, str) or offer is None:
-                return Resolved(otherwise)
-            why = f"This node has {name}, and no registry gives it"
+            fallback = await ask_registry()
+            if isinstance(fallback, str) or offer is None:
+                return Resolved(fallback)
+            reason = f"This node has {name}, and no registry gives it"
         try:
-            if only_looks:
+            if dry_run:
                 _check(offer)
-                return Resolved(pinned(name, offer.digest), f"{why}: the cluster would keep it.")
+                return Resolved(pinned(name, offer.digest), f"{reason}: the cluster would keep it.")
             pushed = await self._push(name, offer, only_for_all=True)
         except SwarmError as error:
             return Resolved(
-                otherwise, f"{why}, but it is not handed to the others: {error.message}. {error.remedy}".strip()
+                fallback, f"{reason}, but it is not handed to the others: {error.message}. {error.remedy}".strip()
             )
-        keepers = ", ".join(keeper.name for keeper in pushed.keepers)
-        return Resolved(pushed.reference, f"{why}: the cluster keeps it from now on, on {keepers}.")
+        holders = ", ".join(keeper.name for keeper in pushed.keepers)
+        return Resolved(pushed.reference, f"{reason}: the cluster keeps it from now on, on {holders}.")
 
 
 def _check(offer: pb.ImageOffer) -> None:

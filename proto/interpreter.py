@@ -10,7 +10,7 @@ _NEEDED = ((os, "pidfd_open"), (os, "memfd_create"), (signal, "pidfd_send_signal
 """Python leaves them out when it is built with the headers of an old Linux, as conda's is."""
 
 
-def must_be_fit_for_a_node() -> None:
+def check_interpreter() -> None:
     if lacking := [f"{module.__name__}.{name}" for module, name in _NEEDED if not hasattr(module, name)]:
         raise FailedPrecondition(
             f"{sys.executable} was built without {', '.join(lacking)}, so it cannot run containers",

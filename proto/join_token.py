@@ -46,9 +46,9 @@ def make_join_token(root_pem: str, secret: bytes) -> str:
 
 def parse_join_token(text: str) -> JoinToken:
     """Return the parts of a token. Raises JoinTokenInvalid with the reason, without quoting the token."""
-    found = _FORM.fullmatch(text.strip())
-    if found is not None:
-        return JoinToken(found[1], found[2])
+    match = _FORM.fullmatch(text.strip())
+    if match is not None:
+        return JoinToken(match[1], match[2])
     if not text.startswith("SWMTKN-"):
         raise JoinTokenInvalid("this is not a join token: it does not begin with SWMTKN-")
     if not text.startswith("SWMTKN-1-"):

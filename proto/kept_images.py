@@ -14,14 +14,14 @@ def read_kept_images(file: Path) -> dict[str, str]:
     A damaged or missing file counts as empty: the managers send the list again.
     """
     try:
-        found = json.loads(file.read_text())
+        stored = json.loads(file.read_text())
     except (FileNotFoundError, ValueError):
         return {}
-    return {str(image): str(why) for image, why in found.items()} if isinstance(found, dict) else {}
+    return {str(image): str(why) for image, why in stored.items()} if isinstance(stored, dict) else {}
 
 
 def write_kept_images(file: Path, kept: Mapping[str, str]) -> None:
     """Replace the file atomically. No fsync: tasks would wait for it, and each session resends the whole list."""
-    aside = file.with_suffix(".new")
-    aside.write_text(json.dumps(dict(kept), sort_keys=True))
-    aside.replace(file)
+    temporary = file.with_suffix(".new")
+    temporary.write_text(json.dumps(dict(kept), sort_keys=True))
+    temporary.replace(file)

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 
-def hold(path: Path) -> bool:
+def try_lock(path: Path) -> bool:
     """Take the lock `path` for the rest of this process's lifetime. Return False if another process holds it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -34,16 +34,16 @@ def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn
         options = _options(sys.stdin.read())
         if makes_a_node:
             check_settings(paths)
-        answer = {"ok": True, **work(paths, options)}
+        response = {"ok": True, **work(paths, options)}
     except SwarmError as error:
-        answer = _refusal(error)
+        response = _error_response(error)
     except OSError as error:
-        answer = _refusal(_unwritten(error, paths))
+        response = _error_response(_write_error(error, paths))
     except Exception as error:  # noqa: BLE001 - told to whoever asked, with its traceback on standard error
         traceback.print_exc()
-        answer = _refusal(Internal(f"{type(error).__name__}: {error}"))
-    print(json.dumps(answer))
-    sys.exit(0 if answer["ok"] else 1)
+        response = _error_response(Internal(f"{type(error).__name__}: {error}"))
+    print(json.dumps(response))
+    sys.exit(0 if response["ok"] else 1)
 
 
 def _options(text: str) -> dict[str, Any]:
@@ -56,7 +56,7 @@ def _options(text: str) -> dict[str, Any]:
     return options
 
 
-def _unwritten(error: OSError, paths: NodePaths) -> SwarmError:
+def _write_error(error: OSError, paths: NodePaths) -> SwarmError:
     is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     return ResourceExhausted(
         f"the node's files cannot be written: {error.filename or paths.state}: {error.strerror or error}",
@@ -64,5 +64,5 @@ def _unwritten(error: OSError, paths: NodePaths) -> SwarmError:
     )
 
 
-def _refusal(error: SwarmError) -> dict[str, Any]:
+def _error_response(error: SwarmError) -> dict[str, Any]:
     return {"ok": False, "code": error.code, "message": error.message, "remedy": error.remedy}

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 
-async def in_own_task(do: Callable[[], Awaitable[None]], *, name: str) -> None:
+async def run_in_dedicated_task(do: Callable[[], Awaitable[None]], *, name: str) -> None:
     """Raise what `do` raises. Cancelling the caller is never lost; a cancellation from inside `do` ends only `do`.
 
     Before Python 3.13, a task group that fails drops a cancellation that arrives at the same time. A loop that catches

@@ -9,16 +9,16 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-async def in_own_thread(do: Callable[[], T], *, name: str) -> T:
+async def run_in_dedicated_thread(do: Callable[[], T], *, name: str) -> T:
     """Return the result of `do`. It neither occupies a shared thread pool nor delays the daemon's exit."""
-    ended: Future[T] = Future()
-    ended.set_running_or_notify_cancel()
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
 
     def work() -> None:
         try:
-            ended.set_result(do())
+            future.set_result(do())
         except BaseException as raised:  # noqa: BLE001 - it is raised again by who waits
-            ended.set_exception(raised)
+            future.set_exception(raised)
 
     threading.Thread(target=work, name=name, daemon=True).start()
-    return await asyncio.wrap_future(ended)
+    return await asyncio.wrap_future(future)

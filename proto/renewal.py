@@ -27,7 +27,7 @@ BACKOFF = Backoff(first_seconds=5.0, cap_seconds=3600.0)
 LATE_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=10.0)
 """Used once the certificate has expired: nothing works until it is renewed, and the managers may return at any time."""
 
-LOOK_SECONDS = 5.0
+CHECK_SECONDS = 5.0
 """Longest sleep: timers notice neither a clock that is set nor a machine that is suspended."""
 
 PREMATURE_SECONDS = 30.0
@@ -35,13 +35,13 @@ PREMATURE_SECONDS = 30.0
 renewed. Not at once: a machine that has just booted may not know the time yet."""
 
 
-def renewal_moment(certificate: x509.Certificate, part: float) -> float:
+def renewal_time(certificate: x509.Certificate, part: float) -> float:
     """Return the time (seconds since the epoch) at which the fraction `part` of a certificate's validity is over."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     return begin + (end - begin) * part
 
 
-async def keep_renewed(
+async def run_renewal(
     certificate: Callable[[], bytes],
     renew: Callable[[], Awaitable[object]],
     *,
@@ -56,16 +56,16 @@ async def keep_renewed(
         renew: replaces it. Raises SwarmError if it must be retried.
         at_once: set to force a renewal now.
     """
-    told = at_once or asyncio.Event()
+    forced = at_once or asyncio.Event()
     while True:
         schedule = _Schedule(certificate, entropy.uniform(EARLIEST, LATEST), clock)
-        while not told.is_set() and not schedule.is_due():
+        while not forced.is_set() and not schedule.is_due():
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_SECONDS):
-                    await told.wait()
-        is_forced = told.is_set()
-        told.clear()
-        await _until_done(schedule, renew, is_forced=is_forced, entropy=entropy)
+                async with asyncio.timeout(CHECK_SECONDS):
+                    await forced.wait()
+        is_forced = forced.is_set()
+        forced.clear()
+        await _renew_with_retries(schedule, renew, is_forced=is_forced, entropy=entropy)
 
 
 class _Schedule:
@@ -83,18 +83,18 @@ class _Schedule:
 
     def is_due(self) -> bool:
         now, monotonic = self._clock.now(), self._clock.monotonic()
-        if now >= renewal_moment(self._certificate, 0.0):
+        if now >= renewal_time(self._certificate, 0.0):
             self._premature_since = None
-            return now >= renewal_moment(self._certificate, self._part)
+            return now >= renewal_time(self._certificate, self._part)
         if self._premature_since is None:
             self._premature_since = monotonic
         return monotonic - self._premature_since >= PREMATURE_SECONDS
 
     def is_valid(self) -> bool:
-        return renewal_moment(self._certificate, 0.0) <= self._clock.now() <= renewal_moment(self._certificate, 1.0)
+        return renewal_time(self._certificate, 0.0) <= self._clock.now() <= renewal_time(self._certificate, 1.0)
 
 
-async def _until_done(
+async def _renew_with_retries(
     schedule: _Schedule, renew: Callable[[], Awaitable[object]], *, is_forced: bool, entropy: Entropy
 ) -> None:
     """Renew until the certificate is no longer due, which may also be because the clock was corrected."""
@@ -122,5 +122,5 @@ async def _pause(schedule: _Schedule, seconds: float) -> None:
     """Sleep for `seconds`, or until the certificate's due or valid state changes."""
     before = schedule.is_due(), schedule.is_valid()
     while seconds > 0 and (schedule.is_due(), schedule.is_valid()) == before:
-        await asyncio.sleep(min(seconds, LOOK_SECONDS))
-        seconds -= LOOK_SECONDS
+        await asyncio.sleep(min(seconds, CHECK_SECONDS))
+        seconds -= CHECK_SECONDS

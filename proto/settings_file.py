@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.proto.codec.node_settings.read import Reading, complete, read_given, read_text
+from pyswarm.proto.codec.node_settings.read import ParsedConfig, complete, read_given, read_text
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.log import configure, get_logger
@@ -24,67 +24,67 @@ log = get_logger(__name__)
 REMEDY = "Correct the file, then restart pyswarmd: `pyswarmd --validate` checks it."
 
 
-def begin_with_settings(paths: NodePaths, *, component: str) -> NodeSettings:
+def load_startup_settings(paths: NodePaths, *, component: str) -> NodeSettings:
     """Return the settings for a starting daemon, configure logging from them, and log the file's errors."""
-    written = _written(paths.config_file)
-    kept = _kept(paths.settings_in_force)
-    reading = _chosen(written, kept)
+    written = _read_config(paths.config_file)
+    saved = _read_saved(paths.settings_in_force)
+    reading = _choose(written, saved)
     configure(component=component, level=reading.settings.log_level)
     for mistake in written.mistakes:
         log.error("config.toml has a mistake", file=paths.config_file, mistake=mistake, remedy=REMEDY)
-    if kept is None or reading.given != kept.given:
-        _keep(paths.settings_in_force, reading)
+    if saved is None or reading.given != saved.given:
+        _save(paths.settings_in_force, reading)
     return reading.settings
 
 
-def settings_to_begin_with(paths: NodePaths) -> NodeSettings:
+def peek_startup_settings(paths: NodePaths) -> NodeSettings:
     """Return the same settings as `load_startup_settings`, without logging or writing anything."""
-    return _chosen(_written(paths.config_file), _kept(paths.settings_in_force)).settings
+    return _choose(_read_config(paths.config_file), _read_saved(paths.settings_in_force)).settings
 
 
-def _chosen(written: Reading, kept: Reading | None) -> Reading:
-    return written if not written.mistakes or kept is None else kept
+def _choose(written: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
+    return written if not written.mistakes or saved is None else saved
 
 
 def check_settings(paths: NodePaths) -> None:
     """Raise InvalidArgument that names the file and all its mistakes."""
-    if mistakes := _written(paths.config_file).mistakes:
+    if mistakes := _read_config(paths.config_file).mistakes:
         raise InvalidArgument(f"{paths.config_file}: " + "\n".join(mistakes), remedy="Correct the file and try again.")
 
 
 @dataclass(frozen=True)
-class InForce:
+class SettingsInForce:
     """`settings` are by key, as written in the file. `warnings` report where the file differs from them."""
 
     settings: dict[str, object]
     warnings: tuple[str, ...] = ()
 
 
-def settings_in_force(paths: NodePaths) -> InForce:
+def settings_in_force(paths: NodePaths) -> SettingsInForce:
     """Return what this node's daemons were last started with."""
-    written, kept = _written(paths.config_file), _kept(paths.settings_in_force)
-    in_force = written if kept is None else kept
+    written, saved = _read_config(paths.config_file), _read_saved(paths.settings_in_force)
+    in_force = written if saved is None else saved
     if written.mistakes:
         wrong = (f"{paths.config_file}: {mistake}" for mistake in written.mistakes)
-        told: tuple[str, ...] = (*wrong, f"Until it is right, this node keeps the settings shown here. {REMEDY}")
+        warnings: tuple[str, ...] = (*wrong, f"Until it is right, this node keeps the settings shown here. {REMEDY}")
     elif written.settings != in_force.settings:
-        told = (f"{paths.config_file} has changed: restart pyswarmd to have it in force.",)
+        warnings = (f"{paths.config_file} has changed: restart pyswarmd to have it in force.",)
     else:
-        told = ()
-    return InForce(complete(in_force.given), told)
+        warnings = ()
+    return SettingsInForce(complete(in_force.given), warnings)
 
 
-def _written(file: Path) -> Reading:
+def _read_config(file: Path) -> ParsedConfig:
     try:
         return read_text(file.read_bytes())
     except FileNotFoundError:
         return read_given({})
     except OSError as error:
         reading = read_given({})
-        return Reading(reading.settings, reading.given, (f"it cannot be read: {error.strerror}",))
+        return ParsedConfig(reading.settings, reading.given, (f"it cannot be read: {error.strerror}",))
 
 
-def _kept(file: Path) -> Reading | None:
+def _read_saved(file: Path) -> ParsedConfig | None:
     """Return the settings last in force; None if no daemon of this version has run, or the file is damaged."""
     try:
         reading = read_given(json.loads(file.read_bytes()))
@@ -93,19 +93,19 @@ def _kept(file: Path) -> Reading | None:
     return reading
 
 
-def _keep(file: Path, reading: Reading) -> None:
+def _save(file: Path, reading: ParsedConfig) -> None:
     """Save the settings in force for the next start. A failure is only logged."""
-    aside = file.with_suffix(f".{os.getpid()}")
+    temporary = file.with_suffix(f".{os.getpid()}")
     try:
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with aside.open("w") as output:
+        with temporary.open("w") as output:
             json.dump(dict(reading.given), output, indent=1)
             output.flush()
             os.fsync(output.fileno())
-        aside.rename(file)
+        temporary.rename(file)
     except OSError as error:
         with suppress(OSError):
-            aside.unlink()
+            temporary.unlink()
         log.warning("failed to save the config.toml settings in force", file=file, reason=error)
 
 

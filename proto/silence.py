@@ -24,8 +24,8 @@ BEATS_PER_SECOND_MAX: Final = 250
 
 # -- detecting local stalls
 
-LOOK_SECONDS: Final = 0.1
-LATE_SECONDS: Final = 0.05
+STALL_CHECK_SECONDS: Final = 0.1
+STALL_SECONDS: Final = 0.05
 """Both sides count towards a timeout only the time in which they were running, and check that at the first interval. A
 timer that fires late by the second means that the process stalled: it was frozen, starved of CPU or busy. Messages sent
 meanwhile may be waiting unread.
@@ -46,8 +46,8 @@ def grace_seconds(period: float) -> float:
     It covers the period that was ending when a blip began, the blip, and the reconnect: one lost attempt, a backoff
     delay and a handshake.
     """
-    way_back = CONNECT_SECONDS + pauses(period).cap_seconds + HANDSHAKE_SECONDS
-    return period + max(BLIP_SECONDS, period / 2) + way_back
+    reconnect_seconds = CONNECT_SECONDS + reconnect_backoff(period).cap_seconds + HANDSHAKE_SECONDS
+    return period + max(BLIP_SECONDS, period / 2) + reconnect_seconds
 
 
 LATENESS_SECONDS_MAX: Final = 6.0
@@ -58,7 +58,7 @@ FIRST_SESSION_SECONDS: Final = 60.0
 cleans up the join when its daemons have been idle for this long.
 """
 
-COMING_UP_SECONDS_MAX: Final = 600.0
+STARTUP_SECONDS_MAX: Final = 600.0
 """How long pyswarmd waits for a daemon to start on a machine that stays busy."""
 
 RESTART_SECONDS: Final = 30.0
@@ -71,12 +71,12 @@ ANNOUNCEMENT_SECONDS: Final = 1.0
 """The timeout for that announcement. A longer wait would itself cause the gap that it is meant to excuse."""
 
 NEW_LEADER_SECONDS: Final = 2.0
-RETURNS_PER_SECOND: Final = 50
+RECONNECTS_PER_SECOND: Final = 50
 """After a leader change, nodes get this extra time, plus the time that the new leader needs to open all sessions at
 this minimum rate. It cannot distinguish dead nodes from queued ones.
 """
 
-OUTAGE_RETURN_SECONDS: Final = 60.0
+OUTAGE_RECONNECT_SECONDS: Final = 60.0
 """How long nodes that had no manager may take to reconnect once there is one.
 
 The manager's machine may have come back with another network card. A node's kernel keeps sending to the old MAC address
@@ -85,7 +85,7 @@ broadcasts (arp(7): `base_reachable_time`, `delay_first_probe_time`, `ucast_soli
 backoff delay may be in progress by then.
 """
 
-IN_LINE_SECONDS: Final = 2.0
+QUEUED_NOTICE_SECONDS: Final = 2.0
 """How often a node is notified that it is queued, while many nodes open sessions."""
 
 RELEASE_SECONDS: Final = 2.0
@@ -97,7 +97,7 @@ waits this long.
 # -- the agent's timeouts and retries
 
 
-def answer_seconds(period: float, unanswered: int) -> float:
+def heartbeat_timeout_seconds(period: float, unanswered: int) -> float:
     """Return how long a heartbeat may stay unanswered before another connection is tried.
 
     TCP's exponential retransmission alone would get through only seconds after a blip ends. But if heartbeats stay
@@ -117,7 +117,7 @@ def _prompt_seconds(period: float) -> float:
     return min(max(1.0, 2 * period), max(2.5, 0.4 * period))
 
 
-def pauses(period: float) -> Backoff:
+def reconnect_backoff(period: float) -> Backoff:
     """Return the backoff between attempts to open a session.
 
     In a small cluster the leader's timeout is little more than a blip, so agents retry quickly. A large cluster has a
@@ -126,10 +126,10 @@ def pauses(period: float) -> Backoff:
     return Backoff(first_seconds=0.1, cap_seconds=max(0.4, min(period, 2.0)))
 
 
-REFUSED_PAUSES: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
+REFUSED_BACKOFF: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """Between attempts of a node that the managers refuse, because it was removed."""
 
-DUPLICATE_PAUSES: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
+DUPLICATE_BACKOFF: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
 """Between attempts of a machine that runs a clone of another node's disk. They show the leader that it still exists."""
 
 CONNECT_SECONDS: Final = 0.2
@@ -158,7 +158,7 @@ def connect_seconds(last: float, *, silent_for: float, period: float | None) -> 
     return min(4 * last, longest, CONNECT_SECONDS_MAX)
 
 
-def greeting_seconds(last: float, period: float | None) -> float:
+def handshake_timeout_seconds(last: float, period: float | None) -> float:
     """Return the next timeout after a manager accepted the connection but did not complete the handshake.
 
     The manager is busy, and thousands of retrying nodes would waste its CPU on abandoned handshakes. In a small cluster
@@ -168,17 +168,17 @@ def greeting_seconds(last: float, period: float | None) -> float:
     return min(4 * last, 20.0 if period is None else min(max(2.0, period), 20.0))
 
 
-def opening_seconds(attempts_in_vain: int, period: float | None) -> float:
+def session_open_seconds(failed_attempts: int, period: float | None) -> float:
     """Return how long a manager may take to open a session, or to report that the node is queued.
 
     When all agents of a large cluster reconnect, the leader opens sessions at a limited rate, and retrying only loses
     the place in the queue. `period` is None until the cluster's period is known.
     """
-    most = 40.0 if period is None else min(max(1.5 * IN_LINE_SECONDS, 2 * period), 40.0)
-    return min(5.0 * 2.0 ** min(attempts_in_vain, 8), most)
+    most = 40.0 if period is None else min(max(1.5 * QUEUED_NOTICE_SECONDS, 2 * period), 40.0)
+    return min(5.0 * 2.0 ** min(failed_attempts, 8), most)
 
 
-def reopening_seconds(period: float) -> float:
+def session_reopen_seconds(period: float) -> float:
     """Return how long a manager whose session ended may take to open the next before another manager is tried.
 
     It may be cut off from the leader, whose timeout is short. In a large cluster the timeout is longer, and all agents
@@ -187,5 +187,5 @@ def reopening_seconds(period: float) -> float:
     return max(1.0, period)
 
 
-LINE_SILENT_SECONDS: Final = 5 * IN_LINE_SECONDS
+QUEUED_TIMEOUT_SECONDS: Final = 5 * QUEUED_NOTICE_SECONDS
 """The timeout for the next message after a manager has reported that the node is queued."""

@@ -10,38 +10,38 @@ from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 
-ANSWER_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """How often to check whether pyswarmd has been restarted."""
 
 
-async def tell_each_supervisor(socket: Path, tell: Callable[[], Awaitable[bool]]) -> None:
+async def notify_each_supervisor(socket: Path, notify: Callable[[], Awaitable[bool]]) -> None:
     """Call `notify` once for each new pyswarmd process, to resend state that pyswarmd holds only in memory.
 
     The call is retried until it returns True. Runs until cancelled.
     """
-    told: tuple[int, int] | None = None
+    notified: tuple[int, int] | None = None
     while True:
         # Read before notifying: if pyswarmd restarts meanwhile, the new process is notified next.
-        present = _identity(socket)
-        if present not in (None, told) and await tell():
-            told = present
-        await asyncio.sleep(LOOK_SECONDS)
+        current = _identity(socket)
+        if current not in (None, notified) and await notify():
+            notified = current
+        await asyncio.sleep(POLL_SECONDS)
 
 
 def _identity(socket: Path) -> tuple[int, int] | None:
     """Return a value that identifies this process's socket file, or None if there is none."""
     try:
-        found = socket.stat()
+        stat = socket.stat()
     except FileNotFoundError:
         return None
     # The inode number alone may be reused for the next file.
-    return found.st_ino, found.st_ctime_ns
+    return stat.st_ino, stat.st_ctime_ns
 
 
-async def tell_supervisor(
-    socket: Path, request: dict[str, Any], *, seconds: float = ANSWER_SECONDS
+async def notify_supervisor(
+    socket: Path, request: dict[str, Any], *, seconds: float = TIMEOUT_SECONDS
 ) -> dict[str, Any] | None:
     """Send a request and return the final answer; None (and a warning) when pyswarmd does not answer in time."""
     try:
@@ -59,9 +59,9 @@ async def request_supervisor(socket: Path, request: dict[str, Any], *, seconds: 
             writer.write(json.dumps(request).encode() + b"\n")
             await writer.drain()
             while line := await reader.readline():
-                answer: dict[str, Any] = json.loads(line)
-                if "ok" in answer:
-                    return answer
+                response: dict[str, Any] = json.loads(line)
+                if "ok" in response:
+                    return response
         finally:
             writer.close()
     return None

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import layers_pb2 as pb
 
-GOOD_FOR_SECONDS: Final = 3600
-FORGIVEN_SECONDS: Final = 300
+VALIDITY_SECONDS: Final = 3600
+CLOCK_SKEW_SECONDS: Final = 300
 """The tolerated difference between the clocks of managers and nodes."""
 
 _PURPOSE: Final = "pyswarm image ticket 1"
@@ -24,7 +24,7 @@ _PURPOSE: Final = "pyswarm image ticket 1"
 
 
 def make_ticket(root_key: ec.EllipticCurvePrivateKey, digest: str, node_id: str, *, now: float) -> pb.Ticket:
-    ticket = pb.Ticket(digest=digest, node_id=node_id, until=int(now) + GOOD_FOR_SECONDS)
+    ticket = pb.Ticket(digest=digest, node_id=node_id, until=int(now) + VALIDITY_SECONDS)
     ticket.signature = root_key.sign(_signed(ticket), ec.ECDSA(hashes.SHA256()))
     return ticket
 
@@ -40,7 +40,7 @@ def check_ticket(ticket: pb.Ticket, root_pem: bytes, *, digest: str, node_id: st
         raise PermissionDenied("the ticket is for another node", remedy=remedy)
     if ticket.digest != digest:
         raise PermissionDenied("the ticket is for another image", remedy=remedy)
-    if not -FORGIVEN_SECONDS <= ticket.until - now <= GOOD_FOR_SECONDS + FORGIVEN_SECONDS:
+    if not -CLOCK_SKEW_SECONDS <= ticket.until - now <= VALIDITY_SECONDS + CLOCK_SKEW_SECONDS:
         raise PermissionDenied(
             "the ticket is for another hour", remedy="Compare the clocks of this node and the managers."
         )

@@ -15,7 +15,7 @@ import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imp
 from pyswarm.proto.timeouts import repair_timeouts
 
 if TYPE_CHECKING:
-    from lib.own_node import OwnNode
+    from lib.own_node import StandaloneNode
 
 repair_timeouts()
 
@@ -28,7 +28,7 @@ SETTLE_SECONDS = 10.0
 
 
 @pytest.fixture(scope="session")
-def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[OwnNode]":
+def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[StandaloneNode]":
     """A real node without a cluster, for tests marked `kernel`. Each test removes what it creates there."""
     from lib.own_node import own_node
 
@@ -75,7 +75,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if item.get_closest_marker("kernel") or item.get_closest_marker("e2e"):
                 item.add_marker(pytest.mark.skip(reason="needs root: makes namespaces, mounts and cgroups"))
     if _is_worker(config):
-        items.sort(key=_turn)
+        items.sort(key=_priority)
         for item in items:
             item.add_marker(pytest.mark.xdist_group(_group(item)))
 
@@ -84,7 +84,7 @@ _IN_TURN = ("e2e", "kernel")
 """Tests with one of these marks run serially in one process. They take longest, so they start first."""
 
 
-def _turn(item: pytest.Item) -> int:
+def _priority(item: pytest.Item) -> int:
     kinds = [*(item.get_closest_marker(name) is not None for name in _IN_TURN), "/sim/" in str(item.path), True]
     return kinds.index(True)
 
@@ -113,8 +113,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     while (left := leaks(before, census())) and time.monotonic() < deadline:
         time.sleep(0.2)
     if left:
-        told = "the test run left behind:\n  " + "\n  ".join(left)
-        place = ("tests/conftest.py", None, "the machine")
-        report = pytest.TestReport("tests", place, {}, "failed", told, "teardown")
+        message = "the test run left behind:\n  " + "\n  ".join(left)
+        location = ("tests/conftest.py", None, "the machine")
+        report = pytest.TestReport("tests", location, {}, "failed", message, "teardown")
         session.config.hook.pytest_runtest_logreport(report=report)
         session.exitstatus = pytest.ExitCode.TESTS_FAILED

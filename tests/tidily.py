@@ -40,7 +40,7 @@ def run(command: list[str]) -> int:
     return status if status >= 0 else 128 - status
 
 
-def end_orphans() -> None:
+def kill_orphans() -> None:
     """Kill all orphans; their children become ours in turn. A process in a frozen cgroup only exits once thawed."""
     while orphans := Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
         for pid in orphans:
@@ -74,7 +74,7 @@ def main() -> int:
     fcntl.flock(lock, fcntl.LOCK_SH)
     mounts, cgroups = leaks.mounts(), leaks.cgroups()
     status = run(sys.argv[1:])
-    end_orphans()
+    kill_orphans()
     # Mounts and cgroups have no recorded owner, so leave them alone while another run is active.
     with suppress(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

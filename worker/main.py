@@ -20,20 +20,20 @@ import uvloop
 from pyswarm.proto import log as logging
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.free_memory import give_back_at_rest
+from pyswarm.proto.free_memory import trim_heap_when_idle
 from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
-from pyswarm.proto.settings_file import begin_with_settings
-from pyswarm.proto.supervisor_client import tell_supervisor
+from pyswarm.proto.settings_file import load_startup_settings
+from pyswarm.proto.supervisor_client import notify_supervisor
 from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.local.part import LocalPart
+from pyswarm.worker.local.part import StandaloneSubsystem
 from pyswarm.worker.network.nft import trim_heap
 from pyswarm.worker.runtime.client import RuntimeClient
 
 if TYPE_CHECKING:
-    from pyswarm.worker.member import MemberPart
+    from pyswarm.worker.member import ClusterMember
 
 log = logging.get_logger(__name__)
 
@@ -48,7 +48,7 @@ class _Ended(Exception):
 class WorkerDaemon:
     def __init__(self, paths: NodePaths, settings: NodeSettings, runtime: RuntimeClient) -> None:
         self._paths, self._settings, self._runtime = paths, settings, runtime
-        self._member: tuple[MemberPart, asyncio.Task[None]] | None = None
+        self._member: tuple[ClusterMember, asyncio.Task[None]] | None = None
         self._signals: set[signal.Signals] = set()
         self._is_signalled = asyncio.Event()
 
@@ -56,16 +56,18 @@ class WorkerDaemon:
         """Run until a signal requests an exit."""
         # Install the handlers before reading the record: pyswarmd writes it first and signals afterwards.
         for number in SIGNALS:
-            asyncio.get_running_loop().add_signal_handler(number, self._note, number)
+            asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
         node = read_node_record(self._paths.node_file)
-        local: LocalPart | None = None
+        local: StandaloneSubsystem | None = None
         try:
             async with asyncio.TaskGroup() as tasks:
-                local = LocalPart(self._paths, self._settings, self._runtime, tasks, is_in_cluster=node is not None)
+                local = StandaloneSubsystem(
+                    self._paths, self._settings, self._runtime, tasks, is_in_cluster=node is not None
+                )
                 tasks.create_task(local.run(), name="local")
-                tasks.create_task(give_back_at_rest(trim_heap), name="memory")
-                await self._take_up(node, local, tasks)
-                while await self._obey(await self._next_signal(), local, tasks):
+                tasks.create_task(trim_heap_when_idle(trim_heap), name="memory")
+                await self._start_member(node, local, tasks)
+                while await self._handle_signal(await self._next_signal(), local, tasks):
                     pass
                 raise _Ended
         except* _Ended:
@@ -74,7 +76,7 @@ class WorkerDaemon:
             if local is not None:
                 await local.networks.close()
 
-    def _note(self, number: signal.Signals) -> None:
+    def _on_signal(self, number: signal.Signals) -> None:
         self._signals.add(number)
         self._is_signalled.set()
 
@@ -86,19 +88,21 @@ class WorkerDaemon:
         self._signals.remove(number)
         return number
 
-    async def _obey(self, number: signal.Signals, local: LocalPart, tasks: asyncio.TaskGroup) -> bool:
+    async def _handle_signal(
+        self, number: signal.Signals, local: StandaloneSubsystem, tasks: asyncio.TaskGroup
+    ) -> bool:
         """Handle a signal; return whether the daemon keeps running."""
         if number is signal.SIGWINCH:
-            if self._member is None and begin_with_settings(self._paths, component="worker") != self._settings:
+            if self._member is None and load_startup_settings(self._paths, component="worker") != self._settings:
                 log.info("config.toml has changed: restarting")
                 return False
-            await self._take_up(read_node_record(self._paths.node_file), local, tasks)
+            await self._start_member(read_node_record(self._paths.node_file), local, tasks)
             return True
         if number is signal.SIGUSR1:
             await self._leave(local)
-            answer = await tell_supervisor(self._paths.supervisor_socket, {"op": "left"})
+            response = await notify_supervisor(self._paths.supervisor_socket, {"op": "left"})
             # A pyswarmd of release 7de8cba does not know this operation, and waits for the worker to exit.
-            return answer is not None and answer["ok"]
+            return response is not None and response["ok"]
         if number is signal.SIGUSR2:
             async with asyncio.TaskGroup() as group:
                 group.create_task(local.end_containers(), name="end-own")
@@ -108,16 +112,18 @@ class WorkerDaemon:
             await self._member[0].pause()
         return False
 
-    async def _take_up(self, node: NodeRecord | None, local: LocalPart, tasks: asyncio.TaskGroup) -> None:
+    async def _start_member(
+        self, node: NodeRecord | None, local: StandaloneSubsystem, tasks: asyncio.TaskGroup
+    ) -> None:
         if node is not None and self._member is None:
             # Imported lazily to save memory on a node that is in no cluster.
-            from pyswarm.worker.member import take_up
+            from pyswarm.worker.member import create_member
 
-            member = await take_up(self._paths, node, self._settings, self._runtime, local.networks)
+            member = await create_member(self._paths, node, self._settings, self._runtime, local.networks)
             gc.freeze()
             self._member = (member, tasks.create_task(member.run(), name="member"))
 
-    async def _leave(self, local: LocalPart) -> None:
+    async def _leave(self, local: StandaloneSubsystem) -> None:
         # A pending SIGWINCH refers to the cluster that is being left.
         self._signals.discard(signal.SIGWINCH)
         if self._member is not None:
@@ -126,7 +132,7 @@ class WorkerDaemon:
             running.cancel()
             await asyncio.wait({running})
             self._member = None
-            await local.networks.give_up()
+            await local.networks.leave_cluster()
             gc.unfreeze()
 
 
@@ -144,7 +150,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="the worker daemon; pyswarmd starts it on every node")
     parser.add_argument("--root", default=None, help="where state and sockets live (PYSWARM_ROOT, /)")
     paths = NodePaths.from_environment(parser.parse_args().root)
-    settings = begin_with_settings(paths, component="worker")
+    settings = load_startup_settings(paths, component="worker")
     gc.freeze()
     repair_timeouts()
     failure: BaseException | None = None

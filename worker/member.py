@@ -22,7 +22,7 @@ from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.rpc.tls import channel_credentials
-from pyswarm.proto.supervisor_client import tell_supervisor
+from pyswarm.proto.supervisor_client import notify_supervisor
 from pyswarm.proto.v1 import dispatcher_pb2, raft_pb2, raft_pb2_grpc
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.contact import Contact
@@ -31,13 +31,13 @@ from pyswarm.worker.agent.describe import declared_in, describe_node
 from pyswarm.worker.agent.journal import Journal
 from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.reporter import Reporter
-from pyswarm.worker.agent.role import NodeRole, RoleStanding
+from pyswarm.worker.agent.role import NodeRole, RoleState
 from pyswarm.worker.agent.session import Sessions
 from pyswarm.worker.conditions.exits import report_exits
 from pyswarm.worker.conditions.monitor import ConditionMonitor
 from pyswarm.worker.conditions.probes import NodeProbes
-from pyswarm.worker.layers.part import LayersPart, keep_image
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.layers.part import ImageDistribution, hold_image
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.path.describe import data_path_of
 from pyswarm.worker.runtime.client import RuntimeClient
@@ -50,23 +50,23 @@ LEAVE_GROUP_SECONDS = 15.0
 """How long a leaving manager tries to get removed from the Raft group."""
 
 
-async def take_up(
-    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: OwnNetworks
-) -> "MemberPart":
+async def create_member(
+    paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: StandaloneNetworks
+) -> "ClusterMember":
     """Return this node's cluster components, ready to run."""
-    data_path = _look_at_data_path(paths, node)
+    data_path = _detect_data_path(paths, node)
     pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
-    network = await networks.take_up(data_path, pool)
-    return MemberPart(paths, node, settings, runtime=runtime, data_path=data_path, pool=pool, network=network)
+    network = await networks.enter_cluster(data_path, pool)
+    return ClusterMember(paths, node, settings, runtime=runtime, data_path=data_path, pool=pool, network=network)
 
 
-def _look_at_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
+def _detect_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
     # A route to a local address has that address as its source; the advertised one may be a router's, though.
     towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
     return data_path_of(paths, address=node.data_path_addr, towards=towards)
 
 
-class MemberPart:
+class ClusterMember:
     """Closes `pool` when it ends. `runtime` and `network` outlive it."""
 
     def __init__(
@@ -86,8 +86,8 @@ class MemberPart:
         self._declared = declared._replace(engine_labels={**dict(node.labels), **declared.engine_labels})
         self._data_path = data_path
         self._role = NodeRole(
-            RoleStanding(Role.MANAGER if node.is_manager else Role.WORKER, node.promotions),
-            settle=self._settle,
+            RoleState(Role.MANAGER if node.is_manager else Role.WORKER, node.promotions),
+            settle=self._apply_role,
             entropy=SYSTEM_ENTROPY,
         )
         self._pool = pool
@@ -96,7 +96,7 @@ class MemberPart:
         self._network = network
         self._reporter = Reporter()
         self._journal = Journal(paths.worker / "tasks")
-        self._layers = LayersPart(paths, node, settings, runtime=runtime.channel)
+        self._layers = ImageDistribution(paths, node, settings, runtime=runtime.channel)
         self._agent = Agent(
             runtime=self._runtime,
             network=self._network,
@@ -132,23 +132,23 @@ class MemberPart:
             entropy=SYSTEM_ENTROPY,
             describe=self._describe,
             addr=node.advertise_addr,
-            on_message=self._told,
+            on_message=self._on_session_message,
             contact=self._contact,
             may_try=self._credentials.until_valid,
-            troubles=self._network.troubles,
+            troubles=self._network.problems,
             layers_port=self._layers.port,
             conditions=self._monitor.conditions,
             instance=Instance(paths),
         )
         self._logs = LogPublisher(pool=self._pool, runtime=self._runtime, has_contact=self._contact.is_made)
-        self._was_told = False
+        self._has_reported_session = False
 
     async def run(self) -> None:
         """Run until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._agent.run(), name="agent")
-                group.create_task(self._contact.run(self._tell_trouble), name="contact")
+                group.create_task(self._contact.run(self._report_problem), name="contact")
                 group.create_task(self._sessions.run(), name="sessions")
                 group.create_task(self._credentials.run(), name="credentials")
                 group.create_task(self._logs.run(), name="logs")
@@ -156,7 +156,7 @@ class MemberPart:
                 group.create_task(self._monitor.run(), name="conditions")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
                 group.create_task(exits, name="report-exits")
-                keep = partial(keep_image, have=self._agent.images.keep, pool=self._pool)
+                keep = partial(hold_image, ensure_image=self._agent.images.keep, pool=self._pool)
                 group.create_task(self._layers.run(keep), name="layers")
         finally:
             self._journal.close()
@@ -165,11 +165,11 @@ class MemberPart:
 
     async def leave(self) -> None:
         """Take this node out of its cluster as far as managers can be reached, and clean up here in any case."""
-        self._sessions.open_no_more()
-        await _if_possible(self._sessions.withdraw())
+        self._sessions.stop_reconnecting()
+        await _notify_best_effort(self._sessions.withdraw())
         if self._role.may_be_manager:
-            await _if_possible(self._leave_group())
-        await _if_possible(self._sessions.say_goodbye(for_good=True))
+            await _notify_best_effort(self._leave_group())
+        await _notify_best_effort(self._sessions.send_leave(for_good=True))
         await self._agent.remove_everything()
 
     async def end_tasks(self) -> None:
@@ -178,25 +178,25 @@ class MemberPart:
         The managers see a single event, the loss of the node, which is no task's fault. If the tasks were reported one
         by one, each would count as a restart, and some replacements would be scheduled on this node.
         """
-        self._reporter.fall_silent()
-        await _if_possible(self._sessions.withdraw())
+        self._reporter.mute()
+        await _notify_best_effort(self._sessions.withdraw())
         await self._agent.end_tasks()
-        self._sessions.open_no_more()
-        await _if_possible(self._sessions.say_goodbye(for_good=False))
+        self._sessions.stop_reconnecting()
+        await _notify_best_effort(self._sessions.send_leave(for_good=False))
 
     async def pause(self) -> None:
         """Notify the managers that this daemon is about to restart, so that they reschedule no task meanwhile."""
-        await _if_possible(self._sessions.announce_restart())
+        await _notify_best_effort(self._sessions.announce_restart())
 
     def _describe(self) -> NodeDescription:
         """Describe the node for a new session. If its address has changed, restart: the next worker moves
         the tunnels.
         """
-        now = _look_at_data_path(self._paths, self._node)
-        if now.address and (now.address, now.mtu) != (self._data_path.address, self._data_path.mtu):
-            log.warning("the node's data path has changed: restarting", address=now.address, mtu=now.mtu)
+        current = _detect_data_path(self._paths, self._node)
+        if current.address and (current.address, current.mtu) != (self._data_path.address, self._data_path.mtu):
+            log.warning("the node's data path has changed: restarting", address=current.address, mtu=current.mtu)
             signal.raise_signal(signal.SIGTERM)
-        return describe_node(self._declared, now if now.address else self._data_path)
+        return describe_node(self._declared, current if current.address else self._data_path)
 
     async def _leave_group(self) -> None:
         """Ask the local manager, which alone has a manager certificate. A locked manager does not respond."""
@@ -211,37 +211,37 @@ class MemberPart:
                     log.info("leaving the managers", reason=error.message)
                     await asyncio.sleep(0.5)
 
-    async def _told(self, message: dispatcher_pb2.SessionMessage) -> None:
+    async def _on_session_message(self, message: dispatcher_pb2.SessionMessage) -> None:
         """Handle a session message: the list of managers and this node's desired role."""
         addresses = [manager.addr for manager in message.managers]
         if addresses:
             self._pool.update(addresses)
             self._renewal_pool.update(addresses)
             stored = [{"node_id": m.node_id, "addr": m.addr} for m in message.managers]
-            await self._tell({"op": "managers", "managers": stored})
-        if not self._was_told:
-            self._was_told = True
-            await self._tell({"op": "session"})
+            await self._send_to_supervisor({"op": "managers", "managers": stored})
+        if not self._has_reported_session:
+            self._has_reported_session = True
+            await self._send_to_supervisor({"op": "session"})
         if message.desired_role:
-            self._role.want(RoleStanding(Role(message.desired_role), message.promotions))
+            self._role.want(RoleState(Role(message.desired_role), message.promotions))
 
-    async def _settle(self, standing: RoleStanding) -> bool:
+    async def _apply_role(self, state: RoleState) -> bool:
         """Have pyswarmd start the manager, which obtains its certificate, or stop it and remove the certificate."""
-        request = {"op": "role", "role": standing.role.name.lower(), "promotions": standing.promotions}
-        answer = await self._tell(request)
-        return answer is not None and answer["ok"]
+        request = {"op": "role", "role": state.role.name.lower(), "promotions": state.promotions}
+        response = await self._send_to_supervisor(request)
+        return response is not None and response["ok"]
 
-    async def _tell_trouble(self, trouble: SwarmError | None) -> None:
-        said = {"message": trouble.message, "remedy": trouble.remedy} if trouble is not None else {}
-        await self._tell({"op": "trouble", **said})
+    async def _report_problem(self, problem: SwarmError | None) -> None:
+        details = {"message": problem.message, "remedy": problem.remedy} if problem is not None else {}
+        await self._send_to_supervisor({"op": "trouble", **details})
 
-    async def _tell(self, request: dict[str, Any]) -> dict[str, Any] | None:
-        return await tell_supervisor(self._paths.supervisor_socket, request)
+    async def _send_to_supervisor(self, request: dict[str, Any]) -> dict[str, Any] | None:
+        return await notify_supervisor(self._paths.supervisor_socket, request)
 
 
-async def _if_possible(telling: Awaitable[None]) -> None:
+async def _notify_best_effort(notification: Awaitable[None]) -> None:
     """Notify the managers before shutting down; only log if they are unreachable."""
     try:
-        await telling
+        await notification
     except (SwarmError, TimeoutError) as error:
         log.warning("failed to notify the managers", reason=str(error))

@@ -22,11 +22,11 @@ import signal
 from pyswarm.proto import lock_file
 from pyswarm.proto import log as logging
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.interpreter import must_be_fit_for_a_node
+from pyswarm.proto.interpreter import check_interpreter
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
-from pyswarm.worker.supervisor.log_files import keep_logs_small
+from pyswarm.worker.supervisor.log_files import rotate_logs
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.server import SupervisorServer
 from pyswarm.worker.supervisor.systemd import Systemd
@@ -38,25 +38,25 @@ SOCKET_CHECK_SECONDS = 5.0
 
 async def supervise(paths: NodePaths) -> None:
     """Run until SIGTERM or SIGINT."""
-    told = asyncio.Event()
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, told.set)
+        asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)
     systemd = Systemd()
     membership = Membership(paths)
     server = SupervisorServer(paths.supervisor_socket, membership)
     await membership.resume()
     await server.start()
     log.info("supervising", root=str(paths.root))
-    systemd.tell("READY=1")
+    systemd.notify("READY=1")
     try:
         async with asyncio.TaskGroup() as group:
             alive = group.create_task(systemd.keep_alive(), name="watchdog")
-            logs = group.create_task(keep_logs_small(paths.logs), name="logs")
+            logs = group.create_task(rotate_logs(paths.logs), name="logs")
             checks = group.create_task(membership.daemons.watchdog.run(), name="liveness")
             sockets = group.create_task(_restore_sockets(server, membership.daemons.engine), name="sockets")
-            group.create_task(membership.daemons.engine.look(), name="engine")
-            await told.wait()
-            systemd.tell("STOPPING=1")
+            group.create_task(membership.daemons.engine.reload(), name="engine")
+            await stop_requested.wait()
+            systemd.notify("STOPPING=1")
             for task in (alive, logs, checks, sockets):
                 task.cancel()
     finally:
@@ -76,9 +76,9 @@ async def _restore_sockets(server: SupervisorServer, engine: EngineDaemon) -> No
         await engine.restore_sockets()
 
 
-def _only_one(paths: NodePaths) -> None:
+def _acquire_node_lock(paths: NodePaths) -> None:
     """Hold the node's lock until this process ends. Raises FailedPrecondition when another pyswarmd holds it."""
-    if not lock_file.hold(paths.run / "pyswarmd.lock"):
+    if not lock_file.try_lock(paths.run / "pyswarmd.lock"):
         raise FailedPrecondition(f"another pyswarmd already supervises {paths.root}")
 
 
@@ -98,8 +98,8 @@ def main() -> None:
     logging.configure(component="pyswarmd")
     paths = NodePaths.from_environment(arguments.root)
     try:
-        must_be_fit_for_a_node()
-        _only_one(paths)
+        check_interpreter()
+        _acquire_node_lock(paths)
         repair_timeouts()
         asyncio.run(supervise(paths))
     except SwarmError as error:

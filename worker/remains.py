@@ -13,7 +13,7 @@ from pyswarm.proto import one_shot
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import begin_with_settings
+from pyswarm.proto.settings_file import load_startup_settings
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.client import RuntimeClient
@@ -35,7 +35,7 @@ async def remove_remains(runtime: RuntimePort, network: Networks, secrets: Secre
 
 
 async def _remove(paths: NodePaths) -> dict[str, Any]:
-    settings = begin_with_settings(paths, component="remains")
+    settings = load_startup_settings(paths, component="remains")
     runtime, network = RuntimeClient(paths.runtime_socket), Networks(paths, settings, DataPath())
     try:
         return {"containers": await remove_remains(runtime, network, SecretFiles(paths.run / "secrets"))}

@@ -8,22 +8,22 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.conversation import Conversation, Question
+from pyswarm.agent_runtime.builder.conversation import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
-from pyswarm.agent_runtime.image.pull import first_of
+from pyswarm.agent_runtime.image.pull import first_error
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_task import in_own_task
+from pyswarm.proto.own_task import run_in_dedicated_task
 
 log = get_logger(__name__)
 
-_AT_ONCE = 16
-_PIECE_BYTES = 1 << 16
+_MAX_CONNECTIONS = 16
+_CHUNK_BYTES = 1 << 16
 
 
 @asynccontextmanager
 async def forwarded_agent(
-    talk: Conversation, agent: str, path: Path, owner: tuple[int, int], mode: int
+    session: BuildSession, agent: str, path: Path, owner: tuple[int, int], mode: int
 ) -> AsyncIterator[None]:
     with socket.socket(socket.AF_UNIX) as listener:
         with closing_descriptor(os.open(path.parent, DIRECTORY)) as folder:
@@ -36,43 +36,44 @@ async def forwarded_agent(
             async with asyncio.TaskGroup() as tasks:
                 # When all workers are busy, new connections wait in the listen backlog.
                 serving = [
-                    tasks.create_task(_serve(listener, talk, agent, turn)) for turn in [asyncio.Lock()] * _AT_ONCE
+                    tasks.create_task(_serve(listener, session, agent, accept_lock))
+                    for accept_lock in [asyncio.Lock()] * _MAX_CONNECTIONS
                 ]
                 yield
                 for task in serving:
                     task.cancel()
         except BaseExceptionGroup as failures:
-            raise first_of(failures) from None
+            raise first_error(failures) from None
 
 
-async def _serve(listener: socket.socket, talk: Conversation, agent: str, turn: asyncio.Lock) -> None:
+async def _serve(listener: socket.socket, session: BuildSession, agent: str, accept_lock: asyncio.Lock) -> None:
     while True:
-        async with turn:
+        async with accept_lock:
             connection, _ = await asyncio.get_running_loop().sock_accept(listener)
         try:
             with connection:
-                await in_own_task(partial(_forward, connection, talk, agent), name="ssh-agent")
+                await run_in_dedicated_task(partial(_forward, connection, session, agent), name="ssh-agent")
         except* (OSError, SwarmError) as failures:
             log.info("forwarded ssh agent connection failed", agent=agent, error=failures.exceptions[0])
 
 
-async def _forward(connection: socket.socket, talk: Conversation, agent: str) -> None:
-    async with talk.asking(ssh=agent) as question, asyncio.TaskGroup() as both:
+async def _forward(connection: socket.socket, session: BuildSession, agent: str) -> None:
+    async with session.open_request(ssh=agent) as question, asyncio.TaskGroup() as both:
         sending = both.create_task(_send(connection, question))
         await _receive(connection, question)
         sending.cancel()
 
 
-async def _send(connection: socket.socket, question: Question) -> None:
+async def _send(connection: socket.socket, question: ClientRequest) -> None:
     try:
-        while data := await asyncio.get_running_loop().sock_recv(connection, _PIECE_BYTES):
-            await question.ask(ssh_data=data)
+        while data := await asyncio.get_running_loop().sock_recv(connection, _CHUNK_BYTES):
+            await question.send(ssh_data=data)
     except ConnectionResetError:
         log.info("build step closed its ssh agent connection")
-    await question.ask(ssh_data=b"")
+    await question.send(ssh_data=b"")
 
 
-async def _receive(connection: socket.socket, question: Question) -> None:
+async def _receive(connection: socket.socket, question: ClientRequest) -> None:
     while True:
         answer = await question.answer(None)  # the agent may be idle for as long as the step runs
         await asyncio.get_running_loop().sock_sendall(connection, answer.data)

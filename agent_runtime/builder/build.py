@@ -10,26 +10,26 @@ from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.agent_runtime.builder.bases import Bases
-from pyswarm.agent_runtime.builder.conversation import Conversation, StepFailed, Told
-from pyswarm.agent_runtime.builder.doing import Doer
+from pyswarm.agent_runtime.builder.bases import BaseImages
+from pyswarm.agent_runtime.builder.conversation import BuildSession, StepFailed, StepProgress
+from pyswarm.agent_runtime.builder.doing import StepExecutor
 from pyswarm.agent_runtime.builder.files.sources import Sources
 from pyswarm.agent_runtime.builder.files.trees import Tree
-from pyswarm.agent_runtime.builder.folders import Folders
+from pyswarm.agent_runtime.builder.folders import BuildDirectories
 from pyswarm.agent_runtime.builder.layering import flattened
-from pyswarm.agent_runtime.builder.plan.documents import Made, after, image_config, made_of
+from pyswarm.agent_runtime.builder.plan.documents import ImageState, after_step, image_config, state_from_config
 from pyswarm.agent_runtime.builder.plan.request import options_of
 from pyswarm.agent_runtime.builder.plan.stages import plan
-from pyswarm.agent_runtime.builder.plan.steps import Origin, Plan, Stage, Step, Wish, reads_of
-from pyswarm.agent_runtime.builder.tools import Tools
+from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Origin, Plan, Stage, Step, reads_of
+from pyswarm.agent_runtime.builder.tools import BuildEnvironment
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.holds import Stack
 from pyswarm.agent_runtime.image.making import Hold, image_name
 from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
-from pyswarm.agent_runtime.image.pull import KeyedLocks, first_of
+from pyswarm.agent_runtime.image.pull import KeyedLocks, first_error
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.parts import Parts
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.parts import RuntimeComponents
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -42,138 +42,146 @@ class Builder:
     """What all builds of a daemon share."""
 
     store: ImageStore
-    parts: Parts
-    folders: Folders
-    turns: KeyedLocks = field(default_factory=KeyedLocks)
+    parts: RuntimeComponents
+    folders: BuildDirectories
+    step_locks: KeyedLocks = field(default_factory=KeyedLocks)
     planning: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def build(self, request: pb.BuildRequest, talk: Conversation) -> pb.BuildResult:
+    async def build(self, request: pb.BuildRequest, session: BuildSession) -> pb.BuildResult:
         """Raises SwarmError, OSError."""
         names = [image_name(tag) for tag in request.tags]
         options = options_of(request, this_architecture())
-        async with AsyncExitStack() as kept:
-            hold = await kept.enter_async_context(self.store.making.holding())
-            scratch = await kept.enter_async_context(self.folders.scratch())
-            sources = Sources(request, talk, self.store.web, self.folders, kept, scratch)
+        async with AsyncExitStack() as cleanup:
+            hold = await cleanup.enter_async_context(self.store.writer.hold_layers())
+            scratch = await cleanup.enter_async_context(self.folders.scratch())
+            sources = Sources(request, session, self.store.web, self.folders, cleanup, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
             dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
-            bases = Bases(self.store, talk, hold, pulls=request.pull)
+            bases = BaseImages(self.store, session, hold, pulls=request.pull)
             while True:
-                configs = {wish: each.config for wish, each in bases.images.items()}
+                configs = {base: each.config for base, each in bases.images.items()}
                 planned = await self._in_thread(partial(plan, dockerfile, options, configs))
                 if isinstance(planned, Plan):
                     break
                 await bases.get(planned.images)
             for warning in planned.warnings:
-                await talk.say(warning=warning)
+                await session.send(warning=warning)
             sources.needed = planned.needed
-            tools = partial(Tools, request, planned, talk, sources)
-            stages = _Stages(lambda tree: tools(tree, scratch, self.folders, self.store.making, self.parts), bases)
-            made = await stages.run(hold, self.turns)
+            tools = partial(BuildEnvironment, request, planned, session, sources)
+            stages = _Stages(lambda tree: tools(tree, scratch, self.folders, self.store.writer, self.parts), bases)
+            result = await stages.run(hold, self.step_locks)
             if request.exports_files:
-                await self._export(made.stack, talk, scratch)
+                await self._export(result.stack, session, scratch)
             if request.no_image:
                 return pb.BuildResult()
-            config = image_config([*planned.stages.values()][-1].document, made)
-            async with talk.step("exporting to image") as told:
-                image = await self.store.making.add(config, names, bases.blobs)
-                told.status(f"writing image {image.id} done")
+            config = image_config([*planned.stages.values()][-1].document, result)
+            async with session.step("exporting to image") as progress:
+                image = await self.store.writer.add(config, names, bases.blobs)
+                progress.status(f"writing image {image.id} done")
                 for name in names:
-                    told.status(f"naming to {name} done")
-                    self.parts.inventory.events.tell_of("image", "tag", image.id, {"name": name})
+                    progress.status(f"naming to {name} done")
+                    self.parts.inventory.events.emit_for("image", "tag", image.id, {"name": name})
             return pb.BuildResult(image_id=image.id, digest=image.digest, names=names)
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         """Parse or plan off the event loop, for one build at a time: more threads would only starve the loop."""
         async with self.planning:
-            return await to_its_end(work)
+            return await run_to_completion(work)
 
-    async def _export(self, stack: Stack, talk: Conversation, scratch: Path) -> None:
+    async def _export(self, stack: Stack, session: BuildSession, scratch: Path) -> None:
         async with (
-            talk.step("exporting to client"),
-            aclosing(flattened(self.store.making.directories(stack), scratch)) as pieces,
+            session.step("exporting to client"),
+            aclosing(flattened(self.store.writer.directories(stack), scratch)) as chunks,
         ):
-            async for piece in pieces:
-                await talk.say(exported=piece)
+            async for chunk in chunks:
+                await session.send(exported=chunk)
 
 
 class _Stages:
-    def __init__(self, tools: Callable[[Callable[[Origin], Awaitable[Tree]]], Tools], bases: Bases) -> None:
+    def __init__(
+        self, tools: Callable[[Callable[[Origin], Awaitable[Tree]]], BuildEnvironment], bases: BaseImages
+    ) -> None:
         self._tools = tools(self._tree)
         self._bases = bases
         self._stages = self._tools.plan.stages
-        self._made: dict[int, Made] = {}
-        self._are_made = {number: asyncio.Event() for number in self._stages}
+        self._results: dict[int, ImageState] = {}
+        self._finished = {number: asyncio.Event() for number in self._stages}
         self._positions = count(1)
         self._total = sum(bool(step.written) for stage in self._stages.values() for step in stage.steps)
 
-    async def run(self, hold: Hold, turns: KeyedLocks) -> Made:
+    async def run(self, hold: Hold, step_locks: KeyedLocks) -> ImageState:
         """Return the result of the target stage. The first step that fails cancels all others."""
-        doer = Doer(self._tools, hold, turns)
+        executor = StepExecutor(self._tools, hold, step_locks)
         try:
             async with asyncio.TaskGroup() as tasks:
                 for number, stage in self._stages.items():
-                    running = tasks.create_task(self._stage(number, stage, doer))
+                    running = tasks.create_task(self._stage(number, stage, executor))
                     if self._tools.request.one_at_a_time:
                         await running
         except BaseExceptionGroup as failures:
-            raise first_of(failures) from None
-        return self._made[[*self._stages][-1]]
+            raise first_error(failures) from None
+        return self._results[[*self._stages][-1]]
 
-    async def _result(self, number: int) -> Made:
-        await self._are_made[number].wait()
-        return self._made[number]
+    async def _result(self, number: int) -> ImageState:
+        await self._finished[number].wait()
+        return self._results[number]
 
     async def _tree(self, origin: Origin) -> Tree:
         if isinstance(origin, str):
             return await self._tools.sources.context(origin)
         stack = (await self._result(origin)).stack
-        return Tree(self._tools.making.directories(stack), "".join(chain_ids(stack)[-1:]) or "scratch", is_overlay=True)
+        return Tree(
+            self._tools.image_writer.directories(stack), "".join(chain_ids(stack)[-1:]) or "scratch", is_overlay=True
+        )
 
-    async def _stage(self, number: int, stage: Stage, doer: Doer) -> None:
-        made = Made()
-        if isinstance(stage.base, Wish):
-            made = made_of(self._bases.images[stage.base].config)
+    async def _stage(self, number: int, stage: Stage, executor: StepExecutor) -> None:
+        result = ImageState()
+        if isinstance(stage.base, BaseImageRef):
+            result = state_from_config(self._bases.images[stage.base].config)
         elif stage.base is not None:
-            made = await self._result(stage.base)
+            result = await self._result(stage.base)
         for step in stage.steps:
             # A step is not shown as running while it only waits for its files.
             for origin, _ in reads_of(step.action):
-                with _placed(step):
+                with _with_step_location(step):
                     await self._tree(origin)
             position = next(self._positions) if step.written else 0
-            about = {"instruction": step.written, "position": position, "instructions": self._total}
-            async with self._tools.talk.step(step.name, **about) as told:
-                with _placed(step, told):
-                    made = await self._step(step, stage, made, doer, told)
-                told.made = "".join(chain_ids(made.stack)[-1:])
-        self._made[number] = made
-        self._are_made[number].set()
+            details = {"instruction": step.written, "position": position, "instructions": self._total}
+            async with self._tools.session.step(step.name, **details) as progress:
+                with _with_step_location(step, progress):
+                    result = await self._step(step, stage, result, executor, progress)
+                progress.chain_id = "".join(chain_ids(result.stack)[-1:])
+        self._results[number] = result
+        self._finished[number].set()
 
-    async def _step(self, step: Step, stage: Stage, made: Made, doer: Doer, told: Told) -> Made:
+    async def _step(
+        self, step: Step, stage: Stage, result: ImageState, executor: StepExecutor, progress: StepProgress
+    ) -> ImageState:
         epoch = self._tools.plan.epoch
         if step.action is None:
-            return after(made, step, made.stack, epoch)
-        held = await doer.do(step.action, made.stack, told, description=step.written, is_cached=stage.is_cached)
-        return after(made, step, held.stack, held.created_at if epoch is None else epoch)
+            return after_step(result, step, result.stack, epoch)
+        cached = await executor.execute(
+            step.action, result.stack, progress, description=step.written, is_cached=stage.is_cached
+        )
+        return after_step(result, step, cached.stack, cached.created_at if epoch is None else epoch)
 
 
 @contextmanager
-def _placed(step: Step, told: Told | None = None) -> Iterator[None]:
+def _with_step_location(step: Step, progress: StepProgress | None = None) -> Iterator[None]:
     """Re-raise errors with the step's location in the Dockerfile."""
     try:
         yield
     except (SwarmError, OSError) as error:
-        cause = error if isinstance(error, SwarmError) else _of_the_disk(error)
-        if told is not None:
-            told.failure = cause.message
-        placed = type(cause)(step.place.show(cause.message), remedy=cause.remedy)
-        if isinstance(placed, StepFailed) and isinstance(cause, StepFailed):
-            placed.exit_code = cause.exit_code
-        raise placed from error
+        cause = error if isinstance(error, SwarmError) else _from_os_error(error)
+        if progress is not None:
+            progress.failure = cause.message
+        located = type(cause)(step.place.show(cause.message), remedy=cause.remedy)
+        if isinstance(located, StepFailed) and isinstance(cause, StepFailed):
+            located.exit_code = cause.exit_code
+        raise located from error
 
 
-def _of_the_disk(error: OSError) -> SwarmError:
+def _from_os_error(error: OSError) -> SwarmError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return disk_error(error, "the step's files")
     return FailedPrecondition(

@@ -9,11 +9,11 @@ from itertools import starmap
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.builder.folders import ID_LENGTH, Folders
-from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, collected, pruned
-from pyswarm.agent_runtime.image.making import Making
+from pyswarm.agent_runtime.builder.folders import ID_LENGTH, BuildDirectories
+from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, select_for_gc, select_for_prune
+from pyswarm.agent_runtime.image.making import ImageWriter
 from pyswarm.agent_runtime.image.manifest import chain_ids
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.v1 import build_pb2 as pb
 
@@ -21,21 +21,21 @@ _COLLECTION_SECONDS = 600.0
 """Minimum interval between two garbage collections."""
 
 
-class Cache:
-    def __init__(self, making: Making, folders: Folders, clock: Clock) -> None:
+class BuildCache:
+    def __init__(self, making: ImageWriter, folders: BuildDirectories, clock: Clock) -> None:
         self._making = making
         self._folders = folders
         self._clock = clock
         self._removing = asyncio.Lock()
         self._collected_at: float | None = None
 
-    async def listed(self) -> pb.BuildCache:
+    async def list_records(self) -> pb.BuildCache:
         return _message((await self._records())[0])
 
     async def prune(self, request: pb.PruneBuildCacheRequest) -> pb.BuildCache:
         now = self._clock.now()
 
-        def may_go(record: Record) -> bool:
+        def is_prunable(record: Record) -> bool:
             return (
                 (request.all or not record.is_shared)
                 and (not request.unused_seconds or now - record.used_at >= request.unused_seconds)
@@ -43,40 +43,40 @@ class Cache:
                 and (not request.kinds or record.kind in request.kinds)
             )
 
-        return _message(await self._remove(lambda records: pruned(records, may_go, request.keep_bytes)))
+        return _message(await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes)))
 
     async def collect(self) -> None:
         """Remove what exceeds the cache's limits, unless a collection ran recently."""
         if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _COLLECTION_SECONDS:
             self._collected_at = self._clock.monotonic()
             disk = os.statvfs(self._folders.scratches)
-            whole, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-            await self._remove(partial(collected, now=self._clock.now(), disk_bytes=whole, free_bytes=free))
+            total, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+            await self._remove(partial(select_for_gc, now=self._clock.now(), disk_bytes=total, free_bytes=free))
 
     async def _remove(self, choose: Callable[[Sequence[Record]], list[Record]]) -> list[Record]:
-        async with self._removing, AsyncExitStack() as kept:
+        async with self._removing, AsyncExitStack() as cleanup:
             records, keys = await self._records()
-            going = choose(records)
-            if folders := [record.id for record in going if record.kind != STEP]:
-                scratch = await kept.enter_async_context(self._folders.scratch())
+            to_remove = choose(records)
+            if folders := [record.id for record in to_remove if record.kind != STEP]:
+                scratch = await cleanup.enter_async_context(self._folders.scratch())
                 for name in folders:
                     self._folders.discard(name, scratch)
             for key in keys.get("", ()):
                 self._making.holds.remove(key)
-            for record in going:
+            for record in to_remove:
                 for key in keys.get(record.id, ()):
                     self._making.holds.remove(key)
             # This also collects the layers of interrupted builds and of steps that were run again.
             await self._making.collect()
-        return going
+        return to_remove
 
     async def _records(self) -> tuple[list[Record], dict[str, list[str]]]:
         """Return all records, and the steps' cache keys by record id. Unusable keys are listed under the empty id."""
-        known = self._making.known
-        shared = {chain for digest in known.references.digests() for chain in known.facts(digest).chains}
-        async with self._making.uncollected():
-            records, keys = await to_its_end(partial(self._read, shared), takes_long=True)
-        stacks = {stack for held in self._making.holds.passing.values() for stack in held}
+        known = self._making.catalogue
+        shared = {chain for digest in known.references.digests() for chain in known.info(digest).chains}
+        async with self._making.gc_paused():
+            records, keys = await run_to_completion(partial(self._read, shared), takes_long=True)
+        stacks = {stack for held in self._making.holds.active.values() for stack in held}
         in_use = {_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._folders.in_use.keys()
         return [replace(record, is_in_use=record.id in in_use) for record in records], keys
 

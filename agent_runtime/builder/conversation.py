@@ -21,64 +21,66 @@ class StepFailed(FailedPrecondition):
     exit_code = 0
 
 
-class Conversation:
+class BuildSession:
     def __init__(self, clock: Clock) -> None:
         self.outputs: asyncio.Queue[pb.BuildOutput | Exception] = asyncio.Queue(_WAITING_OUTPUTS)
         self.clock = clock
-        self.is_over = False
+        self.is_closed = False
         """The client has disconnected."""
         self._open: dict[int, asyncio.Queue[pb.BuildAnswer]] = {}
         self._questions = count(1)
         self._steps = count(1)
 
-    async def say(self, **output: Any) -> None:
-        if not self.is_over:
+    async def send(self, **output: Any) -> None:
+        if not self.is_closed:
             await self.outputs.put(pb.BuildOutput(**output))
 
-    async def hear(self, answer: pb.BuildAnswer) -> None:
+    async def deliver(self, answer: pb.BuildAnswer) -> None:
         """Pass an answer to the request that waits for it. Answers to closed requests are dropped."""
         if answer.number in self._open:
             await self._open[answer.number].put(answer)
 
     @asynccontextmanager
-    async def asking(self, **question: Any) -> AsyncIterator["Question"]:
+    async def open_request(self, **question: Any) -> AsyncIterator["ClientRequest"]:
         number = next(self._questions)
         answers = self._open[number] = asyncio.Queue(_WAITING_ANSWERS)
         try:
-            asked = Question(self, number, answers)
-            await asked.ask(**question)
-            yield asked
+            request = ClientRequest(self, number, answers)
+            await request.send(**question)
+            yield request
         finally:
             del self._open[number]
             while not answers.empty():
                 answers.get_nowait()
 
-    async def answer_to(self, **question: Any) -> pb.BuildAnswer:
-        async with self.asking(**question) as asked:
-            return await asked.answer()
+    async def request(self, **question: Any) -> pb.BuildAnswer:
+        async with self.open_request(**question) as request:
+            return await request.answer()
 
     @asynccontextmanager
-    async def step(self, name: str, **about: Any) -> AsyncIterator["Told"]:
+    async def step(self, name: str, **details: Any) -> AsyncIterator["StepProgress"]:
         """Report the start of a step and its outcome."""
-        told = Told(self, next(self._steps))
-        await told.tell(kind=pb.BuildNews.BEGUN, name=name, **about)
+        progress = StepProgress(self, next(self._steps))
+        await progress.report(kind=pb.BuildNews.BEGUN, name=name, **details)
         try:
-            yield told
+            yield progress
         except SwarmError as error:
             code = error.exit_code if isinstance(error, StepFailed) else 0
-            await told.tell(kind=pb.BuildNews.FAILED, text=told.failure or error.message, exit_code=code)
+            await progress.report(kind=pb.BuildNews.FAILED, text=progress.failure or error.message, exit_code=code)
             raise
-        await told.tell(kind=pb.BuildNews.CACHED if told.is_cached else pb.BuildNews.DONE, text=told.made)
+        await progress.report(
+            kind=pb.BuildNews.CACHED if progress.is_cached else pb.BuildNews.DONE, text=progress.chain_id
+        )
 
 
-class Question:
-    def __init__(self, talk: Conversation, number: int, answers: asyncio.Queue[pb.BuildAnswer]) -> None:
-        self._talk = talk
+class ClientRequest:
+    def __init__(self, session: BuildSession, number: int, answers: asyncio.Queue[pb.BuildAnswer]) -> None:
+        self._session = session
         self._number = number
         self._answers = answers
 
-    async def ask(self, **question: Any) -> None:
-        await self._talk.say(question=pb.BuildQuestion(number=self._number, **question))
+    async def send(self, **question: Any) -> None:
+        await self._session.send(question=pb.BuildQuestion(number=self._number, **question))
 
     async def answer(self, seconds: float | None = ANSWER_SECONDS) -> pb.BuildAnswer:
         """Raises FailedPrecondition if the client reports an error, and Unavailable if it does not answer in time."""
@@ -101,25 +103,25 @@ class Question:
             yield answer
 
 
-class Told:
+class StepProgress:
     """Progress reporter of a running step. `chain_id` identifies its result; `failure` is the error without its
     location.
     """
 
-    def __init__(self, talk: Conversation, number: int) -> None:
-        self._talk = talk
+    def __init__(self, session: BuildSession, number: int) -> None:
+        self._session = session
         self._number = number
         self.is_cached = False
-        self.made = ""
+        self.chain_id = ""
         self.failure = ""
 
-    def _news(self, **news: Any) -> pb.BuildNews:
-        return pb.BuildNews(step=self._number, at=self._talk.clock.now(), **news)
+    def _update(self, **fields: Any) -> pb.BuildNews:
+        return pb.BuildNews(step=self._number, at=self._session.clock.now(), **fields)
 
-    async def tell(self, **news: Any) -> None:
-        await self._talk.say(news=self._news(**news))
+    async def report(self, **fields: Any) -> None:
+        await self._session.send(news=self._update(**fields))
 
     def status(self, text: str) -> None:
         """Send a status line. It is dropped if the client is slow."""
         with suppress(asyncio.QueueFull):
-            self._talk.outputs.put_nowait(pb.BuildOutput(news=self._news(kind=pb.BuildNews.STATUS, text=text)))
+            self._session.outputs.put_nowait(pb.BuildOutput(news=self._update(kind=pb.BuildNews.STATUS, text=text)))

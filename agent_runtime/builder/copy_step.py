@@ -7,11 +7,11 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple
 
-from pyswarm.agent_runtime.builder.files.choosing import Chosen, choose, digest_of
+from pyswarm.agent_runtime.builder.files.choosing import Selection, digest_of, select_files
 from pyswarm.agent_runtime.builder.files.copying import copy, is_archive, make_folder, owner_of
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, closing_descriptor, opened, overlay
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Source
-from pyswarm.agent_runtime.builder.tools import Tools
+from pyswarm.agent_runtime.builder.tools import BuildEnvironment
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.extract import extract
 from pyswarm.agent_runtime.image.in_directory import opened_directory
@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.proto.errors import InvalidArgument
 
 
-class Read(NamedTuple):
+class ResolvedSource(NamedTuple):
     """A resolved source: a pattern in a file tree."""
 
     tree: Tree
@@ -28,39 +28,41 @@ class Read(NamedTuple):
     unpacks: bool = False
 
 
-async def reads_of(step: Copy, tools: Tools) -> list[Read]:
-    return [await _read(source, step, tools) for source in step.sources]
+async def resolve_sources(step: Copy, tools: BuildEnvironment) -> list[ResolvedSource]:
+    return [await _resolve_source(source, step, tools) for source in step.sources]
 
 
-async def _read(source: Source, step: Copy, tools: Tools) -> Read:
+async def _resolve_source(source: Source, step: Copy, tools: BuildEnvironment) -> ResolvedSource:
     if source.kind == "files":
-        return Read(await tools.tree(step.origin), source.value, step.unpacks is not False)
+        return ResolvedSource(await tools.tree(step.origin), source.value, step.unpacks is not False)
     if source.kind == "git":
         folder = await tools.sources.git(source.value, step.checksum, keeps_git=step.keeps_git)
-        return Read(Tree([str(folder)]), "/")
+        return ResolvedSource(Tree([str(folder)]), "/")
     if source.kind == "web":
-        return Read(Tree([str(await tools.sources.web(source.value, step.checksum))]), "*", step.unpacks is True)
-    file = tools.sources.new() / source.name
+        return ResolvedSource(
+            Tree([str(await tools.sources.web(source.value, step.checksum))]), "*", step.unpacks is True
+        )
+    file = tools.sources.new_path() / source.name
     file.parent.mkdir()
     file.write_bytes(source.value.encode("utf-8", "surrogateescape"))
     file.chmod(0o644)
-    return Read(Tree([str(file.parent)]), "*")
+    return ResolvedSource(Tree([str(file.parent)]), "*")
 
 
 @contextmanager
-def _chosen(reads: Sequence[Read], step: Copy, scratch: Path) -> Iterator[list[list[Chosen]]]:
+def _chosen(reads: Sequence[ResolvedSource], step: Copy, scratch: Path) -> Iterator[list[list[Selection]]]:
     with ExitStack() as opening:
         roots: dict[tuple[str, ...], int] = {}
         for tree in (read.tree for read in reads):
             if tuple(tree.layers) not in roots:
                 roots[tuple(tree.layers)] = opening.enter_context(opened(tree, scratch))
         yield [
-            choose(roots[tuple(tree.layers)], pattern, excludes=step.excludes, keeps_parents=step.keeps_parents)
+            select_files(roots[tuple(tree.layers)], pattern, excludes=step.excludes, keeps_parents=step.keeps_parents)
             for tree, pattern, _ in reads
         ]
 
 
-def contents_of(reads: Sequence[Read], step: Copy, scratch: Path) -> list[str]:
+def source_digests(reads: Sequence[ResolvedSource], step: Copy, scratch: Path) -> list[str]:
     """Return a digest for each source. Blocks."""
     with _chosen(reads, step, scratch) as chosen:
         return [digest_of(each, remembers=read.tree.remembers) for read, each in zip(reads, chosen, strict=True)]
@@ -85,7 +87,7 @@ def write_folder(step: Folder, layers: Sequence[str], scratch: Path, upper: Path
         make_folder(root, step.path, owner_of(root, step.owner))
 
 
-def write_copy(step: Copy, reads: Sequence[Read], layers: Sequence[str], scratch: Path, upper: Path) -> None:
+def write_copy(step: Copy, reads: Sequence[ResolvedSource], layers: Sequence[str], scratch: Path, upper: Path) -> None:
     """Blocks."""
     with _root(layers, scratch, upper) as root, _chosen(reads, step, scratch) as chosen, ExitStack() as opening:
         owner, plain = owner_of(root, step.owner), []
@@ -93,27 +95,27 @@ def write_copy(step: Copy, reads: Sequence[Read], layers: Sequence[str], scratch
             if not (read.unpacks and each.is_file and _is_archive(each)):
                 plain.append(each)
             elif owner or step.mode or step.excludes or len(reads) > 1 or len(chosen[0]) > 1:
-                aside = opening.enter_context(closing_descriptor(os.open(mkdtemp(dir=scratch), DIRECTORY)))
-                _unpack(each, aside, "")
-                plain += choose(aside, "/", excludes=step.excludes)
+                staging = opening.enter_context(closing_descriptor(os.open(mkdtemp(dir=scratch), DIRECTORY)))
+                _unpack(each, staging, "")
+                plain += select_files(staging, "/", excludes=step.excludes)
             else:
                 make_folder(root, step.destination, None)
                 _unpack(each, root, follow_links(root, step.destination).strip("/"))
         copy(plain, root, step.destination, owner, step.mode)
 
 
-def _path(file: Chosen) -> str:
+def _path(file: Selection) -> str:
     return f"/proc/self/fd/{file.root}/{file.items[0].path}"
 
 
-def _is_archive(file: Chosen) -> bool:
-    if not file.items[0].found.st_size or os.path.islink(_path(file)):
+def _is_archive(file: Selection) -> bool:
+    if not file.items[0].status.st_size or os.path.islink(_path(file)):
         return False  # this also ensures that a FIFO or a device is never opened
     with open(_path(file), "rb") as reading:
         return is_archive(reading)
 
 
-def _unpack(file: Chosen, root: int, folder: str) -> None:
+def _unpack(file: Selection, root: int, folder: str) -> None:
     try:
         with open(_path(file), "rb") as archive, decompressed(archive) as source:
             extract(source, root, into=folder)

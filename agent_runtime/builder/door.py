@@ -10,17 +10,17 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pyswarm.agent_runtime.container.adjust import Adjustments
+from pyswarm.agent_runtime.container.adjust import ContainerUpdater
 from pyswarm.agent_runtime.kernel.trees import remove_tree
-from pyswarm.agent_runtime.parts import Parts
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.parts import RuntimeComponents
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, runtime_pb2
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.builder.serving import Serving
+    from pyswarm.agent_runtime.builder.serving import BuildHandlers
 
 log = get_logger(__name__)
 
@@ -33,15 +33,17 @@ PAUSED = "paused-"
 class BuilderService(build_pb2_grpc.BuilderServicer):
     """`tasks` is the parent of running builds."""
 
-    def __init__(self, directory: Path, parts: Parts, adjustments: Adjustments, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self, directory: Path, parts: RuntimeComponents, adjustments: ContainerUpdater, tasks: asyncio.TaskGroup
+    ) -> None:
         self._directory = directory
         self._parts = parts
         self._adjustments = adjustments
         self._tasks = tasks
         containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
-        self._clearing = tasks.create_task(self._clear(containers, list(directory.glob("scratch/*"))))
+        self._cleanup_task = tasks.create_task(self._clean_up(containers, list(directory.glob("scratch/*"))))
 
-    async def _clear(self, containers: list[str], scratches: list[Path]) -> None:
+    async def _clean_up(self, containers: list[str], scratches: list[Path]) -> None:
         try:
             for mark in (path for path in scratches if path.name.startswith(PAUSED)):
                 with suppress(FailedPrecondition, NotFound):
@@ -51,19 +53,19 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
                 with suppress(NotFound):
                     await self._parts.containers.remove(container_id, force=True)
             for folder in filter(Path.is_dir, scratches):
-                await to_its_end(partial(remove_tree, str(folder)), takes_long=True)
+                await run_to_completion(partial(remove_tree, str(folder)), takes_long=True)
         except (SwarmError, OSError) as error:
             log.error("failed to clean up after interrupted builds", error=error)
 
     @cached_property
-    def _serving(self) -> "Serving":
-        from pyswarm.agent_runtime.builder.serving import Serving
+    def _serving(self) -> "BuildHandlers":
+        from pyswarm.agent_runtime.builder.serving import BuildHandlers
 
-        return Serving(self._directory, self._parts, self._adjustments, self._tasks)
+        return BuildHandlers(self._directory, self._parts, self._adjustments, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""
-        self._clearing.cancel()
+        self._cleanup_task.cancel()
         if "_serving" in vars(self):
             await self._serving.close()
 
@@ -75,7 +77,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
                 yield output
 
     async def ListBuildCache(self, request: pb.ListBuildCacheRequest, context: Any) -> pb.BuildCache:
-        return await self._serving.cache.listed() if self._directory.exists() else pb.BuildCache()
+        return await self._serving.cache.list_records() if self._directory.exists() else pb.BuildCache()
 
     async def PruneBuildCache(self, request: pb.PruneBuildCacheRequest, context: Any) -> pb.BuildCache:
         return await self._serving.cache.prune(request) if self._directory.exists() else pb.BuildCache()
@@ -89,9 +91,9 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     async def ExportContainer(
         self, request: runtime_pb2.ContainerId, context: Any
     ) -> AsyncIterator[runtime_pb2.TarPiece]:
-        async with aclosing(self._serving.export(request.id)) as pieces:
-            async for piece in pieces:
-                yield runtime_pb2.TarPiece(data=piece)
+        async with aclosing(self._serving.export(request.id)) as chunks:
+            async for chunk in chunks:
+                yield runtime_pb2.TarPiece(data=chunk)
 
     async def ImportImage(self, request_iterator: AsyncIterator[pb.ImportImageInput], context: Any) -> pb.BuildResult:
         return await self._serving.import_(aiter(request_iterator))

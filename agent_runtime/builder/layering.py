@@ -11,70 +11,70 @@ from pathlib import Path
 from pyswarm.agent_runtime.builder.files.trees import Tree, link_tree, opened
 from pyswarm.agent_runtime.image.holds import Stack
 from pyswarm.agent_runtime.image.layers import diff_id_of
-from pyswarm.agent_runtime.image.making import Hold, Making
+from pyswarm.agent_runtime.image.making import Hold, ImageWriter
 from pyswarm.agent_runtime.image.manifest import chain_ids
-from pyswarm.agent_runtime.image.outgoing import gathered
-from pyswarm.agent_runtime.image.packing import Piece, packed
+from pyswarm.agent_runtime.image.outgoing import rechunked
+from pyswarm.agent_runtime.image.packing import TarChunk, packed
 from pyswarm.agent_runtime.image.upper import changes
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 
 Write = Callable[[Path], Awaitable[Collection[str] | None]]
 """Creates an upper directory at a path. If a container wrote it, returns that container's mount points."""
 
 
-class Layering:
+class LayerWriter:
     """Modification times in new layers are clamped to `latest`."""
 
-    def __init__(self, making: Making, hold: Hold, latest: int | None = None) -> None:
+    def __init__(self, making: ImageWriter, hold: Hold, latest: int | None = None) -> None:
         self._making = making
         self._hold = hold
         self._latest = latest
 
-    async def written(self, below: Stack, write: Write) -> Stack:
+    async def write(self, below: Stack, write: Write) -> Stack:
         """Return the stack plus one layer: the directory that `write` created, without copying. Raises OSError,
         SwarmError.
         """
-        half = self._making.layers.begin()
+        staged = self._making.layers.begin()
         try:
-            points = await write(half.directory)
+            points = await write(staged.directory)
 
-            def pieces(upper: int) -> Iterator[Piece]:
-                found = changes(upper, self._making.directories(below), points)
-                return packed(upper, found, latest=self._latest, tidies=True)
+            def chunks(upper: int) -> Iterator[TarChunk]:
+                changed = changes(upper, self._making.directories(below), points)
+                return packed(upper, changed, latest=self._latest, tidies=True)
 
-            stack = (*below, await to_its_end(partial(half.pack, pieces), takes_long=True))
+            stack = (*below, await run_to_completion(partial(staged.pack, chunks), takes_long=True))
             # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
             if not (await self._hold(stack) and self._making.layers.recipes.has(stack[-1])):
-                await to_its_end(half.sync, takes_long=True)
-                await to_its_end(partial(half.settle, stack[-1], chain_ids(stack)[-1], ()))
+                await run_to_completion(staged.sync, takes_long=True)
+                await run_to_completion(partial(staged.settle, stack[-1], chain_ids(stack)[-1], ()))
             return stack
         finally:
-            await to_its_end(half.erase, takes_long=True)
+            await run_to_completion(staged.erase, takes_long=True)
 
-    async def moved(self, layer: Stack, below: Stack) -> Stack:
+    async def rebase(self, layer: Stack, below: Stack) -> Stack:
         """Return `below` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
         copied.
         """
         stack = (*below, *layer)
         if await self._hold(stack):
             return stack
-        half = self._making.layers.begin()
+        staged = self._making.layers.begin()
         try:
             source = self._making.directories(layer)[0]
-            await to_its_end(partial(link_tree, source, half.directory), takes_long=True)
-            await to_its_end(partial(half.settle_twin, chain_ids(stack)), takes_long=True)
+            await run_to_completion(partial(link_tree, source, staged.directory), takes_long=True)
+            await run_to_completion(partial(staged.commit_linked_copy, chain_ids(stack)), takes_long=True)
             return stack
         finally:
-            await to_its_end(half.erase, takes_long=True)
+            await run_to_completion(staged.erase, takes_long=True)
 
-    async def unpacked(self, below: Stack, archive: Path) -> Stack:
+    async def unpack(self, below: Stack, archive: Path) -> Stack:
         """Return the stack plus one layer from a possibly compressed tar archive. Raises BadLayer,
         ResourceExhausted.
         """
-        stack = (*below, await to_its_end(partial(diff_id_of, archive), takes_long=True))
+        stack = (*below, await run_to_completion(partial(diff_id_of, archive), takes_long=True))
         await self._hold(stack)
         *lower, chain = chain_ids(stack)
-        await to_its_end(partial(self._making.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
+        await run_to_completion(partial(self._making.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
         return stack
 
 
@@ -83,8 +83,8 @@ async def flattened(layers: Sequence[str], scratch: Path) -> AsyncGenerator[byte
 
     def archive() -> Iterator[bytes]:
         with opened(Tree(layers, is_overlay=True), scratch) as root:
-            yield from (piece.data for piece in packed(root, changes(root)))
+            yield from (chunk.data for chunk in packed(root, changes(root)))
 
-    with closing(gathered(archive())) as pieces:
-        while piece := await to_its_end(partial(next, pieces, b""), takes_long=True):
-            yield piece
+    with closing(rechunked(archive())) as chunks:
+        while chunk := await run_to_completion(partial(next, chunks, b""), takes_long=True):
+            yield chunk

@@ -7,37 +7,37 @@ from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.builder.agent import forwarded_agent
-from pyswarm.agent_runtime.builder.files.choosing import digest_of, shown
+from pyswarm.agent_runtime.builder.files.choosing import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import (
     DIRECTORY,
     Tree,
     closing_descriptor,
     opened,
     overlay,
-    part_of,
+    submount,
 )
 from pyswarm.agent_runtime.builder.folders import fill
 from pyswarm.agent_runtime.builder.plan.steps import Mounted, Run
-from pyswarm.agent_runtime.builder.tools import Tools
+from pyswarm.agent_runtime.builder.tools import BuildEnvironment
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.copying import copy_place
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.kernel.copying import copy_directory
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.flags import RunMount
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import types_pb2 as types
 
-_HARMLESS = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV
+_NOSUID_NODEV = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV
 
 
-class Furniture:
+class RunMounts:
     """`mounts` and `env` go into the container's config. `trees` maps the source of each mount that has no host path to
     a function that creates it. `hidden_env` is never written to disk.
     """
 
-    def __init__(self, tools: Tools, kept: AsyncExitStack) -> None:
+    def __init__(self, tools: BuildEnvironment, cleanup: AsyncExitStack) -> None:
         self._tools = tools
-        self._kept = kept
+        self._cleanup = cleanup
         self._caches: dict[str, Path] = {}
         self.mounts: list[types.Mount] = []
         self.env: list[str] = []
@@ -45,23 +45,25 @@ class Furniture:
         self.hidden_env: list[str] = []
         self.has_secrets = False
 
-    async def gather(self, step: Run) -> None:
+    async def prepare(self, step: Run) -> None:
         origins = {each.origin: await self._tools.tree(each.origin) for each in step.mounts if each.origin is not None}
         # Lock caches in a fixed order, or two steps could deadlock.
         for each in sorted(step.mounts, key=lambda each: _cache_name(each.mount) if each.mount.kind == "cache" else ""):
             await self._add(each, None if each.origin is None else origins[each.origin])
         if step.script:
             path, text = step.script
-            self._lend(path, partial(self._file, text.encode("utf-8", "surrogateescape"), RunMount("", "", mode=0o755)))
+            self._add_detached(
+                path, partial(self._file, text.encode("utf-8", "surrogateescape"), RunMount("", "", mode=0o755))
+            )
         if self._tools.request.shm_bytes and all(each.target != "/dev/shm" for each in self.mounts):
-            self._lend("/dev/shm", partial(_tmpfs, self._tools.request.shm_bytes), is_writable=True)
+            self._add_detached("/dev/shm", partial(_tmpfs, self._tools.request.shm_bytes), is_writable=True)
 
     async def _add(self, mounted: Mounted, tree: Tree | None) -> None:
         mount = mounted.mount
         if mount.kind == "cache":
             self._bind(await self._cache(mount, tree), mount.target, is_writable=mount.is_writable)
         elif mount.kind == "tmpfs":
-            self._lend(mount.target, partial(_tmpfs, mount.size_bytes), is_writable=mount.is_writable)
+            self._add_detached(mount.target, partial(_tmpfs, mount.size_bytes), is_writable=mount.is_writable)
         elif mount.kind == "secret":
             await self._secret(mount)
         elif mount.kind == "ssh":
@@ -69,37 +71,39 @@ class Furniture:
         else:
             assert tree is not None, "a bind mount has an origin"
             scratch = self._tools.scratch
-            part = lambda: part_of(overlay(tree.layers, scratch), mount.source, scratch)  # noqa: E731
-            self._lend(mount.target, part, is_writable=mount.is_writable)
+            part = lambda: submount(overlay(tree.layers, scratch), mount.source, scratch)  # noqa: E731
+            self._add_detached(mount.target, part, is_writable=mount.is_writable)
 
     def _bind(self, source: Path | str, target: str, *, is_writable: bool) -> None:
         self.mounts.append(types.Mount(type=types.BIND, source=str(source), target=target, read_only=not is_writable))
 
-    def _lend(self, target: str, make: Callable[[], int], *, is_writable: bool = False) -> None:
+    def _add_detached(self, target: str, make: Callable[[], int], *, is_writable: bool = False) -> None:
         def made() -> int:
             with closing_descriptor(make()) as tree:
                 mounts.set_attributes(tree, n.MOUNT_ATTR_NODEV | (0 if is_writable else n.MOUNT_ATTR_RDONLY))
                 return os.dup(tree)
 
-        source = str(self._tools.sources.new())
+        source = str(self._tools.sources.new_path())
         self.trees[source] = made
         self._bind(source, target, is_writable=is_writable)
 
     async def _cache(self, mount: RunMount, tree: Tree | None) -> Path:
-        seed = await to_its_end(partial(self._digest, tree, mount.source), takes_long=True) if tree else ""
+        seed = await run_to_completion(partial(self._digest, tree, mount.source), takes_long=True) if tree else ""
         key = f"{_cache_name(mount)} {seed}"
         if key not in self._caches:
             description = f"cached mount {mount.target} with id {mount.id}"
-            taken = self._tools.folders.taken("exec.cachemount", key, description, sharing=mount.sharing)
-            folder = await self._kept.enter_async_context(taken)
+            taken = self._tools.folders.acquire("exec.cachemount", key, description, sharing=mount.sharing)
+            folder = await self._cleanup.enter_async_context(taken)
             if not (folder / "files").exists():
-                await to_its_end(partial(self._fill, folder, self._tools.sources.new(), mount, tree), takes_long=True)
+                await run_to_completion(
+                    partial(self._fill, folder, self._tools.sources.new_path(), mount, tree), takes_long=True
+                )
             self._caches[key] = folder / "files"
         return self._caches[key]
 
     def _digest(self, tree: Tree, path: str) -> str:
         with opened(tree, self._tools.scratch) as root:
-            return digest_of([shown(root, path)], remembers=tree.remembers)
+            return digest_of([select_mounted(root, path)], remembers=tree.remembers)
 
     def _fill(self, folder: Path, files: Path, mount: RunMount, tree: Tree | None) -> None:
         files.mkdir()
@@ -107,7 +111,7 @@ class Furniture:
         files.chmod(mount.mode)
         if tree is not None:
             with opened(tree, self._tools.scratch) as root, closing_descriptor(os.open(files, DIRECTORY)) as new:
-                if not copy_place(root, mount.source, new):
+                if not copy_directory(root, mount.source, new):
                     raise NotFound(f'"{mount.source}": not found', remedy=f"Is it in {mount.origin}?")
         fill(folder, files)
 
@@ -123,7 +127,7 @@ class Furniture:
                 raise InvalidArgument(f"secret {mount.id} has a NUL byte", remedy="Mount it as a file, without env=.")
             self.hidden_env.append(f"{mount.env}={os.fsdecode(value)}")
         if mount.target:
-            self._lend(mount.target, partial(self._file, value, mount))
+            self._add_detached(mount.target, partial(self._file, value, mount))
 
     def _file(self, data: bytes, mount: RunMount) -> int:
         """Return a mount of a single in-memory file."""
@@ -132,17 +136,19 @@ class Furniture:
                 file.write(data)
                 os.fchown(file.fileno(), mount.uid, mount.gid)
                 os.fchmod(file.fileno(), mount.mode)
-            return part_of(os.dup(memory), "file", self._tools.scratch)
+            return submount(os.dup(memory), "file", self._tools.scratch)
 
     async def _agent(self, mount: RunMount) -> None:
         is_offered = mount.id in self._tools.request.ssh
         if self._tools.request.may_have_any:
-            is_offered = not (await self._tools.talk.answer_to(has_ssh=mount.id)).missing
+            is_offered = not (await self._tools.session.request(has_ssh=mount.id)).missing
         if mount.is_required and not is_offered:
             raise NotFound(f"ssh {mount.id}: not found", remedy=f"Build with --ssh {mount.id}.")
         if is_offered:
-            path, owner = self._tools.sources.new(), (mount.uid, mount.gid)
-            await self._kept.enter_async_context(forwarded_agent(self._tools.talk, mount.id, path, owner, mount.mode))
+            path, owner = self._tools.sources.new_path(), (mount.uid, mount.gid)
+            await self._cleanup.enter_async_context(
+                forwarded_agent(self._tools.session, mount.id, path, owner, mount.mode)
+            )
             self._bind(path, mount.target, is_writable=False)
             self.env = self.env or [f"SSH_AUTH_SOCK={mount.target}"]
 
@@ -152,4 +158,4 @@ def _cache_name(mount: RunMount) -> str:
 
 
 def _tmpfs(size_bytes: int) -> int:
-    return mounts.new("tmpfs", ["mode=1777", *([f"size={size_bytes}"] if size_bytes else ())], _HARMLESS)
+    return mounts.new("tmpfs", ["mode=1777", *([f"size={size_bytes}"] if size_bytes else ())], _NOSUID_NODEV)

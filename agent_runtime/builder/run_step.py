@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.conversation import StepFailed, Told
+from pyswarm.agent_runtime.builder.conversation import StepFailed, StepProgress
 from pyswarm.agent_runtime.builder.door import BUILD_LABEL
-from pyswarm.agent_runtime.builder.files.choosing import digest_of, shown
+from pyswarm.agent_runtime.builder.files.choosing import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import Tree, opened
 from pyswarm.agent_runtime.builder.mount_points import mount_points
 from pyswarm.agent_runtime.builder.plan.steps import Run
-from pyswarm.agent_runtime.builder.run_mounts import Furniture
-from pyswarm.agent_runtime.builder.tools import Tools
-from pyswarm.agent_runtime.container.prepare import Lent
+from pyswarm.agent_runtime.builder.run_mounts import RunMounts
+from pyswarm.agent_runtime.builder.tools import BuildEnvironment
+from pyswarm.agent_runtime.container.prepare import BuildStepExtras
 from pyswarm.agent_runtime.image.holds import Stack
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import HOST
@@ -29,61 +29,61 @@ _NOT_STARTED = (
 )
 
 
-async def binds_of(step: Run, tools: Tools) -> list[tuple[Tree, str]]:
+async def binds_of(step: Run, tools: BuildEnvironment) -> list[tuple[Tree, str]]:
     """Return the tree and path behind each bind mount, and behind each cache mount's initial contents."""
     return [(await tools.tree(each.origin), each.mount.source) for each in step.mounts if each.origin is not None]
 
 
-def shown_by(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
+def bind_digests(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
     """Return a digest for each. Blocks."""
     digests = []
     for tree, path in binds:
         with opened(tree, scratch) as root:
-            digests.append(digest_of([shown(root, path)], remembers=tree.remembers))
+            digests.append(digest_of([select_mounted(root, path)], remembers=tree.remembers))
     return digests
 
 
 class Runner:
     """Runs the RUN steps of one build: as many at once as there are CPUs, all on one network."""
 
-    def __init__(self, tools: Tools) -> None:
+    def __init__(self, tools: BuildEnvironment) -> None:
         self._tools = tools
         self._slots = asyncio.Semaphore(max(2, len(os.sched_getaffinity(0))))
-        self._asking = asyncio.Lock()
-        self._lent: pb.BuildNetwork | None = None
+        self._network_lock = asyncio.Lock()
+        self._build_network: pb.BuildNetwork | None = None
 
-    async def run(self, step: Run, below: Stack, told: Told, upper: Path) -> list[str]:
+    async def run(self, step: Run, below: Stack, progress: StepProgress, upper: Path) -> list[str]:
         """Run the step, move what it wrote to `upper`, and return its mount points. Raises StepFailed, SwarmError,
         OSError.
         """
         name, parts = f"build-{os.urandom(12).hex()}", self._tools.parts
-        async with AsyncExitStack() as kept:
-            furniture = Furniture(self._tools, kept)
-            await furniture.gather(step)
-            config = self._config(name, step, furniture, await self._network(step))
-            await kept.enter_async_context(self._slots)
-            kept.enter_context(self._tools.making.lending(name, below))
-            parts.preparer.lent[name] = Lent(tuple(furniture.hidden_env), furniture.trees)
-            kept.callback(parts.preparer.lent.pop, name)
-            kept.push_async_callback(self._remove, name)
+        async with AsyncExitStack() as cleanup:
+            run_mounts = RunMounts(self._tools, cleanup)
+            await run_mounts.prepare(step)
+            config = self._config(name, step, run_mounts, await self._network(step))
+            await cleanup.enter_async_context(self._slots)
+            cleanup.enter_context(self._tools.image_writer.temporary_image(name, below))
+            parts.preparer.build_step_extras[name] = BuildStepExtras(tuple(run_mounts.hidden_env), run_mounts.trees)
+            cleanup.callback(parts.preparer.build_step_extras.pop, name)
+            cleanup.push_async_callback(self._remove, name)
             await parts.containers.create(name, config)
-            if exit_code := await self._live(name, told):
-                raise _failed(step, exit_code, has_no_memory=parts.inventory.record(name).to_message().oom_killed)
+            if exit_code := await self._run_container(name, progress):
+                raise _failed(step, exit_code, oom_killed=parts.inventory.record(name).to_message().oom_killed)
             # Wait until its last process is gone: a layer must never be written to.
             await parts.inventory.entry(name).cleaned.wait()
             (parts.state.path(name) / "upper").rename(upper)
             return mount_points(parts.state.path(name))
 
-    async def _live(self, name: str, told: Told) -> int:
+    async def _run_container(self, name: str, progress: StepProgress) -> int:
         parts = self._tools.parts
         with closing(parts.inventory.entry(name).listen()) as listener:
             try:
                 await parts.containers.start(name)
             except FailedPrecondition as error:
                 raise FailedPrecondition(error.message, remedy=_NOT_STARTED) from error
-            await told.tell(kind=pb.BuildNews.OUTPUT, container=name)
-            while heard := await listener.next():
-                await told.tell(kind=pb.BuildNews.OUTPUT, data=heard[1], is_stderr=heard[0] == "stderr")
+            await progress.report(kind=pb.BuildNews.OUTPUT, container=name)
+            while output := await listener.next():
+                await progress.report(kind=pb.BuildNews.OUTPUT, data=output[1], is_stderr=output[0] == "stderr")
         return (await parts.containers.wait(name)).exit_code
 
     async def _remove(self, name: str) -> None:
@@ -93,31 +93,31 @@ class Runner:
     async def _network(self, step: Run) -> pb.BuildNetwork:
         if step.network:
             return pb.BuildNetwork(network_namespace=HOST if step.network == "host" else "")
-        async with self._asking:
-            if self._lent is None:
-                self._lent = (await self._tools.talk.answer_to(network=True)).network
-            return self._lent
+        async with self._network_lock:
+            if self._build_network is None:
+                self._build_network = (await self._tools.session.request(network=True)).network
+            return self._build_network
 
     def _config(
-        self, name: str, step: Run, furniture: Furniture, network: pb.BuildNetwork
+        self, name: str, step: Run, run_mounts: RunMounts, network: pb.BuildNetwork
     ) -> runtime_pb2.ContainerConfig:
         request = self._tools.request
         return runtime_pb2.ContainerConfig(
             image=name,
             entrypoint=step.words,
             # A name without a value unsets the variable, which BuildKit does not set either.
-            env=("HOSTNAME", *self._tools.plan.proxies, *furniture.env, *step.env),
+            env=("HOSTNAME", *self._tools.plan.proxies, *run_mounts.env, *step.env),
             dir=step.directory,
             user=step.user,
             hostname=step.hostname,
             labels={BUILD_LABEL: ""},
-            mounts=furniture.mounts,
+            mounts=run_mounts.mounts,
             new_privileges=True,
             limits=request.limits,
             ulimits=request.ulimits,
             # A log loses nothing however slow the client is, but it is a file on disk, and scripts do print their
             # secrets.
-            log_driver=types_pb2.LogDriver(name="none" if furniture.has_secrets else "json-file"),
+            log_driver=types_pb2.LogDriver(name="none" if run_mounts.has_secrets else "json-file"),
             network_namespace=network.network_namespace,
             dns_servers=network.dns_servers,
             machines_resolver=network.machines_resolver,
@@ -133,12 +133,12 @@ def _hosts(wanted: Sequence[str], network: pb.BuildNetwork) -> list[str]:
     return [f"{name}:{address}" for name, address in hosts if address]
 
 
-def _failed(step: Run, exit_code: int, *, has_no_memory: bool) -> StepFailed:
+def _failed(step: Run, exit_code: int, *, oom_killed: bool) -> StepFailed:
     command = " ".join(step.words).replace("\n", "\\n")
     command = command if len(command) <= _COMMAND_CHARACTERS else f"{command[:_COMMAND_CHARACTERS]}…"
     error = StepFailed(
         f'process "{command}" did not complete successfully: exit code: {exit_code}',
-        remedy="It was killed for lack of memory." if has_no_memory else "See its output above.",
+        remedy="It was killed for lack of memory." if oom_killed else "See its output above.",
     )
     error.exit_code = exit_code
     return error

@@ -15,22 +15,22 @@ from pyswarm.agent_runtime.builder.door import PAUSED
 from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
-from pyswarm.agent_runtime.builder.folders import Folders
-from pyswarm.agent_runtime.builder.layering import Layering, flattened
+from pyswarm.agent_runtime.builder.folders import BuildDirectories
+from pyswarm.agent_runtime.builder.layering import LayerWriter, flattened
 from pyswarm.agent_runtime.builder.mount_points import mount_points
-from pyswarm.agent_runtime.builder.plan.documents import Made, image_config, made_of, merged, with_layer
+from pyswarm.agent_runtime.builder.plan.documents import ImageState, image_config, merged, state_from_config, with_layer
 from pyswarm.agent_runtime.builder.plan.stages import LAYERS_MAX
-from pyswarm.agent_runtime.container.adjust import Adjustments
-from pyswarm.agent_runtime.container.record import Phase, Record
+from pyswarm.agent_runtime.container.adjust import ContainerUpdater
+from pyswarm.agent_runtime.container.record import ContainerRecord, Phase
 from pyswarm.agent_runtime.image.catalogue import LocalImage
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.image.making import image_name
 from pyswarm.agent_runtime.image.manifest import read_json, this_architecture
 from pyswarm.agent_runtime.image.packing import packed
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.image.upper import Change, Kind, changes
-from pyswarm.agent_runtime.parts import Parts
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.image.upper import Change, ChangeKind, changes
+from pyswarm.agent_runtime.parts import RuntimeComponents
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.dockerfile.addresses import is_web_address, without_login
 from pyswarm.proto.codec.dockerfile.flags import Platform, parse_platform
@@ -38,30 +38,30 @@ from pyswarm.proto.codec.dockerfile.settings import changed_config
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import build_pb2 as pb
 
-_KEPT = ("architecture", "variant", "os")
+_INHERITED_FIELDS = ("architecture", "variant", "os")
 
 
 @dataclass(frozen=True)
-class Taking:
+class Committer:
     store: ImageStore
-    parts: Parts
-    adjustments: Adjustments
-    folders: Folders
+    parts: RuntimeComponents
+    adjustments: ContainerUpdater
+    folders: BuildDirectories
     clock: Clock
 
     async def changes(self, container_id: str) -> pb.FileChanges:
         """Raises NotFound, OSError."""
         record = self.parts.inventory.record(container_id)
-        found = await to_its_end(partial(self._changes, record), takes_long=True)
+        changed = await run_to_completion(partial(self._changes, record), takes_long=True)
         return pb.FileChanges(
             changes=[
-                pb.FileChange(path=os.fsencode(f"/{change.path}"), kind=min(change.kind, Kind.DELETED))
-                for change in found
-                if change.kind is not Kind.NOBODYS
+                pb.FileChange(path=os.fsencode(f"/{change.path}"), kind=min(change.kind, ChangeKind.DELETED))
+                for change in changed
+                if change.kind is not ChangeKind.IGNORED
             ]
         )
 
-    def _changes(self, record: Record) -> list[Change]:
+    def _changes(self, record: ContainerRecord) -> list[Change]:
         folder = self.parts.state.path(record.id)
         with closing_descriptor(os.open(folder / "upper", DIRECTORY)) as upper:
             return changes(upper, record.created.layers, mount_points(folder))
@@ -70,9 +70,9 @@ class Taking:
         """Yield the tar of a container's files. Raises NotFound, OSError."""
         record = self.parts.inventory.record(container_id)
         layers = (*record.created.layers, str(self.parts.state.path(record.id) / "upper"))
-        async with self.folders.scratch() as scratch, aclosing(flattened(layers, scratch)) as pieces:
-            async for piece in pieces:
-                yield piece
+        async with self.folders.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
+            async for chunk in chunks:
+                yield chunk
         # Files that vanish are left out of the archive, so it would only look complete if the container was removed
         # meanwhile.
         self.parts.inventory.entry(container_id)
@@ -82,42 +82,44 @@ class Taking:
         names = [image_name(request.name)] if request.name else []
         record = self.parts.inventory.record(request.id)
         given = normalised_settings(read_json(request.config_json or b"{}", "the config"))
-        unchanged = merged(merged(record.created.image, _own_config(record)), given)
+        unchanged = merged(merged(record.created.image, _container_config(record)), given)
         config = await asyncio.to_thread(changed_config, unchanged, request.changes)
-        async with self.store.making.holding() as hold, self.folders.scratch() as scratch:
+        async with self.store.writer.hold_layers() as hold, self.folders.scratch() as scratch:
             base = await self.store.resolve(record.created.image_id)
-            made, blobs = made_of(base.config), self.store.making.blobs_of(base)
-            if len(made.stack) >= LAYERS_MAX:
+            image_state, blobs = state_from_config(base.config), self.store.writer.blobs_of(base)
+            if len(image_state.stack) >= LAYERS_MAX:
                 remedy = "Flatten it to one layer: `pyswarm export` the container, and `pyswarm import` the archive."
                 raise FailedPrecondition(f"the image would have more than {LAYERS_MAX} layers", remedy=remedy)
-            await hold(made.stack)
+            await hold(image_state.stack)
             # Hold the container's lock, so that it is neither started nor removed meanwhile.
-            async with self._frozen(record, wanted=not request.no_pause), self.parts.turns.turn(record.id):
-                await to_its_end(partial(self._pack, record, scratch / "layer"), takes_long=True)
-            stack = await Layering(self.store.making, hold).unpacked(made.stack, scratch / "layer")
+            async with self._paused(record, wanted=not request.no_pause), self.parts.locks.locked(record.id):
+                await run_to_completion(partial(self._pack, record, scratch / "layer"), takes_long=True)
+            stack = await LayerWriter(self.store.writer, hold).unpack(image_state.stack, scratch / "layer")
             command = " ".join(record.to_message().command)
-            told = {"created_by": command, "author": request.author, "comment": request.comment}
-            document = {name: base.config[name] for name in _KEPT if name in base.config} | {"config": config}
-            document |= {name: told[name] for name in ("author", "comment") if told[name]}
-            made = with_layer(made, stack[-1], self.clock.now(), **told)
-            image = await self.store.making.add(image_config(document, made), names, blobs)
-        self.parts.inventory.events.tell("commit", record, comment=request.comment, imageID=image.id)
-        return self._named(image, names)
+            history = {"created_by": command, "author": request.author, "comment": request.comment}
+            document = {name: base.config[name] for name in _INHERITED_FIELDS if name in base.config} | {
+                "config": config
+            }
+            document |= {name: history[name] for name in ("author", "comment") if history[name]}
+            image_state = with_layer(image_state, stack[-1], self.clock.now(), **history)
+            image = await self.store.writer.add(image_config(document, image_state), names, blobs)
+        self.parts.inventory.events.emit("commit", record, comment=request.comment, imageID=image.id)
+        return self._tagged_result(image, names)
 
-    def _pack(self, record: Record, file: Path) -> None:
-        found = self._changes(record)
+    def _pack(self, record: ContainerRecord, file: Path) -> None:
+        changed = self._changes(record)
         upper = os.open(self.parts.state.path(record.id) / "upper", DIRECTORY)
         with closing_descriptor(upper), file.open("wb") as out:
-            out.writelines(piece.data for piece in packed(upper, found))
+            out.writelines(chunk.data for chunk in packed(upper, changed))
 
     @asynccontextmanager
-    async def _frozen(self, record: Record, *, wanted: bool) -> AsyncIterator[None]:
+    async def _paused(self, record: ContainerRecord, *, wanted: bool) -> AsyncIterator[None]:
         if not wanted or self.parts.inventory.record(record.id).phase is not Phase.RUNNING:
             yield
             return
         # Lets the next daemon unpause the container if this one is killed meanwhile.
-        mark = self.folders.scratches / f"{PAUSED}{record.id}"
-        mark.touch()
+        marker = self.folders.scratches / f"{PAUSED}{record.id}"
+        marker.touch()
         try:
             with suppress(FailedPrecondition):  # it has exited meanwhile
                 await self.adjustments.pause(record.id)
@@ -125,9 +127,9 @@ class Taking:
         finally:
             with suppress(FailedPrecondition, NotFound):
                 await self.adjustments.unpause(record.id)
-            mark.unlink(missing_ok=True)
+            marker.unlink(missing_ok=True)
 
-    async def import_(self, request: pb.ImportImageInput, pieces: AsyncIterator[bytes]) -> pb.BuildResult:
+    async def import_(self, request: pb.ImportImageInput, chunks: AsyncIterator[bytes]) -> pb.BuildResult:
         """Raises SwarmError, OSError."""
         names = [image_name(request.name)] if request.name else []
         platform = parse_platform(request.platform, Platform(this_architecture()))
@@ -137,12 +139,12 @@ class Taking:
             raise InvalidArgument(f"{request.address} is no HTTP address", remedy="Begin it with https://.")
         comment = request.comment or f"Imported from {without_login(request.address) or '-'}"
         document |= {"comment": comment} | ({"variant": platform.variant} if platform.variant else {})
-        async with self.store.making.holding() as hold, self.folders.scratch() as scratch:
+        async with self.store.writer.hold_layers() as hold, self.folders.scratch() as scratch:
             file = scratch / "layer"
             await (
                 download(self.store.web, request.address, file, scratch / "tag")
                 if request.address
-                else spool(pieces, file)
+                else spool(chunks, file)
             )
             with file.open("rb") as archive:
                 # An empty tar is nothing but zeros.
@@ -150,19 +152,19 @@ class Taking:
                     raise InvalidArgument(
                         "the file to import is not a tar archive", remedy="Give what `pyswarm export` writes."
                     )
-            (diff_id,) = await Layering(self.store.making, hold).unpacked((), file)
-            made = with_layer(Made(), diff_id, self.clock.now(), comment=comment)
-            image = await self.store.making.add(image_config(document, made), names, {})
-        self.parts.inventory.events.tell_of("image", "import", image.id, {"name": image.id})
-        return self._named(image, names)
+            (diff_id,) = await LayerWriter(self.store.writer, hold).unpack((), file)
+            image_state = with_layer(ImageState(), diff_id, self.clock.now(), comment=comment)
+            image = await self.store.writer.add(image_config(document, image_state), names, {})
+        self.parts.inventory.events.emit_for("image", "import", image.id, {"name": image.id})
+        return self._tagged_result(image, names)
 
-    def _named(self, image: LocalImage, names: list[str]) -> pb.BuildResult:
+    def _tagged_result(self, image: LocalImage, names: list[str]) -> pb.BuildResult:
         for name in names:
-            self.parts.inventory.events.tell_of("image", "tag", image.id, {"name": name})
+            self.parts.inventory.events.emit_for("image", "tag", image.id, {"name": name})
         return pb.BuildResult(image_id=image.id, digest=image.digest, names=names)
 
 
-def _own_config(record: Record) -> dict[str, Any]:
+def _container_config(record: ContainerRecord) -> dict[str, Any]:
     """Return the settings that a container adds to its image's. Labels that identify it as a task are left out."""
     config = record.config
     return {

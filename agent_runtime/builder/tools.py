@@ -4,26 +4,26 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.conversation import Conversation
+from pyswarm.agent_runtime.builder.conversation import BuildSession
 from pyswarm.agent_runtime.builder.files.sources import Sources
 from pyswarm.agent_runtime.builder.files.trees import Tree
-from pyswarm.agent_runtime.builder.folders import Folders
+from pyswarm.agent_runtime.builder.folders import BuildDirectories
 from pyswarm.agent_runtime.builder.plan.steps import Origin, Plan
-from pyswarm.agent_runtime.image.making import Making
-from pyswarm.agent_runtime.parts import Parts
+from pyswarm.agent_runtime.image.making import ImageWriter
+from pyswarm.agent_runtime.parts import RuntimeComponents
 from pyswarm.proto.v1 import build_pb2 as pb
 
 
 @dataclass(frozen=True)
-class Tools:
+class BuildEnvironment:
     """`tree` waits until the files of a stage or a context are available."""
 
     request: pb.BuildRequest
     plan: Plan
-    talk: Conversation
+    session: BuildSession
     sources: Sources
     tree: Callable[[Origin], Awaitable[Tree]]
     scratch: Path
-    folders: Folders
-    making: Making
-    parts: Parts
+    folders: BuildDirectories
+    image_writer: ImageWriter
+    parts: RuntimeComponents

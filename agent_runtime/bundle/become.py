@@ -42,7 +42,7 @@ def block_signals(w: Writer) -> None:
 
 
 @dataclass(frozen=True)
-class Hold:
+class StartBarrier:
     """Synchronization between a child and its parent. With `go`, the child pauses before it executes anything: it
     writes to `ready`, and continues when a byte arrives on `go`.
     """
@@ -51,14 +51,14 @@ class Hold:
     go: Slot | None
 
     @property
-    def is_under_its_parent(self) -> bool:
+    def is_released_by_parent(self) -> bool:
         """Whether the process that releases the child is the one that cloned it, so that the child must
         exit with it.
         """
         return self.go == GATE_SLOT
 
 
-AT_THE_GATE = Hold(REPORT_SLOT, GATE_SLOT)
+AT_THE_GATE = StartBarrier(REPORT_SLOT, GATE_SLOT)
 """Pause at the gate a second time. A missing program is then reported by execve, as it is without a pause."""
 
 
@@ -78,32 +78,32 @@ FIND_LABEL = "find the program"
 WAIT_LABEL = "wait for the start"
 
 
-def leave_our_keys(w: Writer) -> None:
+def join_new_keyring(w: Writer) -> None:
     """Join a new session keyring, because the inherited one may contain keys of the host."""
     without_keyrings = tuple((number, 0) for number in (errno.ENOSYS, errno.EPERM, errno.EDQUOT))
     w.call("keyctl", n.KEYCTL_JOIN_SESSION_KEYRING, 0, label="begin a session keyring", tolerated=without_keyrings)
 
 
-def take_profile(w: Writer, process: Process) -> None:
+def apply_apparmor_profile(w: Writer, process: Process) -> None:
     """Make execve switch to the AppArmor profile. Must run while /proc is still the host's."""
     if process.apparmor_profile in ("", "unconfined"):
         return
     w.field, file = "process.apparmorProfile", w.new_slot()
-    words = f"exec {process.apparmor_profile}".encode()
+    command = f"exec {process.apparmor_profile}".encode()
     path = w.text("/proc/thread-self/attr/apparmor/exec")
     w.call("openat", n.AT_FDCWD, path, os.O_WRONLY | os.O_CLOEXEC, 0, label="speak to AppArmor", save=file)
-    w.call("write", file, w.block(words), len(words), label=f"take the profile {process.apparmor_profile}")
+    w.call("write", file, w.block(command), len(command), label=f"take the profile {process.apparmor_profile}")
 
 
 def become(
-    w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, hold: Hold | None = None
+    w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, hold: StartBarrier | None = None
 ) -> None:
     """Execute `process`. The standard streams must be set up and the root entered already.
 
     `preserved` descriptors after the standard streams stay open. Rlimits that only the host's root may set must have
     been set by the parent.
     """
-    if hold is not None and hold.go is not None and not hold.is_under_its_parent:
+    if hold is not None and hold.go is not None and not hold.is_released_by_parent:
         _find_program(w, process, cwd)  # opens a file, so it must precede a low RLIMIT_NOFILE
     w.field = "process.rlimits"
     for limit in process.rlimits:
@@ -114,7 +114,7 @@ def become(
     w.field, label = "process.cwd", f"enter the working directory {process.cwd}"
     w.call("fchdir", cwd, label=label, tolerated=((errno.EACCES, 1),))
     w.call("close", cwd, label=label)
-    _give_up_rights(w, process, for_filter=bool(seccomp.code) and not process.no_new_privileges)
+    _drop_privileges(w, process, for_filter=bool(seccomp.code) and not process.no_new_privileges)
     w.field = "process.cwd"
     w.call("fchdir", cwd, label=label, tolerated=((errno.EBADF, 0),))
     w.field = "process.user.umask"
@@ -122,15 +122,15 @@ def become(
     # Only the pipe that reports failures stays open until execve, plus the pipes that a waiting container needs.
     w.field, first = "process", 3 + preserved
     w.call("dup3", REPORT_SLOT, first, os.O_CLOEXEC, label="keep the report pipe", save=REPORT_SLOT)
-    kept = first + 1
+    next_descriptor = first + 1
     if hold is not None:
         for source in dict.fromkeys((hold.ready, hold.go)):
             if source is not None and source != REPORT_SLOT:
-                w.call("dup3", source, kept, os.O_CLOEXEC, label="keep a pipe", save=source)
-                kept += 1
-    w.call("close_range", kept, 0xFFFFFFFF, 0, label="close descriptors")
+                w.call("dup3", source, next_descriptor, os.O_CLOEXEC, label="keep a pipe", save=source)
+                next_descriptor += 1
+    w.call("close_range", next_descriptor, 0xFFFFFFFF, 0, label="close descriptors")
     if hold is None or hold.go is None:
-        _filter_calls(w, process, seccomp, hold if seccomp.listener else None)
+        _install_seccomp(w, process, seccomp, hold if seccomp.listener else None)
     else:
         _wait(w, process, seccomp, hold, hold.go)
     _execute(w, process)
@@ -152,26 +152,26 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
         w.call("openat", cwd, paths[0], flags, 0, label=FIND_LABEL, tolerated=((errno.ENOTDIR, 0),))
 
 
-def _wait(w: Writer, process: Process, seccomp: Filter, hold: Hold, go: Slot) -> None:
-    if not hold.is_under_its_parent:
+def _wait(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier, go: Slot) -> None:
+    if not hold.is_released_by_parent:
         w.call("prctl", n.PR_SET_PDEATHSIG, 0, 0, 0, 0, label="outlive the creator")
     waits_filtered = _waits_filtered(process, seccomp, hold)
     if waits_filtered:
-        _filter_calls(w, process, seccomp, hold)
+        _install_seccomp(w, process, seccomp, hold)
     w.call("write", hold.ready, w.block(READY), 1, label="report that the container is created")
     w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, least=1)
     if not waits_filtered:
-        _filter_calls(w, process, seccomp, None)
+        _install_seccomp(w, process, seccomp, None)
 
 
-def _waits_filtered(process: Process, seccomp: Filter, hold: Hold) -> bool:
+def _waits_filtered(process: Process, seccomp: Filter, hold: StartBarrier) -> bool:
     """Whether the filter is installed before the wait: if it is the daemon's filter, which allows the remaining calls,
     or if `_needed_to_wait` requires it.
     """
-    return hold.is_under_its_parent or bool(_needed_to_wait(process, listener=seccomp.listener))
+    return hold.is_released_by_parent or bool(_needed_to_wait(process, listener=seccomp.listener))
 
 
-def needed_behind_filter(process: Process, *, listener: bool) -> tuple[str, ...]:
+def syscalls_required_by_start(process: Process, *, listener: bool) -> tuple[str, ...]:
     """Return the system calls that any filter must allow for a container to start, besides those of its program."""
     return (*_needed_to_wait(process, listener=listener), "execve")
 
@@ -183,13 +183,13 @@ def _needed_to_wait(process: Process, *, listener: bool) -> tuple[str, ...]:
     gain the CAP_SYS_ADMIN that the child retains to install its filter.
     """
     bounding = process.capabilities.bounding
-    is_prey = not process.no_new_privileges and "CAP_SYS_PTRACE" in bounding and "CAP_SYS_ADMIN" not in bounding
-    if not listener and not is_prey:
+    is_traceable = not process.no_new_privileges and "CAP_SYS_PTRACE" in bounding and "CAP_SYS_ADMIN" not in bounding
+    if not listener and not is_traceable:
         return ()
     return ("read", "write") if process.no_new_privileges else ("read", "write", "capset")
 
 
-def _give_up_rights(w: Writer, process: Process, *, for_filter: bool) -> None:
+def _drop_privileges(w: Writer, process: Process, *, for_filter: bool) -> None:
     """With `for_filter`, retain CAP_SYS_ADMIN to install a seccomp filter; execve drops it."""
     w.field = "process.capabilities"
     sets = process.capabilities
@@ -226,7 +226,7 @@ def _set_capabilities(w: Writer, process: Process, *more: str) -> None:
     w.call("capset", header, w.block(words), label="set capabilities")
 
 
-def _filter_calls(w: Writer, process: Process, seccomp: Filter, hold: Hold | None) -> None:
+def _install_seccomp(w: Writer, process: Process, seccomp: Filter, hold: StartBarrier | None) -> None:
     """Pass `hold` for a child that waits with the filter installed; it then drops CAP_SYS_ADMIN first."""
     if not seccomp.code:
         return

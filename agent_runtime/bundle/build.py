@@ -29,9 +29,9 @@ from pyswarm.agent_runtime.bundle.runtime_spec import (
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.cgroup_limits import DEFAULT_PIDS, PERIOD_MICROSECONDS, Limits
 from pyswarm.agent_runtime.kernel.numbers import RLIMIT_NUMBERS
-from pyswarm.agent_runtime.volume import DATA, OWN, SUBPATH_MARK
+from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES, DATA, SUBPATH_MARK
 from pyswarm.agent_runtime.volume.declared import mounts_of
-from pyswarm.proto.codec.mount_target import is_kernels_place
+from pyswarm.proto.codec.mount_target import is_reserved_target
 from pyswarm.proto.codec.mount_text import PROPAGATIONS, is_tmpfs_option
 from pyswarm.proto.codec.validate_surroundings import is_namespaced_sysctl
 from pyswarm.proto.codec.volume_name import check_volume_name
@@ -45,7 +45,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 _UNLIMITED = 2**64 - 1
 
 
-class HostFacts(msgspec.Struct, frozen=True):
+class HostInfo(msgspec.Struct, frozen=True):
     """What this host provides. `capabilities`: the daemon's bounding set; `nofile_hard`: the daemon's limit;
     `init_program`: the path of the init for containers that request one, "" if it was not built; `containers`,
     `volumes`: their directories; `oom_score_adj`: the daemon's, which containers inherit.
@@ -69,7 +69,7 @@ class HostFacts(msgspec.Struct, frozen=True):
     """Returns the host's name."""
 
 
-def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any], host: HostFacts) -> Spec:
+def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any], host: HostInfo) -> Spec:
     """Return the spec of a container. `image` is the OCI image config's `config` object. Raises InvalidArgument."""
     if config.init and not host.init_program:
         raise InvalidArgument(
@@ -109,9 +109,9 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         annotations={**config.labels, **config.annotations},
     )
     if config.HasField("confinement"):
-        from pyswarm.agent_runtime.bundle.confined import confined
+        from pyswarm.agent_runtime.bundle.confined import apply_confinement
 
-        spec = confined(spec, config.confinement, host.capabilities, host.all_cgroups)
+        spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_have_dev = config.confinement.privileged and not config.init
     own = _mounts(container_id, mounts_of(config, image), host, may_have_dev=may_have_dev)
@@ -125,14 +125,14 @@ def _domainname(name: str) -> str:
     return name
 
 
-def _oom_score(adjustment: int, host: HostFacts) -> int | None:
+def _oom_score(adjustment: int, host: HostInfo) -> int | None:
     if not -1000 <= adjustment <= 1000:
         raise InvalidArgument(f"the OOM score is adjusted by {adjustment}", remedy="Give a number from -1000 to 1000.")
     # Containers must not inherit the OOM protection that the daemons get from their systemd unit.
     return adjustment if adjustment or host.oom_score_adj < 0 else None
 
 
-def words_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
+def argv_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the argument vector. Overriding the entrypoint also discards the image's command."""
     if config.entrypoint or config.no_entrypoint:
         return (*config.entrypoint, *config.args)
@@ -141,15 +141,15 @@ def words_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str,
 
 def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the argument vector. Raises InvalidArgument if it is empty or contains a NUL."""
-    words = words_of(config, image)
-    if not words or not words[0]:
+    argv = argv_of(config, image)
+    if not argv or not argv[0]:
         raise InvalidArgument(
             f"nothing to run: neither the service nor the image {config.image} gives a command",
             remedy="Give one: `pyswarm service create ... IMAGE COMMAND`, or `command:` in the stack file.",
         )
-    for word in words:
+    for word in argv:
         _no_nul(word, "an argument")
-    return tuple(words)
+    return tuple(argv)
 
 
 def environment(config: pb.ContainerConfig, image: Mapping[str, Any], *, hostname: str) -> tuple[str, ...]:
@@ -194,7 +194,7 @@ def _resources(limits: Limits) -> Resources:
     )
 
 
-def _rlimits(host: HostFacts) -> tuple[Rlimit, ...]:
+def _rlimits(host: HostInfo) -> tuple[Rlimit, ...]:
     # A high soft limit slows programs that close every possible descriptor: they raise it themselves.
     hard = min(defaults.NOFILE_HARD, host.nofile_hard)
     return (Rlimit("RLIMIT_NOFILE", min(defaults.NOFILE_SOFT, hard), hard), Rlimit("RLIMIT_CORE", 0, 0))
@@ -222,7 +222,7 @@ def _sysctls(config: pb.ContainerConfig) -> dict[str, str]:
     return {**(defaults.SYSCTL if has_own_network else {}), **config.sysctls}
 
 
-def _default_mounts(host: HostFacts) -> tuple[Mount, ...]:
+def _default_mounts(host: HostInfo) -> tuple[Mount, ...]:
     if host.cgroup_v2:
         return (*defaults.MOUNTS, defaults.CGROUP_V2_MOUNT)
     if not host.cgroup_names:
@@ -232,48 +232,48 @@ def _default_mounts(host: HostFacts) -> tuple[Mount, ...]:
     return (*defaults.MOUNTS, Mount(point, "cgroup", "", options), *own)
 
 
-def _init_mount(config: pb.ContainerConfig, host: HostFacts) -> tuple[Mount, ...]:
+def _init_mount(config: pb.ContainerConfig, host: HostInfo) -> tuple[Mount, ...]:
     """Mount the init read-only, like every host file that a container can execute (CVE-2019-5736)."""
     options = ("bind", "ro", "nosuid", "nodev", "rprivate")
     return (Mount(defaults.INIT_POINT, "bind", host.init_program, options),) if config.init else ()
 
 
 def _mounts(
-    container_id: str, wanted: Sequence[types.Mount], host: HostFacts, *, may_have_dev: bool
+    container_id: str, requested: Sequence[types.Mount], host: HostInfo, *, may_have_dev: bool
 ) -> tuple[Mount, ...]:
-    mounts = [_mount(mount, _source(container_id, mount, host), may_have_dev=may_have_dev) for mount in wanted]
-    seen: set[str] = set()
+    mounts = [_mount(mount, _source(container_id, mount, host), may_have_dev=may_have_dev) for mount in requested]
+    targets: set[str] = set()
     for mount in mounts:
-        if mount.destination in seen:
+        if mount.destination in targets:
             raise InvalidArgument(
                 f"two mounts have the target {mount.destination}", remedy="Give each mount a target of its own."
             )
-        seen.add(mount.destination)
+        targets.add(mount.destination)
     # Outer directories first, so that a mount inside another one is not hidden by it.
     return tuple(sorted(mounts, key=lambda mount: mount.destination.count("/")))
 
 
-def _source(container_id: str, mount: types.Mount, host: HostFacts) -> str:
+def _source(container_id: str, mount: types.Mount, host: HostInfo) -> str:
     if mount.type == types.VOLUME:
         directory = volume_directory(container_id, mount, host)
         return f"{directory}{SUBPATH_MARK}{mount.subpath}" if mount.subpath else directory
     return _absolute(mount.source, f"the source of the mount {mount.target}") if mount.type == types.BIND else ""
 
 
-def volume_directory(container_id: str, mount: types.Mount, host: HostFacts) -> str:
+def volume_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
     """Return a volume's data directory. An anonymous volume is inside the container's directory and is
     removed with it.
     """
     if mount.source:
         check_volume_name(mount.source)
         return f"{host.volumes}/{mount.source}/{DATA}"
-    place = _absolute(mount.target, "the mount target")
-    return f"{host.containers}/{container_id}/{OWN}/{quote(place, safe='')}"
+    target = _absolute(mount.target, "the mount target")
+    return f"{host.containers}/{container_id}/{CONTAINER_VOLUMES}/{quote(target, safe='')}"
 
 
 def _mount(mount: types.Mount, source: str, *, may_have_dev: bool) -> Mount:
     target = _absolute(mount.target, "the mount target")
-    if target == "/" or is_kernels_place(target, is_bind=mount.type == types.BIND, is_privileged=may_have_dev):
+    if target == "/" or is_reserved_target(target, is_bind=mount.type == types.BIND, is_privileged=may_have_dev):
         raise InvalidArgument(
             f"a mount may not have the target {target}", remedy="Mount it elsewhere, for example under /mnt."
         )

@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.bundle.spec_linux import BlockIO, CpuLimit, DeviceRul
 from pyswarm.agent_runtime.kernel.cgroup_limits import DEVICES_ALLOWED, Setting
 
 
-class InForce(NamedTuple):
+class CurrentLimits(NamedTuple):
     """A cgroup's current limits, which affect how others are written. Defaults are a new cgroup's; -1 is no limit."""
 
     memory: int = -1
@@ -21,13 +21,13 @@ class InForce(NamedTuple):
     cpu_period: int = 100_000
 
 
-AS_NEW = InForce()
+NEW_CGROUP_LIMITS = CurrentLimits()
 _SOFT_LIMIT, _KERNEL_LIMIT = "memory.soft_limit_in_bytes", "memory.kmem.limit_in_bytes"
 _UNLIMITED_FROM = 2**62
 """v1 has no "max" keyword: it shows the largest number of pages, in bytes."""
 
 
-def v1_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
+def v1_files(resources: Resources, before: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
     """Return the settings to write, ordered so that no limit exceeds a dependent one at any step."""
     return [
         *_v1_memory(resources.memory, before.memory_and_swap),
@@ -42,7 +42,7 @@ def v1_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
     ]  # fmt: skip
 
 
-def v2_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
+def v2_files(resources: Resources, before: CurrentLimits = NEW_CGROUP_LIMITS) -> list[Setting]:
     return [
         *_v2_memory(resources.memory, before.memory),
         *_v2_cpu(resources.cpu, before),
@@ -54,15 +54,15 @@ def v2_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
     ]
 
 
-def v1_ignored(memory: MemoryLimit, shown: Callable[[str], str]) -> list[str]:
+def v1_ignored(memory: MemoryLimit, read_file: Callable[[str], str]) -> list[str]:
     """Return the fields whose limit the kernel accepted but silently ignored, as newer kernels do with some v1 limits.
     `read_file` returns the content of a cgroup file, or "" if it is missing.
     """
-    asked = (("reservation", memory.reservation, _SOFT_LIMIT), ("kernel", memory.kernel, _KERNEL_LIMIT))
+    requested = (("reservation", memory.reservation, _SOFT_LIMIT), ("kernel", memory.kernel, _KERNEL_LIMIT))
     return [
-        member
-        for member, wanted, file in asked
-        if 0 < wanted < _UNLIMITED_FROM and int(shown(file) or 0) >= _UNLIMITED_FROM
+        field
+        for field, wanted, file in requested
+        if 0 < wanted < _UNLIMITED_FROM and int(read_file(file) or 0) >= _UNLIMITED_FROM
     ]
 
 
@@ -136,7 +136,7 @@ def _v1_cpu(cpu: CpuLimit, period_before: int) -> list[Setting]:
     return [Setting(controller, file, str(value)) for controller, file, value in files if value is not None]
 
 
-def _v2_cpu(cpu: CpuLimit, before: InForce) -> list[Setting]:
+def _v2_cpu(cpu: CpuLimit, before: CurrentLimits) -> list[Setting]:
     settings = []
     if cpu.idle is not None:
         settings.append(Setting("cpu", "cpu.idle", str(cpu.idle)))

@@ -20,15 +20,15 @@ from pyswarm.agent_runtime.bundle import defaults, mount_options, terminals
 from pyswarm.agent_runtime.bundle.become import (
     AT_THE_GATE,
     Filter,
-    Hold,
+    StartBarrier,
+    apply_apparmor_profile,
     become,
     block_signals,
-    leave_our_keys,
+    join_new_keyring,
     reset_signals,
-    take_profile,
 )
 from pyswarm.agent_runtime.bundle.entering import clone_flags, enter_namespaces, set_names
-from pyswarm.agent_runtime.bundle.ground import Ground
+from pyswarm.agent_runtime.bundle.ground import InitialMounts
 from pyswarm.agent_runtime.bundle.handover import Handover, devices
 from pyswarm.agent_runtime.bundle.machine_facts import (
     DEVICE_TYPES,
@@ -38,7 +38,7 @@ from pyswarm.agent_runtime.bundle.machine_facts import (
     SCHEDULER_FLAGS,
     SCHEDULER_POLICIES,
 )
-from pyswarm.agent_runtime.bundle.mounting import Mounting
+from pyswarm.agent_runtime.bundle.mounting import MountWriter
 from pyswarm.agent_runtime.bundle.rootfs import RootfsWriter
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Process, Spec
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -47,8 +47,8 @@ from pyswarm.agent_runtime.kernel.program import REPORT_SLOT, Program, Slot, Wri
 
 def compile_container(
     spec: Spec,
-    given: Handover,
-    ground: Ground,
+    handover: Handover,
+    initial_mounts: InitialMounts,
     *,
     seccomp: Filter,
     is_directory: frozenset[str],
@@ -62,92 +62,98 @@ def compile_container(
     """
     w = Writer()
     w.clone_flags = clone_flags(spec)
-    if "report" in given:
+    if "report" in handover:
         place = terminals.CONSOLE_MASTER + 1
         w.call(
-            "fcntl", given.slot("report"), n.F_DUPFD_CLOEXEC, place, label="keep the report pipe", save=REPORT_SLOT
+            "fcntl", handover.slot("report"), n.F_DUPFD_CLOEXEC, place, label="keep the report pipe", save=REPORT_SLOT
         )  # fmt: skip
     reset_signals(w)
     w.call("setsid", label="start a session")
-    take_profile(w, spec.process)
-    ground.look_around(w, spec.linux.masked_paths)
-    enter_namespaces(w, spec, given)
+    apply_apparmor_profile(w, spec.process)
+    initial_mounts.prepare(w, spec.linux.masked_paths)
+    enter_namespaces(w, spec, handover)
     if new_keyring:
-        leave_our_keys(w)
+        join_new_keyring(w)
     set_names(w, spec)
-    rootfs, cwd = _assemble_rootfs(w, spec, given, ground, is_directory)
+    rootfs, cwd = _assemble_rootfs(w, spec, handover, initial_mounts, is_directory)
     w.field = "root"
     if spec.root.readonly:
         rootfs.make_read_only()
-    ground.leave(rootfs)
+    initial_mounts.leave(rootfs)
     if spec.linux.rootfs_propagation:
         w.field = "linux.rootfsPropagation"
         wanted = mount_options.propagation_named(spec.linux.rootfs_propagation)
         rootfs.propagate_all(wanted, f"make the rootfs {spec.linux.rootfs_propagation}")
-    if "stdout" in given:
-        _standard_streams(w, rootfs, given, spec.process)
+    if "stdout" in handover:
+        _standard_streams(w, rootfs, handover, spec.process)
         _oom_score(w, rootfs, spec.process)
     _scheduling(w, spec.process)
     _personality(w, spec)
     if spec.process.args[0] == defaults.INIT_POINT:
         # Otherwise a signal that arrives before the init blocks them is lost, and a stop would wait in vain.
         block_signals(w)
-    hold = Hold(given.slot("sync"), given.slot("go")) if "go" in given else AT_THE_GATE if is_held else None
+    hold = (
+        StartBarrier(handover.slot("sync"), handover.slot("go"))
+        if "go" in handover
+        else AT_THE_GATE
+        if is_held
+        else None
+    )
     become(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=hold)
     return w.finish()
 
 
 def _assemble_rootfs(
-    w: Writer, spec: Spec, given: Handover, ground: Ground, is_directory: frozenset[str]
+    w: Writer, spec: Spec, handover: Handover, initial_mounts: InitialMounts, is_directory: frozenset[str]
 ) -> tuple[RootfsWriter, Slot]:
     """Write all steps up to the hooks and the masking after them. Also returns the slot of the working directory."""
     w.field = "root"
     w.call("umask", 0, label="clear the umask")
-    rootfs = ground.attach(w, given.slot("rootfs"))
+    rootfs = initial_mounts.attach(w, handover.slot("rootfs"))
     mounts = [(f"mounts[{index}]", mount) for index, mount in enumerate(spec.mounts)]
-    kernels = ground.kernels(spec.mounts)
-    mounting = Mounting(w, rootfs, given, ground, is_directory)
-    for name, mount in mounts[:kernels]:
+    masked_after = initial_mounts.mounts_before_masking(spec.mounts)
+    mounting = MountWriter(w, rootfs, handover, initial_mounts, is_directory)
+    for name, mount in mounts[:masked_after]:
         mounting.write(name, mount)
-    _sysctls(w, rootfs, spec, given)
-    _device_nodes(w, rootfs, spec, given)
-    if kernels < len(mounts):
-        _hide(w, rootfs, spec, ground)
+    _sysctls(w, rootfs, spec, handover)
+    _device_nodes(w, rootfs, spec, handover)
+    if masked_after < len(mounts):
+        _hide(w, rootfs, spec, initial_mounts)
     own_dev = rootfs.dev
-    for name, mount in mounts[kernels:]:
+    for name, mount in mounts[masked_after:]:
         mounting.write(name, mount)
     rootfs.dev = rootfs.dev or own_dev  # the container's own /dev, under the host's, still has a null to read from
     if spec.process.terminal:
-        if "stdout" in given:
-            rootfs.show_console(given.slot("stdout"))
+        if "stdout" in handover:
+            rootfs.bind_console(handover.slot("stdout"))
         else:
-            terminals.open_terminal(w, rootfs, spec.process, given.slot("sync"), mounting.ptys)
+            terminals.open_terminal(w, rootfs, spec.process, handover.slot("sync"), mounting.ptys)
     w.field = "process.cwd"
     cwd = rootfs.directory(spec.process.cwd)
     if spec.hooks.prestart or spec.hooks.create_runtime or spec.hooks.create_container:
         w.field = "hooks"
-        terminals.meet_parent(w, given.slot("sync"), terminals.HOOKS)
+        terminals.sync_with_parent(w, handover.slot("sync"), terminals.HOOKS)
     mounting.finish()
-    if kernels == len(mounts):
-        _hide(w, rootfs, spec, ground)
+    if masked_after == len(mounts):
+        _hide(w, rootfs, spec, initial_mounts)
     return rootfs, cwd
 
 
-def _hide(w: Writer, rootfs: RootfsWriter, spec: Spec, ground: Ground) -> None:
+def _hide(w: Writer, rootfs: RootfsWriter, spec: Spec, initial_mounts: InitialMounts) -> None:
     w.field = "linux.maskedPaths"
-    ground.hide(rootfs)
+    initial_mounts.hide(rootfs)
     w.field = "linux.readonlyPaths"
     for path in spec.linux.readonly_paths:
         rootfs.protect(path)
 
 
-def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) -> None:
+def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handover) -> None:
     if not spec.linux.sysctl:
         return
     w.field = "linux.sysctl"
     # Use the descriptor of a procfs with nothing mounted in it: the path /proc might lead to something else.
-    proc = rootfs.proc if "stdout" in given else None
-    proc = proc or rootfs.unattached("proc", (), "look at /proc/sys")
+    proc = rootfs.proc if "stdout" in handover else None
+    proc = proc or rootfs.detached_mount("proc", (), "look at /proc/sys")
     for key, value in spec.linux.sysctl.items():
         w.field, file = f"linux.sysctl.{key}", w.new_slot()
         # An old kernel may lack one of the default sysctls; any other missing sysctl is an error.
@@ -157,13 +163,13 @@ def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) -> No
         w.call("write", file, w.text(value), len(value.encode()), label=f"set {key}")
 
 
-def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) -> None:
+def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, handover: Handover) -> None:
     own = {device.path: index for index, device in enumerate(spec.linux.devices)}
     parents = {} if rootfs.dev is None else {"/dev": rootfs.dev}
     for device in devices(spec):
         w.field = f"linux.devices[{own[device.path]}]" if device.path in own else "linux.devices"
-        if f"device {device.path}" in given:
-            rootfs.bind(Mount(device.path, source=device.path), given.slot(f"device {device.path}"), False)
+        if f"device {device.path}" in handover:
+            rootfs.bind(Mount(device.path, source=device.path), handover.slot(f"device {device.path}"), False)
             continue
         folder, name = os.path.split(device.path)
         if folder not in parents:
@@ -184,18 +190,18 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) 
         w.call("symlinkat", w.text(target), dev, w.text(name), label=f"make /dev/{name}", tolerated=exists)
 
 
-def _standard_streams(w: Writer, rootfs: RootfsWriter, given: Handover, process: Process) -> None:
+def _standard_streams(w: Writer, rootfs: RootfsWriter, handover: Handover, process: Process) -> None:
     """Set up the streams that the daemon passes. Without stdin, the child reads from /dev/null."""
     w.field = "process"
     if process.terminal:
-        stdin = given.slot("stdout")
-    elif "stdin" in given:
-        stdin = given.slot("stdin")
+        stdin = handover.slot("stdout")
+    elif "stdin" in handover:
+        stdin = handover.slot("stdin")
     else:
         stdin, dev = w.new_slot(), rootfs.dev
         assert dev is not None, "the daemon's containers have a /dev of their own"
         w.call("openat", dev, w.text("null"), os.O_RDWR | os.O_CLOEXEC, 0, label="open /dev/null", save=stdin)
-    for number, source in enumerate((stdin, given.slot("stdout"), given.slot("stderr"))):
+    for number, source in enumerate((stdin, handover.slot("stdout"), handover.slot("stderr"))):
         w.call("dup3", source, number, 0, label="set up the standard streams")
     if process.terminal:
         w.call("ioctl", 0, n.TIOCSCTTY, 0, label="take the terminal")

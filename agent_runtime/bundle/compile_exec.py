@@ -9,9 +9,16 @@ link, so none of our descriptors allows an escape (CVE-2024-21626).
 import os
 from dataclasses import dataclass
 
-from pyswarm.agent_runtime.bundle.become import Filter, Hold, become, leave_our_keys, reset_signals, take_profile
+from pyswarm.agent_runtime.bundle.become import (
+    Filter,
+    StartBarrier,
+    apply_apparmor_profile,
+    become,
+    join_new_keyring,
+    reset_signals,
+)
 from pyswarm.agent_runtime.bundle.runtime_spec import Process
-from pyswarm.agent_runtime.bundle.terminals import CONSOLE, CONSOLE_MASTER, meet_parent, take_terminal
+from pyswarm.agent_runtime.bundle.terminals import CONSOLE, CONSOLE_MASTER, sync_with_parent, take_terminal
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import REPORT_SLOT, Program, Slot, Writer, open_how
 
@@ -56,7 +63,7 @@ def compile_join(
     w.call("setsid", label="start a session")
     for index in range(handover.cgroup_files):
         w.call("write", Slot(3 + index), w.text("0"), 1, label="join the cgroup")
-    take_profile(w, process)
+    apply_apparmor_profile(w, process)
     w.field = "linux.namespaces"
     if namespaces:
         w.call("setns", handover.pidfd, namespaces, label="join the container")
@@ -71,8 +78,8 @@ def compile_join(
         path = w.text("dev/pts/ptmx")
         w.call("openat2", root, path, w.block(how), len(how), label="open a terminal", save=master)
         take_terminal(w, process, master, w.new_slot())
-        meet_parent(w, handover.sync, CONSOLE)
-    become(w, process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=Hold(handover.sync, None))
+        sync_with_parent(w, handover.sync, CONSOLE)
+    become(w, process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=StartBarrier(handover.sync, None))
     return w.finish()
 
 
@@ -95,7 +102,7 @@ def compile_exec(process: Process, handover: ExecHandover, *, seccomp: bytes) ->
     w = Writer()
     reset_signals(w)
     w.call("setsid", label="start a session")
-    leave_our_keys(w)
+    join_new_keyring(w)
     for index in range(4, handover.count):
         w.call("write", Slot(index), w.text("0"), 1, label="join the cgroup")
     if process.oom_score_adj is not None:
@@ -103,7 +110,7 @@ def compile_exec(process: Process, handover: ExecHandover, *, seccomp: bytes) ->
         path = w.text("/proc/self/oom_score_adj")  # the spawner's /proc: the container may have mounted over its own
         w.call("openat", n.AT_FDCWD, path, os.O_WRONLY | os.O_CLOEXEC, 0, label=label, save=file)
         w.call("write", file, w.text(score), len(score), label=label)
-    take_profile(w, process)
+    apply_apparmor_profile(w, process)
     w.call("setns", handover.pidfd, _NAMESPACES, label="join the container")
     _, cwd = _open_directories(w, process)
     for number, source in enumerate(handover.streams):

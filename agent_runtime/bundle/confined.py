@@ -16,7 +16,7 @@ _CGROUPS = defaults.CGROUP_V2_MOUNT.destination
 _SHM = defaults.SHARED_MEMORY.destination
 
 
-def confined(
+def apply_confinement(
     spec: Spec, message: types.Confinement, all_capabilities: frozenset[str], all_cgroups: tuple[str, ...]
 ) -> Spec:
     """Apply `message` to `spec`, which has only the default mounts so far. `all_cgroups` are the names of the v1
@@ -52,15 +52,15 @@ def confined(
 
 def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
     """A privileged container may write to /sys and create cgroups below its own, in every hierarchy."""
-    kept = [
+    remaining = [
         replace(mount, options=tuple(option for option in mount.options if option != "ro"))
         for mount in mounts
         if mount.type != "cgroup"
     ]
     if not all_cgroups:
-        return tuple(kept)
-    places = Mount(_CGROUPS, "tmpfs", "tmpfs", ("nosuid", "noexec", "nodev", "mode=755"))
-    return (*kept, places, *(Mount(f"{_CGROUPS}/{name}", "cgroup", name, ("rw",)) for name in all_cgroups))
+        return tuple(remaining)
+    cgroup_root = Mount(_CGROUPS, "tmpfs", "tmpfs", ("nosuid", "noexec", "nodev", "mode=755"))
+    return (*remaining, cgroup_root, *(Mount(f"{_CGROUPS}/{name}", "cgroup", name, ("rw",)) for name in all_cgroups))
 
 
 def _with_shared_memory(mounts: tuple[Mount, ...], wanted: Confinement) -> tuple[Mount, ...]:

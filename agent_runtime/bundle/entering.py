@@ -22,16 +22,16 @@ def clone_flags(spec: Spec) -> int:
     return sum(_CLONE_FLAGS.get(each.type, 0) for each in spec.linux.namespaces if not each.path)
 
 
-def enter_namespaces(w: Writer, spec: Spec, given: Handover) -> None:
+def enter_namespaces(w: Writer, spec: Spec, handover: Handover) -> None:
     """Join the cgroups and namespaces, and become root of a user namespace."""
     types = {namespace.type: namespace for namespace in spec.linux.namespaces}
     w.field = "linux.cgroupsPath"
-    for name in given.all_of("cgroup"):
-        w.call("write", given.slot(name), w.text("0"), 1, label="join the cgroup")
+    for name in handover.all_of("cgroup"):
+        w.call("write", handover.slot(name), w.text("0"), 1, label="join the cgroup")
     for kind in _JOIN_ORDER:
         if kind in types and types[kind].path:
             w.field = f"linux.namespaces[{spec.linux.namespaces.index(types[kind])}]"
-            w.call("setns", given.slot(f"namespace {kind}"), NAMESPACE_FLAGS[kind], label=f"join {types[kind].path}")
+            w.call("setns", handover.slot(f"namespace {kind}"), NAMESPACE_FLAGS[kind], label=f"join {types[kind].path}")
     if "mount" in types and types["mount"].path:
         # setns moves to that namespace's root. The namespace must have been made for this container: the rootfs becomes
         # its root, so processes of another container in it would lose their files.
@@ -42,7 +42,7 @@ def enter_namespaces(w: Writer, spec: Spec, given: Handover) -> None:
         w.call("setresgid", 0, 0, 0, label="become root of the user namespace")
         w.call("setresuid", 0, 0, 0, label="become root of the user namespace")
     w.field = "linux.namespaces"
-    if "go" in given:  # after the last change of the user, which would undo it
+    if "go" in handover:  # after the last change of the user, which would undo it
         w.call("prctl", n.PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0, label="end with the creator")
     if "cgroup" in types and not types["cgroup"].path:
         # After joining: the container shall see its own cgroup as the root.

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback, name_servers, search_domains
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS, is_on_loopback, parse_nameservers, search_domains
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -46,15 +46,15 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
         list(config.dns_options),
     )
     if not servers and config.network_namespace == HOST:
-        servers = name_servers(machine)
+        servers = parse_nameservers(machine)
     elif not servers:
-        reached = (_reached_at(server, config.machines_resolver) for server in name_servers(machine))
+        reached = (_reachable_address(server, config.machines_resolver) for server in parse_nameservers(machine))
         servers = [server for server in dict.fromkeys(reached) if server]
     for line in machine.splitlines():
         words = line.split()
         if len(words) > 1 and words[0] == "options" and not config.dns_options:
             options = words[1:]
-    if list(config.dns_servers) == [OWN_RESOLVER] and not any(map(_is_ndots, config.dns_options)):
+    if list(config.dns_servers) == [EMBEDDED_DNS_ADDRESS] and not any(map(_is_ndots, config.dns_options)):
         # Service names have no dot, and must be looked up as they are before any search domain is tried.
         options = [*(option for option in options if not _is_ndots(option)), "ndots:0"]
     lines = [f"nameserver {server}" for server in servers]
@@ -62,16 +62,16 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def names_a_server(machine: str) -> bool:
+def has_reachable_server(machine: str) -> bool:
     """Whether a resolv.conf lists a DNS server that every container can reach."""
-    return any(_reached_at(server, "") for server in name_servers(machine))
+    return any(_reachable_address(server, "") for server in parse_nameservers(machine))
 
 
 def _is_ndots(option: str) -> bool:
     return option.startswith("ndots:")
 
 
-def _reached_at(server: str, machines_resolver: str) -> str:
+def _reachable_address(server: str, machines_resolver: str) -> str:
     """Return the address at which containers reach a DNS server of the host, or "" if they cannot (they
     have no IPv6).
     """

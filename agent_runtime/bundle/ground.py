@@ -18,13 +18,13 @@ _ROOTFS_POINT, _EMPTY_POINT = "/rootfs", "/empty"
 """Directories that the spawner's file system has, to attach a rootfs and an empty file system to."""
 
 
-class Ground(Protocol):
+class InitialMounts(Protocol):
     """Used for one program; the methods are called in this order."""
 
-    def kernels(self, mounts: Sequence[Mount]) -> int:
+    def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Return the number of mounts after which masked and read-only paths are applied."""
 
-    def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
+    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
         """Open what is needed from the initial mounts before joining namespaces. `hidden`: the paths to mask."""
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
@@ -40,19 +40,19 @@ class Ground(Protocol):
         """Make the rootfs the root, and detach the initial mounts."""
 
 
-class SpawnersGround:
+class SpawnerMounts:
     """The spawner's empty file system. Masks for files and directories come from the container's own mounts."""
 
     def __init__(self) -> None:
         self._hidden: Sequence[str] = ()
 
-    def kernels(self, mounts: Sequence[Mount]) -> int:
+    def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Count only the container's own kernel file systems: a monitoring agent may mount the host's /sys
         over them.
         """
-        return len([*takewhile(_is_kernels, mounts)])
+        return len([*takewhile(_is_kernel_filesystem, mounts)])
 
-    def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
+    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
         del w
         self._hidden = hidden
 
@@ -76,7 +76,7 @@ class SpawnersGround:
         rootfs.pivot()
 
 
-class MachinesGround:
+class HostMounts:
     """A copy of the host's mounts. `kernel_mounts` is for when pivot_root is impossible: see
     `RootfsWriter.change_root`.
     """
@@ -86,11 +86,11 @@ class MachinesGround:
         self._covers: dict[str, Slot] = {}
         self._empty: Slot | None = None
 
-    def kernels(self, mounts: Sequence[Mount]) -> int:
+    def mounts_before_masking(self, mounts: Sequence[Mount]) -> int:
         """Count all mounts, as the OCI specification defines it."""
         return len(mounts)
 
-    def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
+    def prepare(self, w: Writer, hidden: Sequence[str]) -> None:
         """Clone a mount of /dev/null for every masked path that may be a file, while /dev/null is certain to be the
         host's.
         """
@@ -121,6 +121,6 @@ class MachinesGround:
             rootfs.change_root(self._kernel_mounts)
 
 
-def _is_kernels(mount: Mount) -> bool:
+def _is_kernel_filesystem(mount: Mount) -> bool:
     trees = any(f"{mount.destination}/".startswith(f"{tree}/") for tree in ("/proc", "/sys", "/dev"))
     return trees and mount.type != "bind"

@@ -41,7 +41,7 @@ class Handover:
 def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool) -> Handover:
     """Return what the daemon opens. The spawner knows the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_of_spec(spec, cgroup_files)]
-    names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_the_containers_own(spec, mount)]
+    names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += ["stdin"] if has_stdin else ()
     names += ["namespace pid" for each in spec.linux.namespaces if each.type == "pid" and each.path]
     return Handover(tuple(names))
@@ -68,7 +68,7 @@ def is_handed_over(mount: Mount) -> bool:
     return binds(mount) or copies_up(mount)
 
 
-def is_the_containers_own(spec: Spec, mount: Mount) -> bool:
+def is_mounted_by_daemon(spec: Spec, mount: Mount) -> bool:
     """Whether the daemon creates a mount that the program would otherwise create: v1 cgroups, which the spawner cannot
     reach, and the devpts of a TTY, whose master side the daemon holds.
     """

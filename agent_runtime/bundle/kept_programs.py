@@ -13,7 +13,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle.become import Filter
 from pyswarm.agent_runtime.bundle.compile import compile_container
-from pyswarm.agent_runtime.bundle.ground import SpawnersGround
+from pyswarm.agent_runtime.bundle.ground import SpawnerMounts
 from pyswarm.agent_runtime.bundle.handover import Handover
 from pyswarm.agent_runtime.bundle.runtime_spec import Linux, Mount, Namespace, Process, Root, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import Device
@@ -21,44 +21,44 @@ from pyswarm.agent_runtime.kernel.program import Program
 
 _NAME_BYTES = 64
 """The kernel's maximum; a shorter name ends at its first NUL byte."""
-_OPEN = "\1" * _NAME_BYTES
+_PLACEHOLDER = "\1" * _NAME_BYTES
 """Stands in for the host name; no real name looks like this."""
 _VARIABLE = "HOSTNAME="
 
 
 def program_for(
-    spec: Spec, given: Handover, *, seccomp: bytes, is_directory: frozenset[str], is_held: bool = False
+    spec: Spec, handover: Handover, *, seccomp: bytes, is_directory: frozenset[str], is_held: bool = False
 ) -> Program:
     """Return the start program for one of the daemon's containers; see `compile_container`."""
-    own = f"{_VARIABLE}{spec.hostname}"
-    env = tuple(f"{_VARIABLE}{_OPEN}" if line == own else line for line in spec.process.env)
+    hostname_line = f"{_VARIABLE}{spec.hostname}"
+    env = tuple(f"{_VARIABLE}{_PLACEHOLDER}" if line == hostname_line else line for line in spec.process.env)
     linux = spec.linux
-    program, places = _without_name(
+    program, offsets = _template(
         msgspec.structs.replace(spec.process, env=env),
         spec.root,
-        tuple(_anywhere(mount) if f"mounts[{at}]" in given else mount for at, mount in enumerate(spec.mounts)),
+        tuple(_without_source(mount) if f"mounts[{at}]" in handover else mount for at, mount in enumerate(spec.mounts)),
         tuple(Namespace(each.type, each.path and "its namespace") for each in linux.namespaces),
         tuple(linux.sysctl.items()),
         (linux.masked_paths, linux.readonly_paths),
         linux.devices,
         spec.domainname,
-        given,
+        handover,
         seccomp,
         is_directory,
         is_held,
     )
     name, data = spec.hostname.encode().ljust(_NAME_BYTES, b"\0"), bytearray(program.data)
-    for place in places:
-        data[place : place + _NAME_BYTES] = name
+    for offset in offsets:
+        data[offset : offset + _NAME_BYTES] = name
     return replace(program, data=bytes(data))
 
 
-def _anywhere(mount: Mount) -> Mount:
+def _without_source(mount: Mount) -> Mount:
     return Mount(mount.destination, "bind")
 
 
 @lru_cache(maxsize=64)
-def _without_name(
+def _template(
     process: Process,
     root: Root,
     mounts: tuple[Mount, ...],
@@ -76,15 +76,15 @@ def _without_name(
     linux = Linux(
         namespaces=namespaces, sysctl=dict(sysctl), masked_paths=paths[0], readonly_paths=paths[1], devices=devices
     )
-    spec = Spec(process=process, root=root, hostname=_OPEN, mounts=mounts, linux=linux, domainname=domainname)
+    spec = Spec(process=process, root=root, hostname=_PLACEHOLDER, mounts=mounts, linux=linux, domainname=domainname)
     program = compile_container(
-        spec, given, SpawnersGround(), seccomp=Filter(seccomp), is_directory=is_directory, is_held=is_held
+        spec, given, SpawnerMounts(), seccomp=Filter(seccomp), is_directory=is_directory, is_held=is_held
     )
-    return program, tuple(_places(program.data))
+    return program, tuple(_placeholder_offsets(program.data))
 
 
-def _places(data: bytes) -> Iterator[int]:
-    at = data.find(_OPEN.encode())
+def _placeholder_offsets(data: bytes) -> Iterator[int]:
+    at = data.find(_PLACEHOLDER.encode())
     while at >= 0:
         yield at
-        at = data.find(_OPEN.encode(), at + _NAME_BYTES)
+        at = data.find(_PLACEHOLDER.encode(), at + _NAME_BYTES)

@@ -23,7 +23,7 @@ _ATIMES = frozenset({"noatime", "strictatime", "relatime"})
 _PROPAGATION = {
     "shared": n.MS_SHARED, "slave": n.MS_SLAVE, "private": n.MS_PRIVATE, "unbindable": n.MS_UNBINDABLE,
 }  # fmt: skip
-_OURS = frozenset({"bind", "rbind", "remount", "tmpcopyup", "idmap", "ridmap", "defaults"})
+_RUNTIME_OPTIONS = frozenset({"bind", "rbind", "remount", "tmpcopyup", "idmap", "ridmap", "defaults"})
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ def parse(options: Sequence[str]) -> MountOptions:
             plain = _with(plain, option)
         elif option in _PROPAGATION:
             propagation = Propagation(_PROPAGATION[option], recursive=False)
-        elif option in _OURS:
+        elif option in _RUNTIME_OPTIONS:
             own.add(option)
         elif option.startswith("r") and (without_r in _SET or without_r in _CLEAR):
             recursive = _with(recursive, without_r)
@@ -88,7 +88,7 @@ def parse(options: Sequence[str]) -> MountOptions:
 def known() -> set[str]:
     """Return every option that is not the file system's."""
     recursive = {f"r{name}" for name in (*_SET, *_CLEAR, *_PROPAGATION)}
-    return {*_SET, *_CLEAR, *_PROPAGATION, *_OURS, *recursive}
+    return {*_SET, *_CLEAR, *_PROPAGATION, *_RUNTIME_OPTIONS, *recursive}
 
 
 def propagation_named(name: str) -> Propagation:

@@ -3,55 +3,60 @@
 import msgspec
 
 from pyswarm.agent_runtime.bundle import mount_options
-from pyswarm.agent_runtime.bundle.ground import Ground
+from pyswarm.agent_runtime.bundle.ground import InitialMounts
 from pyswarm.agent_runtime.bundle.handover import Handover
 from pyswarm.agent_runtime.bundle.rootfs import RootfsWriter
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 
-class Mounting:
+class MountWriter:
     """Writes mounts and remembers those that later steps need: `ptys` is the slot of the container's devpts, if any.
     `is_directory` names the passed mounts that are directories.
     """
 
     def __init__(
-        self, w: Writer, rootfs: RootfsWriter, given: Handover, ground: Ground, is_directory: frozenset[str]
+        self,
+        w: Writer,
+        rootfs: RootfsWriter,
+        handover: Handover,
+        initial_mounts: InitialMounts,
+        is_directory: frozenset[str],
     ) -> None:
         self._w = w
         self._rootfs = rootfs
-        self._given = given
-        self._ground = ground
+        self._handover = handover
+        self._initial_mounts = initial_mounts
         self._is_directory = is_directory
         self._read_only: list[tuple[str, Slot, str]] = []
         self.ptys: Slot | None = None
 
     def write(self, name: str, mount: Mount) -> None:
         """Write the mount for the config.json field `name`."""
-        self._w.field, place = name, mount.destination.rstrip("/")
-        if name in self._given:
-            self._rootfs.bind(mount, self._given.slot(name), name in self._is_directory)
-            if place == "/dev":
+        self._w.field, target = name, mount.destination.rstrip("/")
+        if name in self._handover:
+            self._rootfs.bind(mount, self._handover.slot(name), name in self._is_directory)
+            if target == "/dev":
                 self._rootfs.dev = None
         elif "remount" in mount_options.parse(mount.options).own:
-            self._rootfs.change(mount)
+            self._rootfs.remount(mount)
         else:
             is_late = _becomes_read_only_late(mount)
-            attached = self._ground.mount(self._rootfs, _writable(mount) if is_late else mount)
+            attached = self._initial_mounts.mount(self._rootfs, _writable(mount) if is_late else mount)
             if is_late:
                 self._read_only.append((name, attached, mount.destination))
-            if mount.type == "proc" and place == "/proc":
+            if mount.type == "proc" and target == "/proc":
                 self._rootfs.proc = attached
-            if mount.type == "devpts" and place == "/dev/pts":
+            if mount.type == "devpts" and target == "/dev/pts":
                 self.ptys = attached
-            if place == "/dev":
+            if target == "/dev":
                 self._rootfs.dev = attached
 
     def finish(self) -> None:
         """Apply the deferred read-only flags, now that everything inside those mounts has been created."""
-        for name, mount, place in self._read_only:
+        for name, mount, target in self._read_only:
             self._w.field = name
-            self._rootfs.make_read_only(mount, place)
+            self._rootfs.make_read_only(mount, target)
 
 
 def _becomes_read_only_late(mount: Mount) -> bool:

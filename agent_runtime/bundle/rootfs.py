@@ -22,7 +22,7 @@ _NO_LINKS = _IN_ROOT | n.RESOLVE_NO_SYMLINKS
 _BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 _EMPTY = ("ro", "nosuid", "nodev", "noexec", "size=0")
 _NO_ATTRIBUTES, _READ_ONLY = Attributes(), Attributes(n.MOUNT_ATTR_RDONLY)
-_KERNELS = ("/proc", "/sys", "/dev")
+_KERNEL_TREES = ("/proc", "/sys", "/dev")
 """These must be at their real paths, not behind a symlink of the image."""
 
 
@@ -32,18 +32,18 @@ def with_links_followed(spec: Spec, follow: Callable[[str], str]) -> Spec:
     A missing target can then be created, which the kernel does not do behind a symlink. For example, /etc/localtime
     links to time zone files that small images lack. Destinations below another mount are left as they are.
     """
-    found: list[Mount] = []
+    resolved: list[Mount] = []
 
-    def is_covered(place: str) -> bool:
-        others = (*_KERNELS, *(mount.destination for mount in found))
-        return any(f"{place}/".startswith(f"{each.rstrip('/')}/") for each in others)
+    def is_covered(path: str) -> bool:
+        others = (*_KERNEL_TREES, *(mount.destination for mount in resolved))
+        return any(f"{path}/".startswith(f"{each.rstrip('/')}/") for each in others)
 
     for mount in spec.mounts:
-        if not is_covered(mount.destination) and not is_covered(place := follow(mount.destination)):
-            found.append(msgspec.structs.replace(mount, destination=place))
+        if not is_covered(mount.destination) and not is_covered(path := follow(mount.destination)):
+            resolved.append(msgspec.structs.replace(mount, destination=path))
         else:
-            found.append(mount)
-    return msgspec.structs.replace(spec, mounts=tuple(found))
+            resolved.append(mount)
+    return msgspec.structs.replace(spec, mounts=tuple(resolved))
 
 
 class RootfsWriter:
@@ -53,7 +53,7 @@ class RootfsWriter:
         self._w = w
         self._root = root
         self._empty = w.text("")
-        self._asked: list[tuple[Slot, Propagation, str]] = []
+        self._requested_propagation: list[tuple[Slot, Propagation, str]] = []
         self.proc: Slot | None = None
         self.dev: Slot | None = None
 
@@ -91,9 +91,9 @@ class RootfsWriter:
 
     def mount(self, mount: Mount) -> Slot:
         """Mount a new file system (proc, tmpfs, ...); return the slot of the mount."""
-        resolve = _NO_LINKS if mount.destination in _KERNELS else _IN_ROOT
+        resolve = _NO_LINKS if mount.destination in _KERNEL_TREES else _IN_ROOT
         label = f"mount {mount.type} on {mount.destination}"
-        attached = self.unattached(mount.type, mount.options, label, source=mount.source)
+        attached = self.detached_mount(mount.type, mount.options, label, source=mount.source)
         target = self.directory(mount.destination, resolve=resolve)
         self._w.call("move_mount", attached, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
         self._propagate(attached, mount_options.parse(mount.options).propagation, label)
@@ -103,16 +103,16 @@ class RootfsWriter:
         """Set the mount's propagation, if one is requested."""
         if wanted is not None:
             self._set_attributes(mount, label, propagation=wanted.flag, recursive=wanted.recursive)
-            self._asked.append((mount, wanted, label))
+            self._requested_propagation.append((mount, wanted, label))
 
     def propagate_all(self, wanted: Propagation, label: str) -> None:
         """Set the propagation of the rootfs, once it is the root. Mounts with an explicit propagation retain theirs."""
         self._set_attributes(self._root, label, propagation=wanted.flag, recursive=wanted.recursive)
         if wanted.recursive:
-            for mount, own, words in self._asked:
-                self._set_attributes(mount, words, propagation=own.flag, recursive=own.recursive)
+            for mount, own, mount_label in self._requested_propagation:
+                self._set_attributes(mount, mount_label, propagation=own.flag, recursive=own.recursive)
 
-    def change(self, mount: Mount) -> None:
+    def remount(self, mount: Mount) -> None:
         """Change the attributes of an existing mount (the `remount` option)."""
         options = mount_options.parse(mount.options)
         label, target = f"remount {mount.destination}", self._w.new_slot()
@@ -122,7 +122,7 @@ class RootfsWriter:
                 self._set_attributes(target, label, attributes, recursive=recursive)
         self._propagate(target, options.propagation, label)
 
-    def unattached(self, kind: str, options: Sequence[str], label: str, *, source: str = "") -> Slot:
+    def detached_mount(self, kind: str, options: Sequence[str], label: str, *, source: str = "") -> Slot:
         """Create a detached mount. `source` is a block device, or the name shown in the mount table."""
         w = self._w
         context, attached = w.new_slot(), w.new_slot()
@@ -152,17 +152,17 @@ class RootfsWriter:
         self._w.call("move_mount", source, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
         propagation = mount_options.parse(mount.options).propagation
         if propagation is not None:
-            self._asked.append((source, propagation, label))
+            self._requested_propagation.append((source, propagation, label))
 
     def directory(self, path: str, *, resolve: int = _IN_ROOT) -> Slot:
         """Open a directory of the rootfs, making it and its parents if they are missing."""
         parts = [part for part in path.split("/") if part]
         if not parts:
             return self._root
-        w, found, label = self._w, self._w.new_slot(), f"open the directory {path}"
+        w, opened, label = self._w, self._w.new_slot(), f"open the directory {path}"
         flags = os.O_PATH | os.O_DIRECTORY
         slow_path = 2 * len(parts)  # one mkdirat each, one openat2 for every parent but the root, and the final one
-        self._open("/".join(parts), flags, resolve, label, found, skip=slow_path, tolerated=((errno.ENOENT, 0),))
+        self._open("/".join(parts), flags, resolve, label, opened, skip=slow_path, tolerated=((errno.ENOENT, 0),))
         parent = self._root
         for depth, part in enumerate(parts):
             if depth:
@@ -172,8 +172,8 @@ class RootfsWriter:
                 "mkdirat", parent, w.text(part), 0o755, label=f"make the directory {path}",
                 tolerated=((errno.EEXIST, 0),),
             )  # fmt: skip
-        self._open("/".join(parts), flags, resolve, label, found)
-        return found
+        self._open("/".join(parts), flags, resolve, label, opened)
+        return opened
 
     def file(self, path: str) -> Slot:
         """Open a file of the rootfs, making an empty one if it is missing."""
@@ -181,14 +181,14 @@ class RootfsWriter:
         folder = os.path.dirname(relative)
         if folder:
             self.directory(folder)
-        found, made = self._w.new_slot(), self._w.new_slot()
-        self._open(relative, os.O_PATH, _IN_ROOT, label, found, skip=3, tolerated=((errno.ENOENT, 0),))
+        opened, created = self._w.new_slot(), self._w.new_slot()
+        self._open(relative, os.O_PATH, _IN_ROOT, label, opened, skip=3, tolerated=((errno.ENOENT, 0),))
         create = os.O_CREAT | os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
-        self._open(relative, create, _IN_ROOT, f"make the file {path}", made, mode=0o644)
+        self._open(relative, create, _IN_ROOT, f"make the file {path}", created, mode=0o644)
         # A file that is open for writing prevents making the rootfs read-only.
-        self._w.call("close", made, label=f"make the file {path}")
-        self._open(relative, os.O_PATH, _IN_ROOT, label, found)
-        return found
+        self._w.call("close", created, label=f"make the file {path}")
+        self._open(relative, os.O_PATH, _IN_ROOT, label, opened)
+        return opened
 
     def _open(
         self,
@@ -208,7 +208,7 @@ class RootfsWriter:
             label=label, save=save, skip=skip, tolerated=tolerated,
         )  # fmt: skip
 
-    def show_console(self, terminal: Slot) -> None:
+    def bind_console(self, terminal: Slot) -> None:
         """Make the container's terminal its /dev/console as well."""
         label, target, clone = "make /dev/console", self.file("/dev/console"), self._w.new_slot()
         copy = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
@@ -247,7 +247,7 @@ class RootfsWriter:
         assert self.dev is not None, "there is no /dev of the container's own"
         for path in paths:
             label, cover = f"hide {path}", w.new_slot()
-            target = self._look_for_cover(path, label, file_calls=2)
+            target = self._open_mask_target(path, label, file_calls=2)
             w.call("open_tree", self.dev, null, clone, label=label, save=cover)
             w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
             w.call("open_tree", n.AT_FDCWD, empty, clone, label=label, save=cover)
@@ -258,7 +258,7 @@ class RootfsWriter:
         on the host. Needs no permission to look up a path. Returns the slot of the empty file system.
         """
         w, here = self._w, (n.AT_FDCWD, self._empty, _BOTH_EMPTY)
-        empty = self.unattached("tmpfs", _EMPTY, "make an empty file system")
+        empty = self.detached_mount("tmpfs", _EMPTY, "make an empty file system")
         w.call("move_mount", empty, self._empty, *here, label="make an empty file system")
         w.call("move_mount", self._root, self._empty, *here, label="attach the rootfs")
         return empty
@@ -269,12 +269,12 @@ class RootfsWriter:
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH
         for path, null in covers.items():
             label, cover = f"hide {path}", w.new_slot()
-            target = self._look_for_cover(path, label, file_calls=1)
+            target = self._open_mask_target(path, label, file_calls=1)
             w.call("move_mount", null, self._empty, target, self._empty, _BOTH_EMPTY, label=label, skip=2)
             w.call("open_tree", empty, self._empty, flags, label=label, save=cover)
             w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
-    def _look_for_cover(self, path: str, label: str, *, file_calls: int) -> Slot:
+    def _open_mask_target(self, path: str, label: str, *, file_calls: int) -> Slot:
         """Open a path to be masked. `file_calls` calls that mask a file follow, then two that mask a directory. Those
         for the other type are skipped, and all are skipped if the path does not exist.
         """

@@ -53,7 +53,7 @@ def seccomp_of(text: str, capabilities: Collection[str], machine: str, kernel: t
         if not profile.default_action and not profile.syscalls:
             return None
         short, native = _NATIVE[machine]
-        rules = [rule for rule in profile.syscalls or () if _holds(rule, capabilities, short, kernel)]
+        rules = [rule for rule in profile.syscalls or () if _applies(rule, capabilities, short, kernel)]
         _check(profile, rules)
     except ValueError as error:
         raise InvalidArgument(f"Decoding seccomp profile failed: {error}", remedy="Correct the profile.") from error
@@ -70,7 +70,7 @@ def seccomp_of(text: str, capabilities: Collection[str], machine: str, kernel: t
     )
 
 
-def _holds(rule: _Rule, capabilities: Collection[str], machine: str, kernel: tuple[int, int]) -> bool:
+def _applies(rule: _Rule, capabilities: Collection[str], machine: str, kernel: tuple[int, int]) -> bool:
     def is_reached(version: str) -> bool:
         return kernel >= tuple(map(int, version.split(".")[:2]))
 

@@ -25,8 +25,8 @@ def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot,
     where = terminals if terminals is not None else rootfs.directory("/dev/pts")
     w.call("openat", where, w.text("ptmx"), flags, 0, label="open a terminal", save=master)
     take_terminal(w, process, master, slave)
-    rootfs.show_console(slave)
-    meet_parent(w, sync, CONSOLE)
+    rootfs.bind_console(slave)
+    sync_with_parent(w, sync, CONSOLE)
 
 
 def take_terminal(w: Writer, process: Process, master: Slot, slave: Slot) -> None:
@@ -45,7 +45,7 @@ def take_terminal(w: Writer, process: Process, master: Slot, slave: Slot) -> Non
     w.call("dup3", master, CONSOLE_MASTER, os.O_CLOEXEC, label="hand over the terminal")
 
 
-def meet_parent(w: Writer, sync: Slot, word: bytes) -> None:
+def sync_with_parent(w: Writer, sync: Slot, word: bytes) -> None:
     """Wait until the parent has done its part."""
     w.call("write", sync, w.block(word), 1, label="call the creator")
     w.call("read", sync, w.block(bytes(8)), 1, label="wait for the creator")

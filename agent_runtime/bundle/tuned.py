@@ -24,9 +24,9 @@ from pyswarm.proto.model.confinement import Tuning
 def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Resources:
     """Return the resources besides the limits. `numbers` are major and minor of the block devices, by their paths."""
 
-    def rates(member: str) -> tuple[ThrottleDevice, ...]:
-        found = ((each.path, getattr(each, member)) for each in tuning.device_limits)
-        return tuple(ThrottleDevice(*numbers[path], rate) for path, rate in found if rate)
+    def rates(field: str) -> tuple[ThrottleDevice, ...]:
+        limits = ((each.path, getattr(each, field)) for each in tuning.device_limits)
+        return tuple(ThrottleDevice(*numbers[path], rate) for path, rate in limits if rate)
 
     return Resources(
         memory=MemoryLimit(
@@ -54,7 +54,7 @@ def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Reso
     )
 
 
-def is_apart(tuning: Tuning) -> bool:
+def needs_separate_cgroup(tuning: Tuning) -> bool:
     """Whether it needs cgroup controllers or a parent that the default parent cgroup does not provide."""
     return bool(
         tuning.cgroup_parent

@@ -44,7 +44,7 @@ def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> 
     return ResolvedUser(User(uid, gid, tuple(sorted(more - {gid}))), home)
 
 
-def with_whole_environment(process: Process, passwd: str, *, sockets: int = 0) -> Process:
+def with_default_environment(process: Process, passwd: str, *, sockets: int = 0) -> Process:
     """Add missing variables, as runc and crun do: HOME (the user's, or `/`), and those of sd_listen_fds(3) if there are
     `sockets`.
 
@@ -59,7 +59,7 @@ def with_whole_environment(process: Process, passwd: str, *, sockets: int = 0) -
     return msgspec.structs.replace(process, env=tuple(env.values()))
 
 
-def with_rights(process: Process) -> Process:
+def with_user_capabilities(process: Process) -> Process:
     """Give root all capabilities of its bounding set and any other user none, as Docker does. The bounding set still
     limits what that user can regain through execve.
 
@@ -68,10 +68,10 @@ def with_rights(process: Process) -> Process:
     """
     names = process.capabilities.bounding
     held = names if process.user.uid == 0 else ()
-    rights = Capabilities(bounding=names, effective=held, permitted=held)
+    capabilities = Capabilities(bounding=names, effective=held, permitted=held)
     groups = tuple(dict.fromkeys((process.user.gid, *process.user.additional_gids)))
     user = msgspec.structs.replace(process.user, additional_gids=groups)
-    return msgspec.structs.replace(process, user=user, capabilities=rights)
+    return msgspec.structs.replace(process, user=user, capabilities=capabilities)
 
 
 def _group(name: str, rows: list[list[str]]) -> int:

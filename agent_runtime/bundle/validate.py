@@ -92,11 +92,13 @@ def grantable(sets: Capabilities, ours: frozenset[str]) -> tuple[Capabilities, l
     names = ("bounding", "effective", "permitted", "inheritable", "ambient")
     wanted = {name: getattr(sets, name) for name in names}
     missing = sorted({each for values in wanted.values() for each in values} - (ours & set(capabilities.NAMES)))
-    kept = {name: tuple(each for each in values if each not in missing) for name, values in wanted.items()}
-    raisable = set(kept["permitted"]) & set(kept["inheritable"])
-    kept["ambient"] = tuple(each for each in kept["ambient"] if each in raisable)
-    kept["effective"] = tuple(each for each in kept["effective"] if each in kept["permitted"])
-    return Capabilities(**kept), [f"the capability {each} cannot be granted here and is left out" for each in missing]
+    granted = {name: tuple(each for each in values if each not in missing) for name, values in wanted.items()}
+    raisable = set(granted["permitted"]) & set(granted["inheritable"])
+    granted["ambient"] = tuple(each for each in granted["ambient"] if each in raisable)
+    granted["effective"] = tuple(each for each in granted["effective"] if each in granted["permitted"])
+    return Capabilities(**granted), [
+        f"the capability {each} cannot be granted here and is left out" for each in missing
+    ]
 
 
 def _rlimits(process: Process, at: str) -> None:

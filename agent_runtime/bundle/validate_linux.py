@@ -2,7 +2,7 @@
 
 import re
 
-from pyswarm.agent_runtime.bundle.become import needed_behind_filter
+from pyswarm.agent_runtime.bundle.become import syscalls_required_by_start
 from pyswarm.agent_runtime.bundle.machine_facts import (
     DEVICE_TYPES,
     NAMESPACES,
@@ -22,13 +22,15 @@ _IPC_SYSCTLS = frozenset({
     "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall", "kernel.shmmax",
     "kernel.shmmni", "kernel.shm_rmid_forced",
 })  # fmt: skip
-_MOST_MAPPINGS = 340
-_MOST_INSTRUCTIONS_NAMES = 4096
+_MAX_MAPPINGS = 340
+_MAX_SYSCALL_NAMES = 4096
 _NOTIFY = "SCMP_ACT_NOTIFY"
 _DENYING = frozenset({
     "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD", "SCMP_ACT_TRAP", "SCMP_ACT_ERRNO",
 })  # fmt: skip
-_UNANSWERED = "cannot notify on `write`: that call passes the listener to the agent, so it could never be answered"
+_WRITE_NOTIFY_PROBLEM = (
+    "cannot notify on `write`: that call passes the listener to the agent, so it could never be answered"
+)
 
 
 def validate_linux(spec: Spec) -> None:
@@ -61,7 +63,7 @@ def validate_linux(spec: Spec) -> None:
     validate_resources(linux.resources)
     if linux.seccomp is not None:
         _seccomp(linux.seccomp)
-        _start_behind(linux.seccomp, spec.process)
+        _check_filter_allows_start(linux.seccomp, spec.process)
 
 
 def _namespaces(linux: Linux) -> None:
@@ -94,8 +96,8 @@ def _namespaces(linux: Linux) -> None:
 
 
 def validate_mappings(field: str, mappings: tuple[IdMapping, ...]) -> None:
-    if len(mappings) > _MOST_MAPPINGS:
-        reject(field, f"more than {_MOST_MAPPINGS} lines")
+    if len(mappings) > _MAX_MAPPINGS:
+        reject(field, f"more than {_MAX_MAPPINGS} lines")
     for index, mapping in enumerate(mappings):
         number(f"{field}[{index}].containerID", mapping.container_id, 0, LARGEST_ID)
         number(f"{field}[{index}].hostID", mapping.host_id, 0, LARGEST_ID)
@@ -174,7 +176,7 @@ def validate_resources(resources: Resources, *, at: str = "linux.resources") -> 
 def _seccomp(seccomp: Seccomp) -> None:
     one_of("linux.seccomp.defaultAction", seccomp.default_action, SECCOMP_ACTIONS)
     if seccomp.default_action == _NOTIFY:
-        reject("linux.seccomp.defaultAction", _UNANSWERED)
+        reject("linux.seccomp.defaultAction", _WRITE_NOTIFY_PROBLEM)
     for index, flag in enumerate(seccomp.flags):
         one_of(f"linux.seccomp.flags[{index}]", flag, SECCOMP_FILTER_FLAGS)
     for index, name in enumerate(seccomp.architectures):
@@ -186,13 +188,13 @@ def _seccomp(seccomp: Seccomp) -> None:
         number("linux.seccomp.defaultErrnoRet", seccomp.default_errno_ret, 0, 4095)
     for index, rule in enumerate(seccomp.syscalls):
         field = f"linux.seccomp.syscalls[{index}]"
-        if not rule.names or len(rule.names) > _MOST_INSTRUCTIONS_NAMES:
+        if not rule.names or len(rule.names) > _MAX_SYSCALL_NAMES:
             reject(f"{field}.names", "is empty or too long")
         for at, name in enumerate(rule.names):
             text(f"{field}.names[{at}]", name, empty=False)
         one_of(f"{field}.action", rule.action, SECCOMP_ACTIONS)
         if rule.action == _NOTIFY and "write" in rule.names:
-            reject(f"{field}.action", _UNANSWERED)
+            reject(f"{field}.action", _WRITE_NOTIFY_PROBLEM)
         if rule.errno_ret is not None:
             number(f"{field}.errnoRet", rule.errno_ret, 0, 4095)
         for at, argument in enumerate(rule.args):
@@ -202,10 +204,10 @@ def _seccomp(seccomp: Seccomp) -> None:
             number(f"{field}.args[{at}].valueTwo", argument.value_two, 0, _U64)
 
 
-def _start_behind(seccomp: Seccomp, process: Process) -> None:
+def _check_filter_allows_start(seccomp: Seccomp, process: Process) -> None:
     """Reject a filter that would prevent the start, as the child might not even be able to report why."""
     listener = any(rule.action == _NOTIFY for rule in seccomp.syscalls)
-    for name in needed_behind_filter(process, listener=listener):
+    for name in syscalls_required_by_start(process, listener=listener):
         if _denies(seccomp, name):
             why = "no program begins without it"
             if name != "execve":

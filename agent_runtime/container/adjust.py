@@ -7,12 +7,12 @@ import asyncio
 
 from pyswarm.agent_runtime.bundle.build import limits_of
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import Checked, Froze, Limited, Thawed
+from pyswarm.agent_runtime.container.facts import HealthChecked, LimitsUpdated, Paused, Unpaused
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.life import Wish, grant
+from pyswarm.agent_runtime.container.life import Request, action_for
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import Phase
-from pyswarm.agent_runtime.container.turns import Turns
+from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.kernel.cgroup_usage import read_usage
 from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument
 from pyswarm.proto.model.resources import PIDS_MAX
@@ -22,10 +22,10 @@ from pyswarm.proto.v1 import types_pb2 as types
 HEALTH_STATUSES = ("starting", "healthy", "unhealthy")
 
 
-class Adjustments:
-    def __init__(self, inventory: Inventory, turns: Turns, preparer: Preparer) -> None:
+class ContainerUpdater:
+    def __init__(self, inventory: Inventory, locks: ContainerLocks, preparer: Preparer) -> None:
         self._inventory = inventory
-        self._turns = turns
+        self._locks = locks
         self._preparer = preparer
         self._cgroups = preparer.cgroups
         self._state = preparer.state
@@ -34,19 +34,19 @@ class Adjustments:
         """Freeze every process of a running container; returns when all are frozen."""
 
         async def pause(entry: Entry) -> None:
-            grant(entry.record, Wish.PAUSE)
+            action_for(entry.record, Request.PAUSE)
             await self._freeze(entry, frozen=True)
 
-        return await self._turns.in_turn(container_id, pause)
+        return await self._locks.run_locked(container_id, pause)
 
     async def unpause(self, container_id: str) -> pb.Container:
         """Resume a paused container."""
 
         async def unpause(entry: Entry) -> None:
-            grant(entry.record, Wish.UNPAUSE)
+            action_for(entry.record, Request.UNPAUSE)
             await self._freeze(entry, frozen=False)
 
-        return await self._turns.in_turn(container_id, unpause)
+        return await self._locks.run_locked(container_id, unpause)
 
     async def _freeze(self, entry: Entry, *, frozen: bool) -> None:
         name = entry.record.id
@@ -60,22 +60,22 @@ class Adjustments:
                 f"container {name} cannot be paused: {error}",
                 remedy="A process of it is stuck in the kernel, for example in file I/O; try again later.",
             ) from error
-        self._inventory.learn(entry, Froze() if frozen else Thawed())
+        self._inventory.apply(entry, Paused() if frozen else Unpaused())
         if entry.record.phase is (Phase.PAUSED if frozen else Phase.RUNNING):
-            self._inventory.events.tell("pause" if frozen else "unpause", entry.record)
+            self._inventory.events.emit("pause" if frozen else "unpause", entry.record)
 
     async def update(self, request: pb.UpdateContainerRequest) -> pb.Container:
         """Change the limits that are given; a container that was not started yet will start with them."""
 
         async def update(entry: Entry) -> None:
-            grant(entry.record, Wish.LIMIT)
-            config = entry.record.present_config
-            limits, tuning = _changed(config.limits, request), None
+            action_for(entry.record, Request.LIMIT)
+            config = entry.record.current_config
+            limits, tuning = _updated_limits(config.limits, request), None
             if request.HasField("tuning") or config.HasField("tuning"):
-                tuning = self._preparer.grants.retuned(config.tuning, request.tuning, limits)
+                tuning = self._preparer.privileges.updated_tuning(config.tuning, request.tuning, limits)
             await self._update(entry, limits, tuning)
 
-        return await self._turns.in_turn(request.id, update)
+        return await self._locks.run_locked(request.id, update)
 
     def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
         """Record a running container's health check result, and emit an event if its status changed. Raises
@@ -86,16 +86,16 @@ class Adjustments:
                 f"there is no health {health.status!r}", remedy=f"Use one of: {', '.join(HEALTH_STATUSES)}."
             )
         entry = self._inventory.entry(container_id)
-        grant(entry.record, Wish.CHECK)
+        action_for(entry.record, Request.CHECK)
         before = entry.record.health
         if before != health:
-            self._inventory.learn(entry, Checked(health))
+            self._inventory.apply(entry, HealthChecked(health))
             if health.status != "starting" and (before is None or before.status != health.status):
-                self._inventory.events.tell(f"health_status: {health.status}", entry.record)
+                self._inventory.events.emit(f"health_status: {health.status}", entry.record)
         return entry.record.to_message()
 
     async def _update(self, entry: Entry, limits: types.Resources, tuning: types.Tuning | None) -> None:
-        name, old, new = entry.record.id, limits_of(entry.record.present_config.limits), limits_of(limits)
+        name, old, new = entry.record.id, limits_of(entry.record.current_config.limits), limits_of(limits)
         if entry.record.is_alive or entry.held is not None:
             usage = await asyncio.to_thread(read_usage, self._cgroups, name)
             if new.memory_bytes and usage.memory - usage.memory_inactive > new.memory_bytes:
@@ -113,17 +113,17 @@ class Adjustments:
                 ) from error
             if tuning is not None:
                 try:
-                    await asyncio.to_thread(self._preparer.grants.tune, name, tuning)
+                    await asyncio.to_thread(self._preparer.privileges.tune, name, tuning)
                 except FailedPrecondition:
                     await asyncio.to_thread(self._cgroups.update, name, new, old)
-                    await asyncio.to_thread(self._preparer.grants.tune, name, entry.record.present_config.tuning)
+                    await asyncio.to_thread(self._preparer.privileges.tune, name, entry.record.current_config.tuning)
                     raise
         self._state.write_limits(name, limits, tuning)
-        self._inventory.learn(entry, Limited(limits, tuning))
-        self._inventory.events.tell("update", entry.record)
+        self._inventory.apply(entry, LimitsUpdated(limits, tuning))
+        self._inventory.events.emit("update", entry.record)
 
 
-def _changed(present: types.Resources, request: pb.UpdateContainerRequest) -> types.Resources:
+def _updated_limits(present: types.Resources, request: pb.UpdateContainerRequest) -> types.Resources:
     limits = types.Resources()
     limits.CopyFrom(present)
     for field in ("nano_cpus", "memory_bytes", "pids", "swap_bytes"):

@@ -4,15 +4,15 @@ import asyncio
 import os
 from collections.abc import Iterable
 
-from pyswarm.agent_runtime.container.endings import Endings
+from pyswarm.agent_runtime.container.endings import ExitHandler
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import Froze
+from pyswarm.agent_runtime.container.facts import Paused
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.kept_volumes import KeptVolumes
+from pyswarm.agent_runtime.container.kept_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.launch import Launcher
-from pyswarm.agent_runtime.container.life import Do
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Ending, Phase
-from pyswarm.agent_runtime.container.recovery import Discovery, Fate
+from pyswarm.agent_runtime.container.life import Action
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Phase
+from pyswarm.agent_runtime.container.recovery import Discovery, RecoveredState
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
@@ -30,56 +30,60 @@ class Adoption:
         self,
         *,
         inventory: Inventory,
-        endings: Endings,
+        endings: ExitHandler,
         state: StateDirectory,
         cgroups: Cgroups,
         launcher: Launcher,
         spawner: SpawnerClient,
-        kept: KeptVolumes,
+        persistent_volumes: PersistentVolumes,
         clock: Clock,
         tasks: asyncio.TaskGroup,
     ) -> None:
         self._inventory = inventory
-        self._endings = endings
+        self._exit_handler = endings
         self._state = state
         self._cgroups = cgroups
         self._launcher = launcher
         self._spawner = spawner
-        self._kept = kept
+        self._persistent_volumes = persistent_volumes
         self._clock = clock
         self._tasks = tasks
 
     def adopt(self, discoveries: Iterable[Discovery]) -> None:
         """Take over what the previous daemon left. Call once, after the spawner is connected."""
-        for found in discoveries:
-            entry = Entry(self._kept.described(found.record), self._state.path(found.record.id), self._tasks)
+        for discovery in discoveries:
+            entry = Entry(
+                self._persistent_volumes.with_mount_details(discovery.record),
+                self._state.path(discovery.record.id),
+                self._tasks,
+            )
             self._inventory.adopt(entry)
-            self._take_over(entry, found)
+            self._take_over(entry, discovery)
         for container_id in self._spawner.owned - {e.record.id for e in self._inventory if not e.cleaned.is_set()}:
-            self._endings.release(container_id)
+            self._exit_handler.release(container_id)
         self._sweep_cgroups()
 
-    def _take_over(self, entry: Entry, found: Discovery) -> None:
-        if found.fate is Fate.SETTLED:
-            if found.record.outcome is not None:
+    def _take_over(self, entry: Entry, discovery: Discovery) -> None:
+        if discovery.fate is RecoveredState.SETTLED:
+            if discovery.record.outcome is not None:
                 entry.cleaned.set()
                 entry.close()
             return
-        if found.record.config.tty:
+        if discovery.record.config.tty:
             entry.reclaiming = self._tasks.create_task(self._reclaim_terminal(entry))
         else:
             entry.open_output(self._clock)
-        if found.fate is Fate.LOST:
+        if discovery.fate is RecoveredState.LOST:
             entry.close_output()
-            outcome = Ending(LOST_EXIT_CODE, self._clock.now(), error=found.reason)
-            self._endings.end_without_remains(entry, outcome)
-        elif found.fate is Fate.ENDED:
-            self._endings.on_exit(found.record.id, None)
+            outcome = ContainerOutcome(LOST_EXIT_CODE, self._clock.now(), error=discovery.reason)
+            self._exit_handler.finish_without_cleanup(entry, outcome)
+        elif discovery.fate is RecoveredState.ENDED:
+            self._exit_handler.on_exit(discovery.record.id, None)
         else:
-            entry.pidfd = found.pidfd
-            if self._cgroups.is_frozen(found.record.id):
-                self._inventory.learn(entry, Froze())
-            self._endings.follow_up(entry, Do.WATCH)
+            entry.pidfd = discovery.pidfd
+            if self._cgroups.is_frozen(discovery.record.id):
+                self._inventory.apply(entry, Paused())
+            self._exit_handler.follow_up(entry, Action.WATCH)
 
     async def _reclaim_terminal(self, entry: Entry) -> None:
         """Resume reading from the terminal that the spawner has held open."""
@@ -112,15 +116,15 @@ class Adoption:
         """The spawner died: watch its containers directly, and start a new spawner for future ones."""
         for entry in self._inventory:
             if entry.record.phase in (Phase.RUNNING, Phase.PAUSED):
-                self._endings.watch_orphan(entry)
+                self._exit_handler.watch_orphan(entry)
             elif entry.held is not None:
-                self._tasks.create_task(self._let_go_in_turn(entry))
+                self._tasks.create_task(self._discard_held_locked(entry))
         self._tasks.create_task(self._reconnect())
 
-    async def _let_go_in_turn(self, entry: Entry) -> None:
+    async def _discard_held_locked(self, entry: Entry) -> None:
         """The held child died with the spawner; a start will create a new one."""
-        async with entry.turn:
-            await self._launcher.let_go(entry)
+        async with entry.lock:
+            await self._launcher.discard_held(entry)
 
     async def _reconnect(self) -> None:
         try:

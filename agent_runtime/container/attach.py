@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.exec_streams import write_all
-from pyswarm.agent_runtime.container.life import Wish, grant
+from pyswarm.agent_runtime.container.life import Request, action_for
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
@@ -22,21 +22,21 @@ class Attachment:
     ) -> None:
         """Raises FailedPrecondition when the container does not run."""
         if not (config.from_start and entry.ended.is_set()):
-            grant(entry.record, Wish.ATTACH)
+            action_for(entry.record, Request.ATTACH)
         self._entry = entry
         self._kill = kill
         self._listener = entry.listen(from_start=config.from_start)
         self._stdin = entry.open_stdin() if config.stdin else None
         self._resize(config.size)
         self._events = events
-        events.tell("attach", entry.record)
+        events.emit("attach", entry.record)
 
-    async def hear(self) -> AsyncIterator[pb.ExecOutput]:
+    async def outputs(self) -> AsyncIterator[pb.ExecOutput]:
         """Yield the container's PID, then its output, then its exit status."""
         entry = self._entry
         yield pb.ExecOutput(pid=entry.record.process.pid if entry.record.process is not None else 0)
-        while (heard := await self._listener.next()) is not None:
-            name, data = heard
+        while (chunk := await self._listener.next()) is not None:
+            name, data = chunk
             yield pb.ExecOutput(stdout=data) if name == "stdout" else pb.ExecOutput(stderr=data)
         await entry.ended.wait()
         if (outcome := entry.record.outcome) is not None:
@@ -61,7 +61,7 @@ class Attachment:
 
     def close(self) -> None:
         self._listener.close()
-        self._events.tell("detach", self._entry.record)
+        self._events.emit("detach", self._entry.record)
         if self._stdin is not None:
             os.close(self._stdin)
             self._stdin = None

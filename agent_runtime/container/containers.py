@@ -6,28 +6,35 @@ which operation is allowed in which phase.
 
 import asyncio
 
-from pyswarm.agent_runtime.container.endings import Endings
+from pyswarm.agent_runtime.container.endings import ExitHandler
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.facts import Started
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory, not_found
-from pyswarm.agent_runtime.container.kept_volumes import KeptVolumes
+from pyswarm.agent_runtime.container.kept_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
-from pyswarm.agent_runtime.container.life import Do, Wish, grant
+from pyswarm.agent_runtime.container.life import Action, Request, action_for
 from pyswarm.agent_runtime.container.lives import renewals
 from pyswarm.agent_runtime.container.logs.drivers import settings_of
 from pyswarm.agent_runtime.container.prepare import Preparer
-from pyswarm.agent_runtime.container.record import Created, Ending, Record, check_id, fingerprint, parse_signal
-from pyswarm.agent_runtime.container.removal import Removals
-from pyswarm.agent_runtime.container.stopping import Stopping
-from pyswarm.agent_runtime.container.turns import Turns
+from pyswarm.agent_runtime.container.record import (
+    ContainerOutcome,
+    ContainerRecord,
+    Created,
+    check_id,
+    fingerprint,
+    parse_signal,
+)
+from pyswarm.agent_runtime.container.removal import BackgroundEraser
+from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-_OF_A_TASK = "the service's spec"
+_TASK_CONFIG_SOURCE = "the service's spec"
 _NOT_STARTED = 128
 """Docker's exit code for a start that failed before the program was looked up."""
 
@@ -39,27 +46,27 @@ class Containers:
         self,
         *,
         inventory: Inventory,
-        turns: Turns,
-        stopping: Stopping,
-        endings: Endings,
+        locks: ContainerLocks,
+        stopping: ContainerStopper,
+        endings: ExitHandler,
         launcher: Launcher,
         preparer: Preparer,
         images: ImageStore,
-        removals: Removals,
-        kept: KeptVolumes,
+        removals: BackgroundEraser,
+        persistent_volumes: PersistentVolumes,
         clock: Clock,
         tasks: asyncio.TaskGroup,
     ) -> None:
         self._inventory = inventory
-        self._turns = turns
+        self._locks = locks
         self._stopping = stopping
-        self._endings = endings
+        self._exit_handler = endings
         self._launcher = launcher
         self._spec_of = preparer.spec_of
         self._state = preparer.state
         self._images = images
         self._removals = removals
-        self._kept = kept
+        self._persistent_volumes = persistent_volumes
         self._clock = clock
         self._tasks = tasks
 
@@ -68,26 +75,26 @@ class Containers:
         restartable container is only files until it is started.
         """
         check_id(container_id)
-        if (same := self._existing(container_id, config)) is not None:
-            return same.record.to_message()
+        if (existing := self._existing(container_id, config)) is not None:
+            return existing.record.to_message()
         if config.restartable:
-            return await self._turns.carry_out(self._create_to_last(container_id, config))
+            return await self._locks.run_shielded(self._create_restartable(container_id, config))
         entry = await self._create(container_id, config)
-        return await self._turns.carry_out(self._hold_in_turn(entry))
+        return await self._locks.run_shielded(self._hold_locked(entry))
 
-    async def _create_to_last(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
+    async def _create_restartable(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
         entry = await self._create(container_id, config)
         entry.spec = None  # each start gets a new network namespace
-        async with entry.turn:
+        async with entry.lock:
             self._inventory.check_present(entry)
-            await self._kept.fill(entry.record)
+            await self._persistent_volumes.fill(entry.record)
             try:
                 if not config.volatile:
                     await asyncio.to_thread(self._state.sync, container_id)
                 return entry.record.to_message()
             except OSError as error:
                 failure = error
-        await self._remove_in_turn(entry, Wish.REMOVE_BY_FORCE, with_volumes=True)
+        await self._remove_locked(entry, Request.REMOVE_BY_FORCE, with_volumes=True)
         raise FailedPrecondition(
             f"failed to write container {container_id} to this node's disk: {failure.strerror}",
             remedy=f"Free disk space, or repair the disk: `df -h {self._state.root}`.",
@@ -101,22 +108,22 @@ class Containers:
         """
         check_id(container_id)
         entry = self._existing(container_id, config) or await self._create(container_id, config)
-        entry.goes_at_its_end = remove
+        entry.remove_on_exit = remove
         try:
-            return (await self._turns.carry_out(self._live(entry))).to_message()
+            return (await self._locks.run_shielded(self._run_to_exit(entry))).to_message()
         finally:
-            entry.goes_at_its_end = False
+            entry.remove_on_exit = False
 
-    async def _live(self, entry: Entry) -> Record:
+    async def _run_to_exit(self, entry: Entry) -> ContainerRecord:
         """Start a container and wait for it to exit; return its final record."""
         try:
-            await self._start_in_turn(entry)
+            await self._start_locked(entry)
             await entry.ended.wait()
             return entry.record
         finally:
             is_there = self._inventory.find(entry.record.id) is entry
-            if entry.goes_at_its_end and entry.record.last_life is not None and not entry.record.is_alive and is_there:
-                await self._remove_in_turn(entry, Wish.REMOVE, erase_later=True, with_volumes=True)
+            if entry.remove_on_exit and entry.record.last_run is not None and not entry.record.is_alive and is_there:
+                await self._remove_locked(entry, Request.REMOVE, erase_later=True, with_volumes=True)
 
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
         image = await self._images.resolve(config.image)
@@ -128,31 +135,31 @@ class Containers:
             image=dict(image.config.get("config") or {}),
             request=fingerprint(config) if config.restartable or config.keeps_volumes or config.volumes_from else "",
         )
-        record = self._kept.settled(Record(container_id, config, created))
+        record = self._persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, config, created))
         spec = self._spec_of(container_id, record.config, created.image)
         if config.stop_signal:
             parse_signal(config.stop_signal)
         settings_of(config)
-        await self._kept.make(record)
+        await self._persistent_volumes.make(record)
         # Another caller may have created it while the image was resolved. There is no await from here on.
-        if (same := self._existing(container_id, config)) is not None:
-            return same
+        if (existing := self._existing(container_id, config)) is not None:
+            return existing
         self._state.create(record)
-        entry = Entry(self._kept.described(record), self._state.path(container_id), self._tasks)
+        entry = Entry(self._persistent_volumes.with_mount_details(record), self._state.path(container_id), self._tasks)
         entry.spec = spec
         self._inventory.add(entry)
         return entry
 
     def _existing(self, container_id: str, config: pb.ContainerConfig) -> Entry | None:
         entry = self._inventory.find(container_id)
-        if entry is not None and not entry.record.was_asked_for(config):
+        if entry is not None and not entry.record.matches_request(config):
             raise AlreadyExists(
                 f"container {container_id} exists with another config", remedy="Remove it first, or use another id."
             )
         return entry
 
-    async def _hold_in_turn(self, entry: Entry) -> pb.Container:
-        async with entry.turn:
+    async def _hold_locked(self, entry: Entry) -> pb.Container:
+        async with entry.lock:
             self._inventory.check_present(entry)
             if entry.record.state == pb.CREATED and entry.held is None:
                 await self._launcher.hold(entry)
@@ -170,14 +177,14 @@ class Containers:
             raise FailedPrecondition(
                 f"container {container_id} has the network that it was created with", remedy="Start it without one."
             )
-        return (await self._turns.carry_out(self._start_in_turn(entry, network))).to_message()
+        return (await self._locks.run_shielded(self._start_locked(entry, network))).to_message()
 
-    async def _start_in_turn(self, entry: Entry, network: pb.StartContainerInRequest | None = None) -> Record:
-        async with entry.turn:
+    async def _start_locked(self, entry: Entry, network: pb.StartContainerInRequest | None = None) -> ContainerRecord:
+        async with entry.lock:
             self._inventory.check_present(entry)
-            if grant(entry.record, Wish.START) is Do.LAUNCH:
+            if action_for(entry.record, Request.START) is Action.LAUNCH:
                 if entry.record.config.restartable:
-                    await renewals.renew(self._inventory, entry, network)
+                    await renewals.prepare_next_run(self._inventory, entry, network)
                 await self._start(entry)
             return entry.record
 
@@ -188,36 +195,40 @@ class Containers:
             started = await self._launcher.start(entry)
         except CannotStart as error:
             entry.close_output()
-            outcome = Ending(error.exit_code, self._clock.now(), error=error.reason)
+            outcome = ContainerOutcome(error.exit_code, self._clock.now(), error=error.reason)
             if is_restartable:
                 if entry.record.exited is not None:
-                    self._endings.release(entry.record.id)
-                renewals.note_failure(self._inventory, entry, outcome)
+                    self._exit_handler.release(entry.record.id)
+                renewals.record_failed_start(self._inventory, entry, outcome)
             else:
-                self._endings.end_without_remains(entry, outcome)
-            usual = f"Correct {'its command' if is_restartable else _OF_A_TASK} or its image."
-            raise FailedPrecondition(error.reason, remedy=usual if error.remedy is None else error.remedy) from error
+                self._exit_handler.finish_without_cleanup(entry, outcome)
+            default_remedy = f"Correct {'its command' if is_restartable else _TASK_CONFIG_SOURCE} or its image."
+            raise FailedPrecondition(
+                error.reason, remedy=default_remedy if error.remedy is None else error.remedy
+            ) from error
         finally:
             entry.is_starting = False
         if is_restartable:
-            entry.audience.begin(started.process.pid)
+            entry.attached_clients.begin(started.process.pid)
         if entry.pidfd is None:
             entry.pidfd = open_pidfd(started.process)
-        self._endings.follow_up(entry, self._inventory.learn(entry, Started(started.process, started.at)))
+        self._exit_handler.follow_up(entry, self._inventory.apply(entry, Started(started.process, started.at)))
 
     async def note_failed_start(self, container_id: str, reason: str) -> pb.Container:
         """Record a start that failed for `reason` on a restartable container that is not running."""
 
         async def fail(entry: Entry) -> None:
-            if entry.record.config.restartable and grant(entry.record, Wish.START) is Do.LAUNCH:
-                await renewals.renew(self._inventory, entry, None)
-                renewals.note_failure(self._inventory, entry, Ending(_NOT_STARTED, self._clock.now(), error=reason))
+            if entry.record.config.restartable and action_for(entry.record, Request.START) is Action.LAUNCH:
+                await renewals.prepare_next_run(self._inventory, entry, None)
+                renewals.record_failed_start(
+                    self._inventory, entry, ContainerOutcome(_NOT_STARTED, self._clock.now(), error=reason)
+                )
 
-        return await self._turns.in_turn(container_id, fail)
+        return await self._locks.run_locked(container_id, fail)
 
-    async def in_turn(self, container_id: str) -> pb.Container:
+    async def get_when_idle(self, container_id: str) -> pb.Container:
         """Return a container once the operations in progress on it have finished."""
-        async with self._turns.turn(container_id) as entry:
+        async with self._locks.locked(container_id) as entry:
             return entry.record.to_message()
 
     async def wait(self, container_id: str) -> pb.Container:
@@ -229,15 +240,15 @@ class Containers:
         return entry.record.to_message()
 
     async def rename(self, container_id: str, name: str) -> pb.Container:
-        return await self._turns.in_turn(container_id, lambda entry: renewals.rename(self._inventory, entry, name))
+        return await self._locks.run_locked(container_id, lambda entry: renewals.rename(self._inventory, entry, name))
 
     def resize(self, container_id: str, size: pb.TerminalSize) -> pb.Container:
         """Resize the terminal of a running container; does nothing if it has none."""
         entry = self._inventory.entry(container_id)
-        grant(entry.record, Wish.RESIZE)
+        action_for(entry.record, Request.RESIZE)
         if entry.terminal is not None:
             entry.terminal.resize(size.rows, size.columns)
-        self._inventory.events.tell("resize", entry.record, height=size.rows, width=size.columns)
+        self._inventory.events.emit("resize", entry.record, height=size.rows, width=size.columns)
         return entry.record.to_message()
 
     async def remove(self, container_id: str, *, force: bool, with_volumes: bool = False) -> None:
@@ -245,30 +256,30 @@ class Containers:
 
         `with_volumes`: also remove its anonymous volumes, unless another container uses them.
         """
-        wish = Wish.REMOVE_BY_FORCE if force else Wish.REMOVE
+        request = Request.REMOVE_BY_FORCE if force else Request.REMOVE
         entry = self._inventory.entry(container_id)
         erase_later = entry.record.config.restartable and entry.record.config.volatile
-        await self._turns.carry_out(
-            self._remove_in_turn(entry, wish, erase_later=erase_later, with_volumes=with_volumes)
+        await self._locks.run_shielded(
+            self._remove_locked(entry, request, erase_later=erase_later, with_volumes=with_volumes)
         )
 
-    async def _remove_in_turn(
-        self, entry: Entry, wish: Wish, *, erase_later: bool = False, with_volumes: bool = False
+    async def _remove_locked(
+        self, entry: Entry, request: Request, *, erase_later: bool = False, with_volumes: bool = False
     ) -> None:
-        async with entry.turn:
+        async with entry.lock:
             self._inventory.check_present(entry)
-            if grant(entry.record, wish) is Do.KILL:
+            if action_for(entry.record, request) is Action.KILL:
                 await self._stopping.kill_all(entry)
-            await self._launcher.let_go(entry)
+            await self._launcher.discard_held(entry)
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()
-            left = [self._state.discard(entry.record.id)]
-            entry.dismiss_audience(None)
+            leftovers = [self._state.discard(entry.record.id)]
+            entry.detach_clients(None)
             entry.close()
             # Docker emits the volumes' destroy events before the container's.
-            left += self._kept.take_away_anonymous(entry.record) if with_volumes else ()
+            leftovers += self._persistent_volumes.remove_anonymous(entry.record) if with_volumes else ()
             self._inventory.drop(entry)
-        for discarded in left:
+        for discarded in leftovers:
             if erase_later:
                 await self._removals.add(discarded)
             else:
@@ -278,6 +289,6 @@ class Containers:
         """Detach from all containers; they keep running. Operations in progress are cancelled; the next daemon cleans
         up.
         """
-        self._turns.close()
+        self._locks.close()
         for entry in self._inventory:
             entry.abandon()

@@ -8,12 +8,12 @@ import asyncio
 import os
 
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import Ended, HasExited, RanOutOfMemory
+from pyswarm.agent_runtime.container.facts import Ended, HasExited, OomKilled
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
-from pyswarm.agent_runtime.container.life import Do
+from pyswarm.agent_runtime.container.life import Action
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Ending, Exited, ExitRecord
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Exited, ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
@@ -26,7 +26,7 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 
-class Endings:
+class ExitHandler:
     """`tasks` owns the background tasks."""
 
     def __init__(
@@ -60,20 +60,20 @@ class Endings:
 
     def _on_exit(self, container_id: str, exited: Exited) -> None:
         entry = self._inventory.find(container_id)
-        if entry is None or _is_of_a_failed_start(entry):
+        if entry is None or _is_from_failed_start(entry):
             self.release(container_id)
         else:
-            self.follow_up(entry, self._inventory.learn(entry, HasExited(exited)))
+            self.follow_up(entry, self._inventory.apply(entry, HasExited(exited)))
 
-    def follow_up(self, entry: Entry, do: Do) -> None:
+    def follow_up(self, entry: Entry, action: Action) -> None:
         """Carry out the state machine's action after a container has started or exited."""
-        if do is Do.SETTLE:
-            self._tasks.create_task(self._settle(entry))
-        elif do is Do.WATCH:
-            self._ooms.watch(entry.record.id, told=entry.record.oom_kills)
+        if action is Action.SETTLE:
+            self._tasks.create_task(self._finalize(entry))
+        elif action is Action.WATCH:
+            self._ooms.watch(entry.record.id, reported=entry.record.oom_kills)
             if entry.record.id not in self._spawner.owned:
                 self.watch_orphan(entry)
-        elif do is Do.RELEASE:
+        elif action is Action.RELEASE:
             self.release(entry.record.id)
 
     def watch_orphan(self, entry: Entry) -> None:
@@ -95,7 +95,7 @@ class Endings:
         except SwarmError as error:
             log.info("failed to release the container: the spawner has died", container=container_id, error=error)
 
-    async def _settle(self, entry: Entry) -> None:
+    async def _finalize(self, entry: Entry) -> None:
         """Save an exited container's last output, exit code and OOM kills, then remove its cgroup."""
         container_id, exited = entry.record.id, entry.record.exited
         assert exited is not None, container_id
@@ -106,31 +106,31 @@ class Endings:
         self._ooms.forget(container_id)
         if (kills := self._cgroups.oom_kills(container_id)) > entry.record.oom_kills:
             self.on_oom_kill(container_id, kills)
-        outcome = Ending(
+        outcome = ContainerOutcome(
             exit_code=LOST_EXIT_CODE if status is None else exit_code(status),
             finished_at=record.finished_at if record else self._clock.now(),
             oom_killed=entry.record.oom_kills > 0,
-            error=_what_went_wrong(status, record) or entry.ended_because,
+            error=_exit_error(status, record) or entry.stop_reason,
         )
         # The record of the spawner is enough where the container is about to be removed.
-        self._end(entry, outcome, write=record is None or not entry.goes_at_its_end)
+        self._end(entry, outcome, write=record is None or not entry.remove_on_exit)
         await self._launcher.discard_cgroup(container_id)
         await self._release(container_id)
         entry.cleaned.set()
 
-    def end_without_remains(self, entry: Entry, outcome: Ending) -> None:
+    def finish_without_cleanup(self, entry: Entry, outcome: ContainerOutcome) -> None:
         """Record the end of a container that never ran, or that has nothing left to clean up."""
         self._end(entry, outcome, write=True)
         entry.cleaned.set()
 
-    def _end(self, entry: Entry, outcome: Ending, *, write: bool) -> None:
+    def _end(self, entry: Entry, outcome: ContainerOutcome, *, write: bool) -> None:
         try:
             if write:
                 self._state.write_outcome(entry.record.id, outcome)
         except OSError as error:
             # It is stopped regardless; after a daemon restart, its exit record shows that again.
             log.error("failed to write the container's exit status", container=entry.record.id, error=error)
-        if self._inventory.learn(entry, Ended(outcome)) is Do.CLOSE:
+        if self._inventory.apply(entry, Ended(outcome)) is Action.CLOSE:
             entry.close()
 
     def on_oom_kill(self, container_id: str, kills: int) -> None:
@@ -141,15 +141,15 @@ class Endings:
         except OSError as error:
             # The next daemon will report it again.
             log.error("failed to record an OOM kill", container=container_id, error=error)
-        self._inventory.learn(entry, RanOutOfMemory(kills))
+        self._inventory.apply(entry, OomKilled(kills))
 
 
-def _is_of_a_failed_start(entry: Entry) -> bool:
+def _is_from_failed_start(entry: Entry) -> bool:
     """Whether an exited process belongs to an abandoned start, so that its container may be started again."""
     return entry.record.config.restartable and entry.record.process is None and not entry.is_starting
 
 
-def _what_went_wrong(status: int | None, record: ExitRecord | None) -> str:
+def _exit_error(status: int | None, record: ExitRecord | None) -> str:
     if record is not None and record.failure is not None:
         return f"it could not be started: {os.strerror(record.failure[1])}"
     return "its exit status was lost: the spawner died and this kernel keeps none" if status is None else ""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.bundle.become import Steps
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
-from pyswarm.agent_runtime.container.lives.audience import Audience, Overheard
+from pyswarm.agent_runtime.container.lives.audience import AttachedClients, TeeTarget
 from pyswarm.agent_runtime.container.logs.drivers import target_for
 from pyswarm.agent_runtime.container.logs.file import ContainerLog
 from pyswarm.agent_runtime.container.logs.format import STDIN
@@ -17,13 +17,13 @@ from pyswarm.agent_runtime.container.logs.reader import LogListener
 from pyswarm.agent_runtime.container.logs.relay import Relay
 from pyswarm.agent_runtime.container.logs.taps import Listener
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
-from pyswarm.agent_runtime.container.record import Ending, Record
+from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord
 from pyswarm.agent_runtime.container.spawner.client import Gate
 from pyswarm.proto.clock import Clock
 
 
 @dataclass
-class Held:
+class HeldProcess:
     """A child that waits for its start: its remaining steps, its program's name, its terminal's master, its gate and a
     pidfd.
     """
@@ -54,35 +54,35 @@ class Entry:
     `record` is immutable, and only `Inventory` replaces it.
     """
 
-    def __init__(self, record: Record, directory: Path, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, record: ContainerRecord, directory: Path, tasks: asyncio.TaskGroup) -> None:
         self.record = record
-        self.turn = asyncio.Lock()
+        self.lock = asyncio.Lock()
         self.ended = asyncio.Event()
         self.cleaned = asyncio.Event()
         self.pidfd: int | None = None
-        self.held: Held | None = None
-        self.goes_at_its_end = False
+        self.held: HeldProcess | None = None
+        self.remove_on_exit = False
         """The caller of `run` will remove it when it exits."""
-        self.ended_because = ""
+        self.stop_reason = ""
         """The reason to report for its exit, if it did not exit by itself."""
         self.spec: Spec | None = None
         """The spec built at creation; None once it has been used, or in a later daemon."""
         self._target = target_for(record, directory / "log", tasks)
         self.directory = directory
         self._tasks = tasks
-        self._audience: Audience | None = None
+        self._attached_clients: AttachedClients | None = None
         self.is_starting = False
         """A start is in progress, so a process exit that is reported now belongs to this run."""
         self._output: Pump | None = None
-        self._told: tuple[Record, bytes] | None = None
+        self._serialized_cache: tuple[ContainerRecord, bytes] | None = None
         self.reclaiming: asyncio.Task[None] | None = None
         """The task that fetches its terminal from the spawner after a daemon restart."""
 
-    def renew(self) -> None:
+    def reset_for_next_run(self) -> None:
         """Prepare for the next run of a restartable container."""
         if self.ended.is_set():
             self.ended, self.cleaned = asyncio.Event(), asyncio.Event()
-        self.ended_because, self.reclaiming = "", None
+        self.stop_reason, self.reclaiming = "", None
         if self.log is not None and not self.log.is_closed:
             return  # a client may already be following it
         if self.log is not None:
@@ -90,31 +90,31 @@ class Entry:
         self._target = target_for(self.record, self.directory / "log", self._tasks)
 
     @property
-    def audience(self) -> Audience:
+    def attached_clients(self) -> AttachedClients:
         """The clients that are attached to the current run of a restartable container, or wait for its next run."""
-        if self._audience is None:
-            self._audience = Audience()
+        if self._attached_clients is None:
+            self._attached_clients = AttachedClients()
             if self.record.is_alive and self.record.process is not None:
-                self._audience.begin(self.record.process.pid)
-        return self._audience
+                self._attached_clients.begin(self.record.process.pid)
+        return self._attached_clients
 
-    def dismiss_audience(self, outcome: Ending | None) -> None:
-        if self._audience is not None:
-            self._audience.end(outcome)
-            self._audience = None
+    def detach_clients(self, outcome: ContainerOutcome | None) -> None:
+        if self._attached_clients is not None:
+            self._attached_clients.end(outcome)
+            self._attached_clients = None
 
     def size_terminal(self) -> None:
         """Give its terminal, if it has one, the size that was asked for."""
-        size = (self._audience and self._audience.size) or self.record.config.console_size
+        size = (self._attached_clients and self._attached_clients.size) or self.record.config.console_size
         if self.terminal is not None and size.rows and size.columns:
             self.terminal.resize(size.rows, size.columns)
 
     @property
     def serialized(self) -> bytes:
         """The encoded status message. Cached until the record changes, because listing needs it for every container."""
-        if self._told is None or self._told[0] is not self.record:
-            self._told = self.record, self.record.to_message().SerializeToString()
-        return self._told[1]
+        if self._serialized_cache is None or self._serialized_cache[0] is not self.record:
+            self._serialized_cache = self.record, self.record.to_message().SerializeToString()
+        return self._serialized_cache[1]
 
     @property
     def log(self) -> ContainerLog | None:
@@ -122,10 +122,10 @@ class Entry:
         return self._target if isinstance(self._target, ContainerLog) else None
 
     @property
-    def has_distant_log(self) -> bool:
+    def has_remote_log(self) -> bool:
         return isinstance(self._target, Relay)
 
-    async def call_log(self) -> None:
+    async def connect_log(self) -> None:
         """Connect to its remote log collector, if it has one. Raises OSError."""
         if isinstance(self._target, Relay):
             await self._target.open()
@@ -138,7 +138,9 @@ class Entry:
         """Start reading its output, from its pipes or from the master `terminal`, whose ownership is taken."""
         if isinstance(self._target, Relay):
             self._target.begin()
-        target: Target = Overheard(self._target, self.audience) if self.record.config.restartable else self._target
+        target: Target = (
+            TeeTarget(self._target, self.attached_clients) if self.record.config.restartable else self._target
+        )
         if terminal is None:
             self._output = PipePump(self.directory, target, clock)
         else:
@@ -190,7 +192,7 @@ class Entry:
         """The container has stopped, or is gone."""
         self.close_output()
         self._close_pidfd()
-        self.dismiss_audience(self.record.outcome)
+        self.detach_clients(self.record.outcome)
         self.ended.set()
 
     def abandon_output(self) -> None:
@@ -203,7 +205,7 @@ class Entry:
         """Detach when the daemon stops; the container keeps running."""
         self.abandon_output()
         self._target.close()
-        self.dismiss_audience(None)
+        self.detach_clients(None)
         if self.log is not None:
             self.log.stop_packing()
         self._close_pidfd()

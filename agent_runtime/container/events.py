@@ -12,15 +12,15 @@ from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.container_name import container_name
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-REMEMBERED = 1024
-MOST_WAITING = 1024
+HISTORY_SIZE = 1024
+MAX_QUEUED_EVENTS = 1024
 KINDS = ("", "image", "volume", "network", "builder", "daemon")
 """The kinds of object that an event can be about; "" is a container."""
 
@@ -29,7 +29,7 @@ class _Event(NamedTuple):
     """Most events have no subscriber, so the message is built only on delivery."""
 
     action: str
-    about: Record | str
+    actor: ContainerRecord | str
     """A container's record, or the ID of any other object."""
     at: float
     attributes: Mapping[str, object]
@@ -37,42 +37,42 @@ class _Event(NamedTuple):
     kind: str = ""
 
     def to_message(self) -> pb.ContainerEvent:
-        about, known = self.about, self.attributes
-        if isinstance(about, Record):
-            known = {
-                **about.labels,
-                "image": about.config.image,
-                "name": container_name(about.id, about.config),
-                **known,
+        actor, merged = self.actor, self.attributes
+        if isinstance(actor, ContainerRecord):
+            merged = {
+                **actor.labels,
+                "image": actor.config.image,
+                "name": container_name(actor.id, actor.config),
+                **merged,
             }
-            about = about.id
-        attributes = {name: str(value) for name, value in known.items()}
-        return pb.ContainerEvent(action=self.action, id=about, at=self.at, attributes=attributes, kind=self.kind)
+            actor = actor.id
+        attributes = {name: str(value) for name, value in merged.items()}
+        return pb.ContainerEvent(action=self.action, id=actor, at=self.at, attributes=attributes, kind=self.kind)
 
 
 class Events:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._past: deque[_Event] = deque(maxlen=REMEMBERED)
+        self._history: deque[_Event] = deque(maxlen=HISTORY_SIZE)
         self._listeners: dict[asyncio.Queue[_Event], bool] = {}
         """For each subscriber's queue, whether it wants all kinds."""
 
-    def tell(self, action: str, record: Record, **attributes: object) -> float:
+    def emit(self, action: str, record: ContainerRecord, **attributes: object) -> float:
         """Emit a container event with the event's own `attributes`. Return its timestamp."""
         now = self._clock.now()
-        self._tell(_Event(action, record, now, attributes))
+        self._publish(_Event(action, record, now, attributes))
         return now
 
-    def tell_of(self, kind: str, action: str, about: Record | str, attributes: Mapping[str, object]) -> None:
+    def emit_for(self, kind: str, action: str, actor: ContainerRecord | str, attributes: Mapping[str, object]) -> None:
         """Emit an event about an object of one of the `KINDS`. Raises InvalidArgument."""
         if kind not in KINDS or not action:
             raise InvalidArgument(
                 f"there is no event {action!r} of the kind {kind!r}",
                 remedy=f"Name an action, and no kind or one of {', '.join(KINDS[1:])}.",
             )
-        self._tell(_Event(action, about, self._clock.now(), attributes, kind))
+        self._publish(_Event(action, actor, self._clock.now(), attributes, kind))
 
-    def tell_of_volumes(self, action: str, record: Record) -> None:
+    def emit_volume_events(self, action: str, record: ContainerRecord) -> None:
         """Emit a mount or unmount event for each volume of a container."""
         for each in record.mounts:
             if each.mount.type == types.VOLUME:
@@ -80,38 +80,38 @@ class Events:
                 if action == "mount":
                     writes = "false" if each.mount.read_only else "true"
                     attributes |= {"destination": each.mount.target, "read/write": writes, "propagation": ""}
-                self.tell_of("volume", action, each.mount.source, attributes)
+                self.emit_for("volume", action, each.mount.source, attributes)
 
-    def _tell(self, event: _Event) -> None:
-        self._past.append(event)
-        for waiting, all_kinds in list(self._listeners.items()):
+    def _publish(self, event: _Event) -> None:
+        self._history.append(event)
+        for queue, all_kinds in list(self._listeners.items()):
             try:
                 if all_kinds or not event.kind:
-                    waiting.put_nowait(event)
+                    queue.put_nowait(event)
             except asyncio.QueueFull:
-                del self._listeners[waiting]
+                del self._listeners[queue]
 
     async def listen(self, since: float, until: float, *, all_kinds: bool = False) -> AsyncIterator[pb.ContainerEvent]:
         """Yield past events from `since` on (0: none), then live events up to the time `until` (0: forever).
 
         Raises Unavailable if the subscriber falls too far behind.
         """
-        waiting: asyncio.Queue[_Event] = asyncio.Queue(MOST_WAITING)
-        past = [event for event in self._past if since and since <= event.at and not 0 < until <= event.at]
-        self._listeners[waiting] = all_kinds
+        queue: asyncio.Queue[_Event] = asyncio.Queue(MAX_QUEUED_EVENTS)
+        past = [event for event in self._history if since and since <= event.at and not 0 < until <= event.at]
+        self._listeners[queue] = all_kinds
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + until - self._clock.now() if until else None
         try:
             for event in past:
                 if all_kinds or not event.kind:
                     yield event.to_message()
-            while waiting in self._listeners or not waiting.empty():
+            while queue in self._listeners or not queue.empty():
                 try:
                     async with asyncio.timeout_at(ends_at):
-                        event = await waiting.get()
+                        event = await queue.get()
                 except TimeoutError:
                     return
                 yield event.to_message()
             raise Unavailable("events came faster than they were read", remedy="Listen again, with --since.")
         finally:
-            self._listeners.pop(waiting, None)
+            self._listeners.pop(queue, None)

@@ -14,11 +14,11 @@ import termios
 from pyswarm.agent_runtime.kernel import terminals
 
 _READ_BYTES = 64 * 1024
-_LAST_WORDS_SECONDS = 1.0
+_TERMINAL_DRAIN_SECONDS = 1.0
 """A terminal may deliver its last output only after the writer has exited."""
 
 
-class Streams:
+class ExecStreams:
     """`stdin` is the daemon's write end (None: the child reads EOF); `outputs` maps a stream's name to the read end."""
 
     def __init__(self, *, tty: bool, stdin: bool) -> None:
@@ -27,11 +27,11 @@ class Streams:
         self._waiting: set[asyncio.Event] = set()
         self.stdin: int | None = None
         self.outputs: dict[str, int] = {}
-        self.childs_ends: tuple[int, ...] = ()
+        self.child_ends: tuple[int, ...] = ()
         if tty:
             master, slave = os.openpty()
             self.outputs["stdout"] = master
-            self.childs_ends = (slave, slave, slave)
+            self.child_ends = (slave, slave, slave)
             self.stdin = os.dup(master) if stdin else None
         else:
             ends = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]
@@ -42,16 +42,16 @@ class Streams:
             for name in ("stdout", "stderr"):
                 self.outputs[name], write = os.pipe2(os.O_CLOEXEC)
                 ends.append(write)
-            self.childs_ends = tuple(ends)
-        for descriptor in self._ours():
+            self.child_ends = tuple(ends)
+        for descriptor in self._daemon_ends():
             os.set_blocking(descriptor, False)
 
-    def _ours(self) -> list[int]:
+    def _daemon_ends(self) -> list[int]:
         return [*self.outputs.values(), *(() if self.stdin is None else (self.stdin,))]
 
-    def give_to(self, uid: int) -> None:
+    def chown(self, uid: int) -> None:
         """Let this user open the child's ends again, as /dev/stdout or by the terminal's name."""
-        for descriptor in dict.fromkeys(self.childs_ends):
+        for descriptor in dict.fromkeys(self.child_ends):
             if os.fstat(descriptor).st_rdev != os.makedev(1, 3):  # not the machine's /dev/null
                 os.fchown(descriptor, uid, -1)
 
@@ -62,7 +62,7 @@ class Streams:
         fcntl.ioctl(master, termios.TIOCSWINSZ, size)
         has_input = self.stdin is not None
         self.close()
-        self.outputs["stdout"], self.childs_ends = master, (slave, slave, slave)
+        self.outputs["stdout"], self.child_ends = master, (slave, slave, slave)
         self.stdin = os.dup(master) if has_input else None
 
     def resize(self, rows: int, columns: int) -> None:
@@ -84,30 +84,30 @@ class Streams:
                 if error.errno == errno.EIO:
                     return b""  # no process has the terminal open any more
                 raise
-            if not await self._news(descriptor):
+            if not await self._wait_readable(descriptor):
                 return b""
 
-    async def _news(self, descriptor: int) -> bool:
+    async def _wait_readable(self, descriptor: int) -> bool:
         """Wait until there is data or the process exits; after its exit, wait only briefly. Return False on timeout."""
         loop = asyncio.get_running_loop()
-        news = asyncio.Event()
-        loop.add_reader(descriptor, news.set)
-        self._waiting.add(news)
+        wakeup = asyncio.Event()
+        loop.add_reader(descriptor, wakeup.set)
+        self._waiting.add(wakeup)
         try:
-            async with asyncio.timeout(_LAST_WORDS_SECONDS if self._has_ended else None):
-                await news.wait()
+            async with asyncio.timeout(_TERMINAL_DRAIN_SECONDS if self._has_ended else None):
+                await wakeup.wait()
             return True
         except TimeoutError:
             return False
         finally:
-            self._waiting.discard(news)
+            self._waiting.discard(wakeup)
             loop.remove_reader(descriptor)
 
     def process_ended(self) -> None:
         """From now on, `read` returns the remaining output without waiting for more."""
         self._has_ended = True
-        for news in self._waiting:
-            news.set()
+        for wakeup in self._waiting:
+            wakeup.set()
 
     async def write(self, data: bytes) -> None:
         """Give the process input; what it does not want to read any more is dropped."""
@@ -120,15 +120,15 @@ class Streams:
             os.close(self.stdin)
             self.stdin = None
 
-    def close_childs_ends(self) -> None:
-        for descriptor in dict.fromkeys(self.childs_ends):
+    def close_child_ends(self) -> None:
+        for descriptor in dict.fromkeys(self.child_ends):
             os.close(descriptor)
-        self.childs_ends = ()
+        self.child_ends = ()
 
     def close(self) -> None:
         """Close what is open; a process that goes on writing gets SIGPIPE or SIGHUP."""
         self.close_stdin()
-        self.close_childs_ends()
+        self.close_child_ends()
         for descriptor in self.outputs.values():
             os.close(descriptor)
         self.outputs.clear()
@@ -137,11 +137,11 @@ class Streams:
 async def write_all(descriptor: int, data: bytes) -> bool:
     """Write all of `data` to a non-blocking descriptor. Return False if the reader has closed its end."""
     # Use a duplicate: the original may be closed while we wait, and its number reused at once.
-    own = os.dup(descriptor)
+    duplicate = os.dup(descriptor)
     try:
-        return await _write_all(own, memoryview(data))
+        return await _write_all(duplicate, memoryview(data))
     finally:
-        os.close(own)
+        os.close(duplicate)
 
 
 async def _write_all(descriptor: int, view: memoryview) -> bool:

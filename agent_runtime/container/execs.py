@@ -19,17 +19,17 @@ from pyswarm.agent_runtime.bundle import runtime_spec, users
 from pyswarm.agent_runtime.bundle.become import Steps, explain_failure
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process
-from pyswarm.agent_runtime.container.exec_streams import Streams
+from pyswarm.agent_runtime.container.exec_streams import ExecStreams
 from pyswarm.agent_runtime.container.prepare import Preparer, memory_file
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartFailed
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import rootfs_files, terminals
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.process import ProcessId, open_pidfd
 from pyswarm.agent_runtime.kernel.program import Program
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -48,7 +48,7 @@ class CannotExecute(Exception):
 
 
 @dataclass(frozen=True)
-class Running:
+class ExecProcess:
     """A started exec process; `ended` resolves to its wait status, or to None if the status is lost."""
 
     process: ProcessId
@@ -66,14 +66,14 @@ class Running:
                 os.close(pidfd)
 
 
-class Execs:
+class ExecLauncher:
     """`joinable` returns a running container's record and a pidfd that is ours to close."""
 
     def __init__(
         self,
         preparer: Preparer,
         spawner: SpawnerClient,
-        joinable: Callable[[str], tuple[Record, int]],
+        joinable: Callable[[str], tuple[ContainerRecord, int]],
         entropy: Entropy,
     ) -> None:
         self._entropy = entropy
@@ -81,20 +81,20 @@ class Execs:
         self._spawner = spawner
         self._joinable = joinable
 
-    async def start(self, config: pb.ExecConfig, streams: Streams) -> Running:
+    async def start(self, config: pb.ExecConfig, streams: ExecStreams) -> ExecProcess:
         """Execute a program in a container. Takes over the child's ends of `streams`.
 
         Raises CannotExecute, or SwarmError when the request is wrong or the container does not run.
         """
         with ExitStack() as opened:
-            opened.callback(streams.close_childs_ends)
+            opened.callback(streams.close_child_ends)
             _check(config)
             record, pidfd = self._joinable(config.container)
             opened.callback(os.close, pidfd)
             # Must be unique: the spawner outlives the daemon, and still has the processes that the previous daemon
             # started.
             name = f"{record.id}/{self._entropy.new_id()}"
-            process, program, descriptors, into_cgroup = await to_its_end(
+            process, program, descriptors, into_cgroup = await run_to_completion(
                 partial(self._prepare, record, pidfd, config, streams, opened)
             )
             try:
@@ -111,10 +111,10 @@ class Execs:
                 ) from error
             except TimeoutError:
                 raise CannotExecute(f"the program was not executed within {EXEC_SECONDS:.0f} s", 126) from None
-            return Running(started.process, ended)
+            return ExecProcess(started.process, ended)
 
     def _prepare(
-        self, record: Record, pidfd: int, config: pb.ExecConfig, streams: Streams, opened: ExitStack
+        self, record: ContainerRecord, pidfd: int, config: pb.ExecConfig, streams: ExecStreams, opened: ExitStack
     ) -> tuple[Process, Program, list[int], bool]:
         def keep(descriptor: int) -> int:
             opened.callback(os.close, descriptor)
@@ -126,45 +126,45 @@ class Execs:
             root = keep(os.open(f"/proc/{record.process.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))
         except (FileNotFoundError, ProcessLookupError):
             raise has_ended from None
-        still = open_pidfd(record.process)
-        if still is None:
+        live_pidfd = open_pidfd(record.process)
+        if live_pidfd is None:
             raise has_ended
-        keep(still)  # checked after opening the root, which proves that the PID had not been reused
+        keep(live_pidfd)  # checked after opening the root, which proves that the PID had not been reused
         spec = runtime_spec.decode((self._preparer.state.path(record.id) / SPEC_FILE).read_bytes())
         wanted = config.user or record.config.user or record.created.image.get("User") or ""
         given = (*(record.created.image.get("Env") or ()), *record.config.env)
         has_own_home = any(line.startswith("HOME=") for line in given)
-        found = self._user(wanted, record.config.groups, root)
-        own = spec.process
-        if own.oom_score_adj is None and self._preparer.host.oom_score_adj < 0:
+        resolved_user = self._user(wanted, record.config.groups, root)
+        base = spec.process
+        if base.oom_score_adj is None and self._preparer.host.oom_score_adj < 0:
             # The container is older than the daemons' protection from the OOM killer, which it must not inherit.
-            own = msgspec.structs.replace(own, oom_score_adj=0)
+            base = msgspec.structs.replace(base, oom_score_adj=0)
         if config.privileged:
-            own = msgspec.structs.replace(
-                own, capabilities=Capabilities(bounding=tuple(sorted(self._preparer.host.capabilities)))
+            base = msgspec.structs.replace(
+                base, capabilities=Capabilities(bounding=tuple(sorted(self._preparer.host.capabilities)))
             )
-        process = _process(own, config, found, has_own_home=has_own_home)
+        process = _process(base, config, resolved_user, has_own_home=has_own_home)
         if config.tty and (devpts := terminals.devpts_of(root)) is not None:
             streams.move_terminal(keep(devpts))
-        streams.give_to(process.user.uid)
+        streams.chown(process.user.uid)
         cgroup_files = self._preparer.cgroups.attach_files(record.id)
         granted = frozenset(spec.process.capabilities.bounding)  # a privileged one has the container's filter too
         handover = ExecHandover(len(cgroup_files))
         program = compile_exec(process, handover, seccomp=self._preparer.filter_for(record.config, granted))
-        birthplace = self._preparer.cgroups.birthplace(record.id)
-        calls = Calls()
+        clone_cgroup = self._preparer.cgroups.clone_target(record.id)
+        calls = SyscallBatch()
         first = [memory_file(calls, program.encode())]
-        if birthplace is not None:
+        if clone_cgroup is not None:
             flags = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
-            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(birthplace), flags))
+            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), flags))
         files = [
             calls.call("openat", n.AT_FDCWD, os.fsencode(path), os.O_WRONLY | os.O_CLOEXEC) for path in cgroup_files
         ]
         results = calls.make()
         first, files = ([keep(results[each]) for each in opened_now] for opened_now in (first, files))
-        slots = [pidfd, *streams.childs_ends, *files]
+        slots = [pidfd, *streams.child_ends, *files]
         assert len(slots) == handover.count
-        return process, program, [*first, *slots], birthplace is not None
+        return process, program, [*first, *slots], clone_cgroup is not None
 
     def _user(self, wanted: str, groups: Sequence[str], root: int) -> users.ResolvedUser:
         passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))
@@ -182,23 +182,23 @@ def _check(config: pb.ExecConfig) -> None:
         raise InvalidArgument(f"the working directory {config.dir!r} is not absolute", remedy="Start it with `/`.")
 
 
-def _process(own: Process, config: pb.ExecConfig, found: users.ResolvedUser, *, has_own_home: bool) -> Process:
+def _process(base: Process, config: pb.ExecConfig, resolved_user: users.ResolvedUser, *, has_own_home: bool) -> Process:
     """Return the exec's process: the container's privileges and limits, with the request's command, user and variables.
 
     `has_own_home`: the container or its image sets HOME, which then applies to every user, as in Docker.
     """
-    env = {line.partition("=")[0]: line for line in own.env}
+    env = {line.partition("=")[0]: line for line in base.env}
     if config.user and not has_own_home:
-        env["HOME"] = f"HOME={found.home}"
+        env["HOME"] = f"HOME={resolved_user.home}"
     if config.tty:
         env.setdefault("TERM", "TERM=xterm")
     env.update({line.partition("=")[0]: line for line in config.env if "=" in line})
     process = msgspec.structs.replace(
-        own,
+        base,
         args=tuple(config.args),
         env=tuple(env.values()),
-        cwd=config.dir or own.cwd,
-        user=found.user,
+        cwd=config.dir or base.cwd,
+        user=resolved_user.user,
         terminal=config.tty,
     )
-    return users.with_rights(process)
+    return users.with_user_capabilities(process)

@@ -6,16 +6,16 @@ The transition table in `lifecycle.py` defines which change is possible in which
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.container.record import Ending, Exited, Former, Record
+from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Exited, PreviousRun
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 
-class Fact(Struct, frozen=True):
+class StateChange(Struct, frozen=True):
     """A change's fields are fields of the record, and hold their new values."""
 
-    def noted_in(self, record: Record) -> Record:
+    def apply_to(self, record: ContainerRecord) -> ContainerRecord:
         return replace(record, **{name: getattr(self, name) for name in self.__struct_fields__})
 
     @property
@@ -24,23 +24,23 @@ class Fact(Struct, frozen=True):
         return {}
 
 
-class Started(Fact, frozen=True):
+class Started(StateChange, frozen=True):
     """Its program was executed."""
 
     process: ProcessId
     started_at: float
 
 
-class HasExited(Fact, frozen=True):
+class HasExited(StateChange, frozen=True):
     """Its main process has exited; its output and exit status are still to be saved."""
 
     exited: Exited
 
 
-class Ended(Fact, frozen=True):
+class Ended(StateChange, frozen=True):
     """Its outcome is final and saved: how it exited, or why it never ran."""
 
-    outcome: Ending
+    outcome: ContainerOutcome
 
     @property
     def attributes(self) -> dict[str, object]:
@@ -48,46 +48,46 @@ class Ended(Fact, frozen=True):
         return {"exitCode": self.outcome.exit_code, **because}
 
 
-class Renewed(Fact, frozen=True):
+class ResetForRestart(StateChange, frozen=True):
     """It is reset for another run on its existing files."""
 
     config: pb.ContainerConfig
-    former: Former | None
+    former: PreviousRun | None
 
-    def noted_in(self, record: Record) -> Record:
+    def apply_to(self, record: ContainerRecord) -> ContainerRecord:
         record = replace(record, process=None, started_at=0.0, exited=None, outcome=None, paused=False)
         return replace(record, oom_kills=0, health=None, was_stopped=False, config=self.config, former=self.former)
 
 
-class CouldNotStart(Renewed, frozen=True):
+class StartAborted(ResetForRestart, frozen=True):
     """The start of a restartable container failed, and may be retried."""
 
 
-class Renamed(Fact, frozen=True):
+class Renamed(StateChange, frozen=True):
     """It has another name."""
 
     config: pb.ContainerConfig
 
 
-class AskedToStop(Fact, frozen=True):
+class StopRequested(StateChange, frozen=True):
     """A stop of a restartable container was requested."""
 
     was_stopped: bool = True
 
 
-class Froze(Fact, frozen=True):
+class Paused(StateChange, frozen=True):
     """All its processes are frozen."""
 
     paused: bool = True
 
 
-class Thawed(Fact, frozen=True):
+class Unpaused(StateChange, frozen=True):
     """Its processes are resumed."""
 
     paused: bool = False
 
 
-class RanOutOfMemory(Fact, frozen=True):
+class OomKilled(StateChange, frozen=True):
     """The kernel has OOM-killed processes in it; `oom_kills` is the total."""
 
     oom_kills: int
@@ -97,14 +97,14 @@ class RanOutOfMemory(Fact, frozen=True):
         return {"oomKills": self.oom_kills}
 
 
-class Limited(Fact, frozen=True):
+class LimitsUpdated(StateChange, frozen=True):
     """Its limits were updated."""
 
     limits: types.Resources
     tuning: types.Tuning | None = None
 
 
-class Checked(Fact, frozen=True):
+class HealthChecked(StateChange, frozen=True):
     """A health check result was reported."""
 
     health: pb.ContainerHealth

@@ -17,49 +17,49 @@ from typing import IO
 from pyswarm.agent_runtime.bundle import users
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.prepare import Preparer
-from pyswarm.agent_runtime.container.record import Record
-from pyswarm.agent_runtime.container.turns import Turns
+from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.container.view import view_of_files, view_of_process
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.content import disk_error
-from pyswarm.agent_runtime.image.extract import Copying, extract
+from pyswarm.agent_runtime.image.extract import CopyOptions, extract
 from pyswarm.agent_runtime.image.layers import decompressed
 from pyswarm.agent_runtime.image.pack import pack
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import rootfs_files
 from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-_PIECE_BYTES = 1 << 18
-_KERNELS = ("/proc", "/sys", "/dev")
+_CHUNK_BYTES = 1 << 18
+_KERNEL_TREES = ("/proc", "/sys", "/dev")
 """Virtual file systems, whose content is not copied."""
 
 
-class Files:
-    def __init__(self, turns: Turns, preparer: Preparer, volumes: MountedVolumes) -> None:
+class FileCopier:
+    def __init__(self, locks: ContainerLocks, preparer: Preparer, volumes: MountedVolumes) -> None:
         self._volumes = volumes
-        self._turns = turns
+        self._locks = locks
         self._preparer = preparer
 
     async def stat(self, request: pb.FileRequest) -> pb.FileStat:
         async with self._root(request.id) as root:
-            with _explained(request.id, request.path):
-                return await to_its_end(partial(_stat, root, request))
+            with _translate_errors(request.id, request.path):
+                return await run_to_completion(partial(_stat, root, request))
 
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
         """Yield the tar of a file, or of a directory with all that is in it. Raises NotFound, FailedPrecondition."""
         async with self._root(request.id) as root:
-            pieces = _gathered(_packed(root, request))
+            chunks = _in_chunks(_packed(root, request))
             try:
-                with _explained(request.id, request.path):
-                    while piece := await to_its_end(partial(next, pieces, b"")):
-                        yield piece
+                with _translate_errors(request.id, request.path):
+                    while chunk := await run_to_completion(partial(next, chunks, b"")):
+                        yield chunk
             finally:
-                pieces.close()
+                chunks.close()
 
     async def write(self, request: pb.WriteFilesRequest, chunks: AsyncIterator[bytes]) -> None:
         """Extract a tar (`request.data`, then `chunks`) into a directory of a container. The whole archive is received
@@ -69,18 +69,18 @@ class Files:
         ResourceExhausted.
         """
         container_id, folder = request.id, request.path
-        record = self._turns.record(container_id)
+        record = self._locks.record(container_id)
         with TemporaryFile(dir=self._preparer.state.root) as archive:
             try:
-                await to_its_end(partial(archive.write, request.data))
+                await run_to_completion(partial(archive.write, request.data))
                 async for chunk in chunks:
-                    await to_its_end(partial(archive.write, chunk))  # a disk write may block
+                    await run_to_completion(partial(archive.write, chunk))  # a disk write may block
                 archive.seek(0)
             except OSError as error:
                 raise disk_error(error, "the files", self._preparer.state.root) from error
             async with self._root(container_id, to_write=True) as root:
-                with _explained(container_id, folder):
-                    await to_its_end(partial(_unpack, root, record, request, archive))
+                with _translate_errors(container_id, folder):
+                    await run_to_completion(partial(_unpack, root, record, request, archive))
 
     @asynccontextmanager
     async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
@@ -89,8 +89,8 @@ class Files:
         """
         opened: list[int] = []
         try:
-            async with self._turns.turn(container_id) as entry:
-                root = await _root_of_living(entry, opened)
+            async with self._locks.locked(container_id) as entry:
+                root = await _root_of_running(entry, opened)
                 if root is None:
                     if entry.record.is_alive:
                         await entry.ended.wait()
@@ -99,7 +99,7 @@ class Files:
                     return
             yield root
         finally:
-            await to_its_end(partial(close_all, opened))
+            await run_to_completion(partial(close_all, opened))
 
     @asynccontextmanager
     async def _view_of_files(self, entry: Entry, *, to_write: bool) -> AsyncIterator[int]:
@@ -108,33 +108,33 @@ class Files:
         """
         record = entry.record
         opened: list[int] = []
-        holds = record.config.restartable and bool(self._volumes.concern(record.config.mounts))
+        holds = record.config.restartable and bool(self._volumes.volumes_to_mount(record.config.mounts))
         if holds:
             if record.outcome is not None:
                 await entry.cleaned.wait()
             await self._volumes.hold(record.id, record.config.mounts)
         try:
-            yield await to_its_end(partial(view_of_files, self._preparer, record, opened, to_write=to_write))
+            yield await run_to_completion(partial(view_of_files, self._preparer, record, opened, to_write=to_write))
         finally:
-            await to_its_end(partial(close_all, opened))
+            await run_to_completion(partial(close_all, opened))
             if holds:
-                await self._volumes.let_go(record.id)
+                await self._volumes.release(record.id)
 
 
-async def _root_of_living(entry: Entry, opened: list[int]) -> int | None:
+async def _root_of_running(entry: Entry, opened: list[int]) -> int | None:
     """Return the root directory of a container whose first process runs, or waits for its start; None without one."""
     pidfd = entry.pidfd if entry.held is None else entry.held.pidfd
     if pidfd is None:
         return None
     opened.append(os.dup(pidfd))  # ours is closed when it ends
     try:
-        return await to_its_end(partial(view_of_process, opened[0], opened))
+        return await run_to_completion(partial(view_of_process, opened[0], opened))
     except ProcessLookupError:
         return None
 
 
 @contextmanager
-def _explained(container_id: str, path: str) -> Iterator[None]:
+def _translate_errors(container_id: str, path: str) -> Iterator[None]:
     """Translate file system errors into errors that the caller can act on."""
     try:
         yield
@@ -161,13 +161,13 @@ def _open(root: int, path: str, *, follow: bool) -> int:
 def _stat(root: int, request: pb.FileRequest) -> pb.FileStat:
     item = _open(root, request.path, follow=request.follow)
     try:
-        found = os.fstat(item)
-        link = os.readlink("", dir_fd=item) if stat.S_ISLNK(found.st_mode) else ""
+        status = os.fstat(item)
+        link = os.readlink("", dir_fd=item) if stat.S_ISLNK(status.st_mode) else ""
         return pb.FileStat(
-            mode=found.st_mode,
+            mode=status.st_mode,
             link=_as_text(link),
-            size_bytes=found.st_size,
-            modified_ns=found.st_mtime_ns,
+            size_bytes=status.st_size,
+            modified_ns=status.st_mtime_ns,
             name=posixpath.basename(request.path.rstrip("/")) or "/",
             link_target=_as_text(rootfs_files.follow_links(root, request.path)) if link else "",
         )
@@ -181,47 +181,47 @@ def _as_text(path: str) -> str:
 
 
 def _packed(root: int, request: pb.FileRequest) -> Iterator[bytes]:
-    kernels = _devices_of_the_kernel(root)
+    kernel_devices = _kernel_tree_devices(root)
     item = _open(root, request.path, follow=request.follow)
     try:
-        if os.fstat(item).st_dev in kernels:
+        if os.fstat(item).st_dev in kernel_devices:
             raise FailedPrecondition(f"{request.path} is the kernel's", remedy="Read it with `exec`.")
-        yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernels)
+        yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices)
     finally:
         os.close(item)
 
 
-def _devices_of_the_kernel(root: int) -> set[int]:
-    found = set()
-    for path in _KERNELS:
+def _kernel_tree_devices(root: int) -> set[int]:
+    devices = set()
+    for path in _KERNEL_TREES:
         try:
             item = _open(root, path, follow=False)
         except FileNotFoundError:
             continue
-        found.add(os.fstat(item).st_dev)
+        devices.add(os.fstat(item).st_dev)
         os.close(item)
-    return found - {os.fstat(root).st_dev}
+    return devices - {os.fstat(root).st_dev}
 
 
-def _gathered(parts: Iterator[bytes]) -> Generator[bytes]:
-    waiting = bytearray()
+def _in_chunks(parts: Iterator[bytes]) -> Generator[bytes]:
+    buffer = bytearray()
     for part in parts:
-        waiting += part
-        if len(waiting) >= _PIECE_BYTES:
-            yield bytes(waiting)
-            waiting.clear()
-    yield bytes(waiting)
+        buffer += part
+        if len(buffer) >= _CHUNK_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+    yield bytes(buffer)
 
 
-def _unpack(root: int, record: Record, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
+def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
     item = _open(root, f"{request.path}/", follow=True)  # it is there, and a directory
     os.close(item)
-    copying = Copying(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
+    copying = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
     with decompressed(archive) as tar:
         extract(tar, root, into=request.path, copying=copying)
 
 
-def _user_of(record: Record, root: int) -> tuple[int, int] | None:
+def _user_of(record: ContainerRecord, root: int) -> tuple[int, int] | None:
     """Return the user and group that a container names, if it does. Raises InvalidArgument."""
     wanted = record.config.user or record.created.image.get("User")
     if not wanted:

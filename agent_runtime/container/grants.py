@@ -14,7 +14,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.bundle import cgroup_files, tuned
-from pyswarm.agent_runtime.bundle.build import HostFacts, limits_of
+from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
 from pyswarm.agent_runtime.bundle.seccomp_text import seccomp_of
 from pyswarm.agent_runtime.container import neighbours, node_devices
@@ -39,8 +39,8 @@ _HAS_APPARMOR = Path("/sys/module/apparmor/parameters/enabled")
 _compiling = threading.Lock()
 
 
-class Grants:
-    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostFacts, caps: ContainerCaps | None) -> None:
+class PrivilegeSetup:
+    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostInfo, caps: ContainerCaps | None) -> None:
         self._cgroups = cgroups
         self._state = state
         self._host = host
@@ -48,7 +48,7 @@ class Grants:
 
     @cached_property
     def lacks(self) -> frozenset[str]:
-        return cgroup_extras.lacks_of(self._cgroups)
+        return cgroup_extras.missing_features(self._cgroups)
 
     def check(self, config: pb.ContainerConfig) -> None:
         """Raise InvalidArgument for a configuration that is invalid or that this host does not support."""
@@ -71,22 +71,22 @@ class Grants:
         tuned.check_kernel(tuning, self.lacks, sets)
         cgroup_extras.parent_for(self._cgroups, tuning.cgroup_parent)
 
-    def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.Found:
+    def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
         """Make a container's cgroup; return the devices that it may use there. Raises SwarmError, OSError."""
         wanted, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
-        found, limits = node_devices.find(wanted, Path(self._host.root)), limits_of(config.limits)
-        if wanted.privileged or found.rules or tuned.is_apart(tuning):
+        devices, limits = node_devices.find(wanted, Path(self._host.root)), limits_of(config.limits)
+        if wanted.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
             parent = cgroup_extras.parent_for(self._cgroups, tuning.cgroup_parent)
-            rules = None if wanted.privileged else found.rules
-            cgroup_extras.create_apart(self._cgroups, container_id, parent, limits, rules)
+            rules = None if wanted.privileged else devices.rules
+            cgroup_extras.create_separate(self._cgroups, container_id, parent, limits, rules)
             if self._caps is not None:
                 self._caps.cap_new(container_id)
         else:
             self._cgroups.create(container_id, limits)
         self.tune(container_id, config.tuning)
-        return found
+        return devices
 
-    def retuned(self, old: types.Tuning, given: types.Tuning, limits: types.Resources) -> types.Tuning:
+    def updated_tuning(self, old: types.Tuning, given: types.Tuning, limits: types.Resources) -> types.Tuning:
         """Return a container's tuning with an update applied. Raises InvalidArgument."""
         tuning = tuned.updated(from_message(old, Tuning), from_message(given, Tuning))
         self._check_tuning(tuning, limits)
@@ -94,28 +94,28 @@ class Grants:
 
     def tune(self, container_id: str, message: types.Tuning) -> None:
         """Write a tuning to the container's cgroup. Raises FailedPrecondition."""
-        tuning = kernel_lacks.without_lacking(from_message(message, Tuning), self.lacks)
+        tuning = kernel_lacks.without_unsupported(from_message(message, Tuning), self.lacks)
         resources = tuned.resources_of(tuning, {each.path: _block_device(each.path) for each in tuning.device_limits})
         files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
         cgroup_extras.tune(self._cgroups, container_id, *files)
 
-    def furnish(self, spec: Spec, found: node_devices.Found, rootfs: int) -> Spec:
+    def add_devices(self, spec: Spec, devices: node_devices.DeviceSet, rootfs: int) -> Spec:
         """Return the spec with the devices and their mounts, variables and groups. Their symlinks are created in
         `rootfs`.
         """
-        for link, target in found.links.items():
+        for link, target in devices.links.items():
             rootfs_files.write_files(rootfs, posixpath.dirname(link), {}, {posixpath.basename(link): target})
-        env = {line.partition("=")[0]: line for line in (*spec.process.env, *found.env)}
-        if found.libraries:
+        env = {line.partition("=")[0]: line for line in (*spec.process.env, *devices.env)}
+        if devices.libraries:
             own = env.get("LD_LIBRARY_PATH", "").partition("=")[2]
-            env["LD_LIBRARY_PATH"] = f"LD_LIBRARY_PATH={':'.join(filter(None, (own, *found.libraries)))}"
+            env["LD_LIBRARY_PATH"] = f"LD_LIBRARY_PATH={':'.join(filter(None, (own, *devices.libraries)))}"
         user = spec.process.user
-        user = replace(user, additional_gids=tuple(dict.fromkeys((*user.additional_gids, *found.groups))))
+        user = replace(user, additional_gids=tuple(dict.fromkeys((*user.additional_gids, *devices.groups))))
         return replace(
             spec,
             process=replace(spec.process, env=tuple(env.values()), user=user),
-            mounts=(*spec.mounts, *found.mounts.values()),
-            linux=replace(spec.linux, devices=tuple(found.nodes.values())),
+            mounts=(*spec.mounts, *devices.mounts.values()),
+            linux=replace(spec.linux, devices=tuple(devices.nodes.values())),
         )
 
     def open_shared(self, spec: Spec, keep: Callable[[int], int]) -> dict[str, int]:
@@ -134,8 +134,8 @@ class Grants:
         """Return the cgroup directories of a container with a separate cgroup, keyed by the names under which it sees
         them.
         """
-        place = self._cgroups.place(container_id)
-        return {name: top / place for name, top in self._cgroups.shown_to_the_privileged.items()}
+        place = self._cgroups.path_of(container_id)
+        return {name: top / place for name, top in self._cgroups.privileged_view.items()}
 
     def filter_for(self, wanted: types.Confinement, capabilities: frozenset[str]) -> bytes:
         """Return the BPF program of a container that does not use the default filter; empty if it is unconfined."""

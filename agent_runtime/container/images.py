@@ -42,7 +42,7 @@ class ImageStore(Protocol):
         platform: str = "",
     ) -> LocalImage: ...
 
-    async def ask_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
+    async def resolve_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
         """Return the digest that a reference currently resolves to in its registry."""
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage: ...
@@ -79,7 +79,7 @@ class ImageStore(Protocol):
 
     async def images(self) -> list[pb.Image]: ...
 
-    def spare(self, in_use: Callable[[], Iterable[str]], /) -> None:
+    def protect_layers(self, in_use: Callable[[], Iterable[str]], /) -> None:
         """Never delete the layer directories that `in_use` returns, even if their images are removed."""
 
     async def remove(

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Iterator
 
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.events import Events
-from pyswarm.agent_runtime.container.facts import Fact, HasExited, Renewed
-from pyswarm.agent_runtime.container.life import Do, Move, Wish, grant, learn
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.facts import HasExited, ResetForRestart, StateChange
+from pyswarm.agent_runtime.container.life import Action, Request, Transition, action_for, apply_change
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.watchers import Watchers
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import NotFound
@@ -41,7 +41,7 @@ class Inventory:
             raise not_found(container_id)
         return entry
 
-    def record(self, container_id: str) -> Record:
+    def record(self, container_id: str) -> ContainerRecord:
         """Raises NotFound."""
         return self.entry(container_id).record
 
@@ -60,29 +60,29 @@ class Inventory:
         """Add a newly created container."""
         self._entries[entry.record.id] = entry
         self._watchers.publish(entry.record)
-        self.events.tell("create", entry.record)
+        self.events.emit("create", entry.record)
 
-    def learn(self, entry: Entry, fact: Fact) -> Do:
+    def apply(self, entry: Entry, change: StateChange) -> Action:
         """Apply a state change to a container, notify watchers and event subscribers, and return the action to take."""
-        record, move = learn(entry.record, fact)
+        record, transition = apply_change(entry.record, change)
         entry.record = record
-        if isinstance(move, Move):
+        if isinstance(transition, Transition):
             # An exit is published once its outcome is complete, and a new run once it has started or failed to.
-            if type(fact) not in (HasExited, Renewed):
+            if type(change) not in (HasExited, ResetForRestart):
                 self._watchers.publish(record)
-            if move.told == "start":
-                self.events.tell_of_volumes("mount", record)
-            if move.told:
-                self.events.tell(move.told, record, **fact.attributes)
-            if move.told == "die" and record.process is not None:
-                self.events.tell_of_volumes("unmount", record)
-        return move.do
+            if transition.event == "start":
+                self.events.emit_volume_events("mount", record)
+            if transition.event:
+                self.events.emit(transition.event, record, **change.attributes)
+            if transition.event == "die" and record.process is not None:
+                self.events.emit_volume_events("unmount", record)
+        return transition.action
 
     def drop(self, entry: Entry) -> None:
         """Forget a container that is gone."""
         del self._entries[entry.record.id]
         self._watchers.publish(entry.record, removed=True)
-        self.events.tell("destroy", entry.record)
+        self.events.emit("destroy", entry.record)
 
     # Queries
 
@@ -91,23 +91,23 @@ class Inventory:
 
     def listed(self) -> pb.ListContainersResponse:
         """Return the same as `all`, as one message, at a fifth of the cost."""
-        answer = pb.ListContainersResponse()
+        response = pb.ListContainersResponse()
         for entry in self:
-            answer.containers.add().MergeFromString(entry.serialized)
-        return answer
+            response.containers.add().MergeFromString(entry.serialized)
+        return response
 
     def watch(self) -> AsyncIterator[pb.Container]:
         """Yield every container, then each one that changes, without a gap."""
         return self._watchers.subscribe(self.all)
 
-    def running(self) -> list[Record]:
+    def running(self) -> list[ContainerRecord]:
         """Return the records of the containers that run or are paused."""
         return [entry.record for entry in self if entry.record.is_alive]
 
-    def joinable(self, container_id: str) -> tuple[Record, int]:
+    def joinable(self, container_id: str) -> tuple[ContainerRecord, int]:
         """Return a running container's record and a pidfd of its first process, which is the caller's to close."""
         entry = self.entry(container_id)
-        grant(entry.record, Wish.JOIN)
+        action_for(entry.record, Request.JOIN)
         assert entry.pidfd is not None, "it runs"
         return entry.record, os.dup(entry.pidfd)
 

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.container import in_force
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.lives.files import sync
-from pyswarm.agent_runtime.container.own_volumes import holders
+from pyswarm.agent_runtime.container.own_volumes import containers_by_volume
 from pyswarm.agent_runtime.container.prepare import Preparer
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 log = get_logger(__name__)
 
 
-class KeptVolumes:
+class PersistentVolumes:
     """`private`: the node directory whose mounts are never inherited through `volumes_from`."""
 
     def __init__(self, preparer: Preparer, inventory: Inventory, *, private: Path) -> None:
@@ -38,21 +38,23 @@ class KeptVolumes:
         self._inventory = inventory
         self._private = str(private)
 
-    def settled(self, record: Record) -> Record:
+    def with_resolved_mounts(self, record: ContainerRecord) -> ContainerRecord:
         """Return a new container with all its mounts in its config. Raises NotFound, InvalidArgument."""
-        config, anonymous = in_force.settled(record, self._inventory.record, private=self._private)
+        config, anonymous = in_force.resolve_mounts(record, self._inventory.record, private=self._private)
         if config is record.config:
             return record
         for mount in _volumes_of(record):
             raise_if_any(f"volume {mount.source}", volume_problems(mount.volume.driver, mount.volume.options))
         return replace(record, config=config, created=replace(record.created, anonymous=anonymous))
 
-    def described(self, record: Record) -> Record:
+    def with_mount_details(self, record: ContainerRecord) -> ContainerRecord:
         """Return the record with its effective mounts filled in."""
-        mounts = in_force.described(record, self._preparer.host, lambda n: self._volumes.origin_of(n).driver or LOCAL)
+        mounts = in_force.describe_mounts(
+            record, self._preparer.host, lambda n: self._volumes.origin_of(n).driver or LOCAL
+        )
         return replace(record, mounts=mounts) if mounts else record
 
-    async def make(self, record: Record) -> None:
+    async def make(self, record: ContainerRecord) -> None:
         """Create the volumes of a new container. Raises FailedPrecondition if the disk write fails."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
@@ -63,7 +65,7 @@ class KeptVolumes:
                     remedy=f"Free disk space, or repair the disk: `df -h {self._volumes.root}`.",
                 ) from error
 
-    def _make(self, record: Record) -> None:
+    def _make(self, record: ContainerRecord) -> None:
         for mount in _volumes_of(record):
             if self._volumes.find(mount.source) is None:
                 mark = {ANONYMOUS_LABEL: ""} if mount.source in record.created.anonymous else {}
@@ -71,7 +73,7 @@ class KeptVolumes:
                 if not record.config.volatile:
                     sync(self._volumes.files_of(mount.source))
 
-    async def fill(self, record: Record) -> None:
+    async def fill(self, record: ContainerRecord) -> None:
         """Populate a new container's volumes from its image. Errors are only logged here; the start reports them."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
@@ -79,7 +81,7 @@ class KeptVolumes:
             except (SwarmError, OSError) as error:
                 log.info("a container's volumes cannot be filled yet", container=record.id, error=error)
 
-    def _fill(self, record: Record) -> None:
+    def _fill(self, record: ContainerRecord) -> None:
         rootfs = self._preparer.overlay(record, str(self._preparer.state.path(record.id)), only_to_read=True)
         try:
             for mount in _volumes_of(record):
@@ -87,24 +89,24 @@ class KeptVolumes:
                     copy = not mount.no_copy and not mount.subpath
                     directory = self._volumes.directory(mount.source)
                     is_new = not directory.exists()
-                    self._volumes.furnish(directory, rootfs, mount.target, copy=copy)
+                    self._volumes.populate(directory, rootfs, mount.target, copy=copy)
                     if is_new and not record.config.volatile and any(directory.iterdir()):
-                        _write_out(directory)
+                        _sync_filesystem(directory)
         finally:
             os.close(rootfs)
 
-    def take_away_anonymous(self, record: Record) -> list[str]:
+    def remove_anonymous(self, record: ContainerRecord) -> list[str]:
         """Remove the anonymous volumes of a removed container, unless another container uses them. Return the
         directories that remain to be erased.
         """
         others = (entry.record for entry in self._inventory if entry.record.id != record.id)
-        held = holders(others) if record.created.anonymous else {}
-        left = []
+        users = containers_by_volume(others) if record.created.anonymous else {}
+        leftovers = []
         for name in record.created.anonymous:
             try:
-                if name not in held:
+                if name not in users:
                     with suppress(NotFound):
-                        left.append(str(self._volumes.take_away(name)))
+                        leftovers.append(str(self._volumes.unlink(name)))
             except FailedPrecondition as error:
                 log.warning(
                     "failed to remove an anonymous volume of a removed container",
@@ -112,10 +114,10 @@ class KeptVolumes:
                     volume=name,
                     error=error,
                 )
-        return left
+        return leftovers
 
 
-def _write_out(directory: Path) -> None:
+def _sync_filesystem(directory: Path) -> None:
     """After a power failure the copied files would otherwise exist without content, and never be copied again."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -124,5 +126,5 @@ def _write_out(directory: Path) -> None:
         os.close(descriptor)
 
 
-def _volumes_of(record: Record) -> list[types.Mount]:
+def _volumes_of(record: ContainerRecord) -> list[types.Mount]:
     return [mount for mount in record.config.mounts if mount.type == types.VOLUME]

@@ -12,8 +12,8 @@ import os
 from contextlib import closing
 
 from pyswarm.agent_runtime.bundle.become import Steps, explain_failure
-from pyswarm.agent_runtime.container.entry import Entry, Held
-from pyswarm.agent_runtime.container.prepare import Prepared, Preparer, can_wait
+from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
+from pyswarm.agent_runtime.container.prepare import Prepared, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
@@ -64,7 +64,11 @@ class Launcher:
         """Prepare a container up to its execve. Errors are only logged here; the start retries and reports them."""
         # File systems are mounted for containers that start, not for those that may one day.
         config = entry.record.config
-        if not self._spawner.hands_over_gates or self._volumes.concern(config.mounts) or not can_wait(config):
+        if (
+            not self._spawner.hands_over_gates
+            or self._volumes.volumes_to_mount(config.mounts)
+            or not can_be_held(config)
+        ):
             return
         container_id = entry.record.id
         try:
@@ -73,7 +77,7 @@ class Launcher:
             log.info("a container cannot be made ready yet", container=container_id, error=error)
             return
         terminal = None if prepared.terminal is None else os.dup(prepared.terminal)
-        held = Held(Steps.after_the_wait(prepared.program), prepared.spec.process.args[0], terminal)
+        held = HeldProcess(Steps.after_the_wait(prepared.program), prepared.spec.process.args[0], terminal)
         try:
             held.gate = await self._spawner.hold(
                 container_id,
@@ -83,7 +87,7 @@ class Launcher:
                 when_sent=prepared.close,
                 seconds=START_SECONDS,
             )
-            if terminal is None and not entry.has_distant_log:
+            if terminal is None and not entry.has_remote_log:
                 entry.open_output(self._clock)
             # Do everything possible now, because the caller of `start` waits for whatever is left.
             held.pidfd = open_pidfd(held.gate.process)
@@ -99,12 +103,12 @@ class Launcher:
 
     async def start(self, entry: Entry) -> Started:
         """Let a created container run its program; return once it was executed. Raises CannotStart."""
-        if entry.has_distant_log:
-            await self._call_log(entry)
-        started = None if entry.held is None else await self._go(entry, entry.held)
-        return started or await self._start_from_nothing(entry)
+        if entry.has_remote_log:
+            await self._connect_log(entry)
+        started = None if entry.held is None else await self._start_held(entry, entry.held)
+        return started or await self._cold_start(entry)
 
-    async def let_go(self, entry: Entry) -> None:
+    async def discard_held(self, entry: Entry) -> None:
         """Terminate a held container's child; does nothing if the container is not held."""
         if entry.held is not None:
             entry.held.close()
@@ -122,7 +126,7 @@ class Launcher:
                 await asyncio.to_thread(self._discard_cgroup, container_id)
         except OSError as error:
             log.error("cannot remove the cgroup of a container", container=container_id, error=error)
-        await self._volumes.let_go(container_id)
+        await self._volumes.release(container_id)
 
     def _discard_cgroup(self, container_id: str) -> None:
         self._preparer.cgroups.kill(container_id)
@@ -135,15 +139,17 @@ class Launcher:
             log.info("the spawner has died, and the held container with it", container=container_id, error=error)
         await self.discard_cgroup(container_id)
 
-    async def _call_log(self, entry: Entry) -> None:
+    async def _connect_log(self, entry: Entry) -> None:
         try:
             async with asyncio.timeout(START_SECONDS):
-                await entry.call_log()
+                await entry.connect_log()
         except (OSError, TimeoutError) as error:
-            await self.let_go(entry)
-            raise CannotStart(f"failed to initialize logging driver: {_why(error)}", 128, error) from error
+            await self.discard_held(entry)
+            raise CannotStart(
+                f"failed to initialize logging driver: {_connect_error_text(error)}", 128, error
+            ) from error
 
-    async def _go(self, entry: Entry, held: Held) -> Started | None:
+    async def _start_held(self, entry: Entry, held: HeldProcess) -> Started | None:
         """Start a held container; return None if its child has died."""
         assert held.gate is not None, "it is complete"
         container_id, entry.held = entry.record.id, None
@@ -154,7 +160,7 @@ class Launcher:
                 if not entry.reads_output:
                     entry.open_output(self._clock, held.terminal)
                 # Record it before it can exit, so that the next daemon knows about it.
-                self._preparer.state.show_process(container_id)
+                self._preparer.state.publish_process(container_id)
                 held.gate.open()
             except OSError as error:
                 log.info("a container ended while it waited for its start", container=container_id, error=error)
@@ -182,16 +188,16 @@ class Launcher:
         await self._volumes.hold(record.id, record.config.mounts)
         stdin = None
         try:
-            stdin = entry.audience.open_input() if record.input_can_end else None
+            stdin = entry.attached_clients.open_input() if record.input_can_end else None
             return await asyncio.to_thread(self._preparer.prepare, record, spec, held=held, stdin=stdin)
         except BaseException:
-            await self._volumes.let_go(record.id)
+            await self._volumes.release(record.id)
             raise
         finally:
             if stdin is not None:
                 os.close(stdin)
 
-    async def _start_from_nothing(self, entry: Entry) -> Started:
+    async def _cold_start(self, entry: Entry) -> Started:
         container_id = entry.record.id
         try:
             prepared = await self._prepare(entry)
@@ -209,7 +215,7 @@ class Launcher:
                 terminal=terminal is not None,
                 when_sent=prepared.close,
                 seconds=START_SECONDS,
-                beside=prepared.is_beside,
+                beside=prepared.joins_pid_namespace,
             )
         except (StartFailed, SwarmError, TimeoutError, OSError) as error:
             await self.discard_cgroup(container_id)
@@ -225,7 +231,7 @@ def _node_condition_of(cause: BaseException) -> str:
     return node_condition_of(cause)
 
 
-def _why(error: OSError | TimeoutError) -> str:
+def _connect_error_text(error: OSError | TimeoutError) -> str:
     return (error.strerror or str(error)) if isinstance(error, OSError) and error.args else "it does not answer"
 
 

@@ -14,25 +14,25 @@ from enum import Enum
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.container.facts import (
-    AskedToStop,
-    Checked,
-    CouldNotStart,
     Ended,
-    Fact,
-    Froze,
     HasExited,
-    Limited,
-    RanOutOfMemory,
+    HealthChecked,
+    LimitsUpdated,
+    OomKilled,
+    Paused,
     Renamed,
-    Renewed,
+    ResetForRestart,
+    StartAborted,
     Started,
-    Thawed,
+    StateChange,
+    StopRequested,
+    Unpaused,
 )
-from pyswarm.agent_runtime.container.record import Phase, Record
+from pyswarm.agent_runtime.container.record import ContainerRecord, Phase
 from pyswarm.proto.errors import FailedPrecondition
 
 
-class Do(Enum):
+class Action(Enum):
     NOTHING = "nothing follows, or all is as it was asked to be"
     ACT = "do what was asked for"
     LAUNCH = "have it run its program"
@@ -44,84 +44,88 @@ class Do(Enum):
     RELEASE = "let the spawner forget it"
 
 
-class Move(NamedTuple):
+class Transition(NamedTuple):
     """The phase that a state change leads to, the event to emit and the action to take."""
 
     to: Phase
-    told: str = ""
-    do: Do = Do.NOTHING
+    event: str = ""
+    action: Action = Action.NOTHING
 
 
-class TooLate(NamedTuple):
+class Ignored(NamedTuple):
     """The container has already exited, so the state change is ignored."""
 
-    do: Do = Do.NOTHING
+    action: Action = Action.NOTHING
 
 
-LIFE: Mapping[tuple[Phase, type[Fact]], Move | TooLate] = {
-    (Phase.CREATED, Started): Move(Phase.RUNNING, "start", Do.WATCH),
-    (Phase.CREATED, HasExited): Move(Phase.GONE_EARLY),
-    (Phase.CREATED, Ended): Move(Phase.STOPPED, "die", Do.CLOSE),
-    (Phase.CREATED, Limited): Move(Phase.CREATED),
-    (Phase.GONE_EARLY, Started): Move(Phase.ENDING, "start", Do.SETTLE),
-    (Phase.GONE_EARLY, Ended): Move(Phase.STOPPED, "die", Do.CLOSE),
-    (Phase.RUNNING, HasExited): Move(Phase.ENDING, do=Do.SETTLE),
-    (Phase.RUNNING, Ended): Move(Phase.STOPPED, "die", Do.CLOSE),
-    (Phase.RUNNING, Froze): Move(Phase.PAUSED),
-    (Phase.RUNNING, Thawed): Move(Phase.RUNNING),
-    (Phase.RUNNING, RanOutOfMemory): Move(Phase.RUNNING, "oom"),
-    (Phase.RUNNING, Limited): Move(Phase.RUNNING),
-    (Phase.RUNNING, Checked): Move(Phase.RUNNING),
-    (Phase.PAUSED, HasExited): Move(Phase.ENDING, do=Do.SETTLE),
-    (Phase.PAUSED, Thawed): Move(Phase.RUNNING),
-    (Phase.PAUSED, RanOutOfMemory): Move(Phase.PAUSED, "oom"),
-    (Phase.PAUSED, Limited): Move(Phase.PAUSED),
-    (Phase.PAUSED, Checked): Move(Phase.PAUSED),
-    (Phase.ENDING, Ended): Move(Phase.STOPPED, "die", Do.CLOSE),
-    (Phase.ENDING, RanOutOfMemory): Move(Phase.ENDING, "oom"),
-    (Phase.ENDING, HasExited): TooLate(),
-    (Phase.ENDING, Froze): TooLate(),
-    (Phase.ENDING, Thawed): TooLate(),
-    (Phase.ENDING, Limited): TooLate(),
-    (Phase.ENDING, Checked): TooLate(),
-    (Phase.STOPPED, Renewed): Move(Phase.CREATED),
+TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | Ignored] = {
+    (Phase.CREATED, Started): Transition(Phase.RUNNING, "start", Action.WATCH),
+    (Phase.CREATED, HasExited): Transition(Phase.GONE_EARLY),
+    (Phase.CREATED, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
+    (Phase.CREATED, LimitsUpdated): Transition(Phase.CREATED),
+    (Phase.GONE_EARLY, Started): Transition(Phase.ENDING, "start", Action.SETTLE),
+    (Phase.GONE_EARLY, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
+    (Phase.RUNNING, HasExited): Transition(Phase.ENDING, action=Action.SETTLE),
+    (Phase.RUNNING, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
+    (Phase.RUNNING, Paused): Transition(Phase.PAUSED),
+    (Phase.RUNNING, Unpaused): Transition(Phase.RUNNING),
+    (Phase.RUNNING, OomKilled): Transition(Phase.RUNNING, "oom"),
+    (Phase.RUNNING, LimitsUpdated): Transition(Phase.RUNNING),
+    (Phase.RUNNING, HealthChecked): Transition(Phase.RUNNING),
+    (Phase.PAUSED, HasExited): Transition(Phase.ENDING, action=Action.SETTLE),
+    (Phase.PAUSED, Unpaused): Transition(Phase.RUNNING),
+    (Phase.PAUSED, OomKilled): Transition(Phase.PAUSED, "oom"),
+    (Phase.PAUSED, LimitsUpdated): Transition(Phase.PAUSED),
+    (Phase.PAUSED, HealthChecked): Transition(Phase.PAUSED),
+    (Phase.ENDING, Ended): Transition(Phase.STOPPED, "die", Action.CLOSE),
+    (Phase.ENDING, OomKilled): Transition(Phase.ENDING, "oom"),
+    (Phase.ENDING, HasExited): Ignored(),
+    (Phase.ENDING, Paused): Ignored(),
+    (Phase.ENDING, Unpaused): Ignored(),
+    (Phase.ENDING, LimitsUpdated): Ignored(),
+    (Phase.ENDING, HealthChecked): Ignored(),
+    (Phase.STOPPED, ResetForRestart): Transition(Phase.CREATED),
     # Its start took too long, and was given up.
-    (Phase.STOPPED, HasExited): TooLate(Do.RELEASE),
-    (Phase.STOPPED, Froze): TooLate(),
-    (Phase.STOPPED, Thawed): TooLate(),
-    (Phase.STOPPED, Limited): TooLate(),
+    (Phase.STOPPED, HasExited): Ignored(Action.RELEASE),
+    (Phase.STOPPED, Paused): Ignored(),
+    (Phase.STOPPED, Unpaused): Ignored(),
+    (Phase.STOPPED, LimitsUpdated): Ignored(),
 }
 """The transition for each phase and state change. A missing pair cannot happen."""
 
 _ALIVE = (Phase.RUNNING, Phase.PAUSED, Phase.ENDING)
 
-LIVES: Mapping[tuple[Phase, type[Fact]], Move | TooLate] = {
-    **LIFE,
-    (Phase.CREATED, Renewed): Move(Phase.CREATED),
-    (Phase.CREATED, CouldNotStart): Move(Phase.CREATED),
-    (Phase.GONE_EARLY, CouldNotStart): Move(Phase.CREATED),
-    (Phase.ENDING, Limited): Move(Phase.ENDING),
-    (Phase.STOPPED, Limited): Move(Phase.STOPPED),
-    **{(phase, AskedToStop): Move(phase) for phase in _ALIVE},
-    **{(phase, Renamed): Move(phase) for phase in Phase},
+RESTARTABLE_TRANSITIONS: Mapping[tuple[Phase, type[StateChange]], Transition | Ignored] = {
+    **TRANSITIONS,
+    (Phase.CREATED, ResetForRestart): Transition(Phase.CREATED),
+    (Phase.CREATED, StartAborted): Transition(Phase.CREATED),
+    (Phase.GONE_EARLY, StartAborted): Transition(Phase.CREATED),
+    (Phase.ENDING, LimitsUpdated): Transition(Phase.ENDING),
+    (Phase.STOPPED, LimitsUpdated): Transition(Phase.STOPPED),
+    **{(phase, StopRequested): Transition(phase) for phase in _ALIVE},
+    **{(phase, Renamed): Transition(phase) for phase in Phase},
 }
 """The same for a restartable container."""
 
 
-def learn(record: Record, fact: Fact) -> tuple[Record, Move | TooLate]:
+def apply_change(record: ContainerRecord, change: StateChange) -> tuple[ContainerRecord, Transition | Ignored]:
     """Return the record after a state change, and the transition. The record is unchanged if the change
     came too late.
     """
-    move = (LIVES if record.config.restartable else LIFE).get((record.phase, type(fact)))
-    assert move is not None, f"container {record.id}: {type(fact).__name__} while it is {record.phase.name}"
-    if isinstance(move, TooLate):
-        return record, move
-    fresh = fact.noted_in(record)
-    assert fresh.phase is move.to, f"container {record.id}: {type(fact).__name__} made it {fresh.phase.name}"
-    return fresh, move
+    transition = (RESTARTABLE_TRANSITIONS if record.config.restartable else TRANSITIONS).get(
+        (record.phase, type(change))
+    )
+    assert transition is not None, f"container {record.id}: {type(change).__name__} while it is {record.phase.name}"
+    if isinstance(transition, Ignored):
+        return record, transition
+    updated = change.apply_to(record)
+    assert updated.phase is transition.to, (
+        f"container {record.id}: {type(change).__name__} made it {updated.phase.name}"
+    )
+    return updated, transition
 
 
-class Wish(Enum):
+class Request(Enum):
     START = "run its program"
     STOP = "have it end"
     SIGNAL = "send it a signal"
@@ -139,51 +143,53 @@ class Wish(Enum):
 class Refusal(NamedTuple):
     """The error message, with `{}` for the container's ID, and its remedy."""
 
-    because: str
+    message: str
     remedy: str
 
 
-_IDLE = Refusal("container {} is not running", "Start it first.")
-_BUSY = Refusal("container {} is running", "Stop it first, or remove it with force.")
+_NOT_RUNNING = Refusal("container {} is not running", "Start it first.")
+_STILL_RUNNING = Refusal("container {} is running", "Stop it first, or remove it with force.")
 _PAUSED = Refusal("container {} is paused", "Unpause it first.")
 _PAUSED_ALREADY = Refusal("container {} is paused already", "Unpause it.")
 _NOT_PAUSED = Refusal("container {} is not paused", "Pause it first.")
 _NO_LIMITS = Refusal("container {} has ended", "Its limits mean nothing now.")
 _RAN_ALREADY = Refusal("container {} has run already", "Create a new one: containers run once.")
-_MUTE = Refusal("you cannot attach to a stopped container", "Start it first.")
-_MUTE_FOR_NOW = Refusal("you cannot attach to a paused container", "Unpause it first.")
+_ATTACH_STOPPED = Refusal("you cannot attach to a stopped container", "Start it first.")
+_ATTACH_PAUSED = Refusal("you cannot attach to a paused container", "Unpause it first.")
 
 _COLUMNS = {Phase.CREATED: 0, Phase.GONE_EARLY: 0, Phase.RUNNING: 1, Phase.PAUSED: 2, Phase.ENDING: 3, Phase.STOPPED: 4}
 
-WISHES: Mapping[Wish, tuple[Do | Refusal, ...]] = {
+REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
     # ............ CREATED, RUNNING, PAUSED, ENDING, STOPPED
-    Wish.START: (Do.LAUNCH, Do.NOTHING, Do.NOTHING, Do.NOTHING, _RAN_ALREADY),
-    Wish.STOP: (Do.NOTHING, Do.END, Do.END, Do.END, Do.NOTHING),
-    Wish.SIGNAL: (_IDLE, Do.ACT, Do.ACT, Do.ACT, _IDLE),
-    Wish.PAUSE: (_IDLE, Do.ACT, _PAUSED_ALREADY, _IDLE, _IDLE),
-    Wish.UNPAUSE: (_NOT_PAUSED, _NOT_PAUSED, Do.ACT, _NOT_PAUSED, _NOT_PAUSED),
-    Wish.LIMIT: (Do.ACT, Do.ACT, Do.ACT, _NO_LIMITS, _NO_LIMITS),
-    Wish.CHECK: (_IDLE, Do.ACT, Do.ACT, Do.ACT, _IDLE),
-    Wish.JOIN: (_IDLE, Do.ACT, _PAUSED, _IDLE, _IDLE),
-    Wish.ATTACH: (_MUTE, Do.ACT, _MUTE_FOR_NOW, Do.ACT, _MUTE),
-    Wish.RESIZE: (_IDLE, Do.ACT, Do.ACT, Do.ACT, _IDLE),
-    Wish.REMOVE: (Do.ACT, _BUSY, _BUSY, _BUSY, Do.ACT),
-    Wish.REMOVE_BY_FORCE: (Do.ACT, Do.KILL, Do.KILL, Do.KILL, Do.ACT),
+    Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, _RAN_ALREADY),
+    Request.STOP: (Action.NOTHING, Action.END, Action.END, Action.END, Action.NOTHING),
+    Request.SIGNAL: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
+    Request.PAUSE: (_NOT_RUNNING, Action.ACT, _PAUSED_ALREADY, _NOT_RUNNING, _NOT_RUNNING),
+    Request.UNPAUSE: (_NOT_PAUSED, _NOT_PAUSED, Action.ACT, _NOT_PAUSED, _NOT_PAUSED),
+    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _NO_LIMITS, _NO_LIMITS),
+    Request.CHECK: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
+    Request.JOIN: (_NOT_RUNNING, Action.ACT, _PAUSED, _NOT_RUNNING, _NOT_RUNNING),
+    Request.ATTACH: (_ATTACH_STOPPED, Action.ACT, _ATTACH_PAUSED, Action.ACT, _ATTACH_STOPPED),
+    Request.RESIZE: (_NOT_RUNNING, Action.ACT, Action.ACT, Action.ACT, _NOT_RUNNING),
+    Request.REMOVE: (Action.ACT, _STILL_RUNNING, _STILL_RUNNING, _STILL_RUNNING, Action.ACT),
+    Request.REMOVE_BY_FORCE: (Action.ACT, Action.KILL, Action.KILL, Action.KILL, Action.ACT),
 }
 """The action or refusal for each request in each phase."""
 
-_WISHES_OF_LIVES: Mapping[Wish, tuple[Do | Refusal, ...]] = {
-    **WISHES,
-    Wish.START: (Do.LAUNCH, Do.NOTHING, Do.NOTHING, Do.NOTHING, Do.LAUNCH),
-    Wish.LIMIT: (Do.ACT, Do.ACT, Do.ACT, _NO_LIMITS, Do.ACT),
-    Wish.ATTACH: (Do.ACT, Do.ACT, _MUTE_FOR_NOW, Do.ACT, Do.ACT),
+_RESTARTABLE_REQUEST_ACTIONS: Mapping[Request, tuple[Action | Refusal, ...]] = {
+    **REQUEST_ACTIONS,
+    Request.START: (Action.LAUNCH, Action.NOTHING, Action.NOTHING, Action.NOTHING, Action.LAUNCH),
+    Request.LIMIT: (Action.ACT, Action.ACT, Action.ACT, _NO_LIMITS, Action.ACT),
+    Request.ATTACH: (Action.ACT, Action.ACT, _ATTACH_PAUSED, Action.ACT, Action.ACT),
 }
 """The same for a restartable container."""
 
 
-def grant(record: Record, wish: Wish) -> Do:
+def action_for(record: ContainerRecord, request: Request) -> Action:
     """Return the action for a request. Raises FailedPrecondition if the container's phase does not allow it."""
-    answer = (_WISHES_OF_LIVES if record.config.restartable else WISHES)[wish][_COLUMNS[record.phase]]
-    if isinstance(answer, Refusal):
-        raise FailedPrecondition(answer.because.format(record.id), remedy=answer.remedy)
-    return answer
+    action = (_RESTARTABLE_REQUEST_ACTIONS if record.config.restartable else REQUEST_ACTIONS)[request][
+        _COLUMNS[record.phase]
+    ]
+    if isinstance(action, Refusal):
+        raise FailedPrecondition(action.message.format(record.id), remedy=action.remedy)
+    return action

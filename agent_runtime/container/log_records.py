@@ -18,14 +18,14 @@ async def log_records(entry: Entry, request: pb.ReadLogsRequest, *, now: float) 
     async with aclosing(_batches(entry, request, now=now)) as batches:
         async for lines in batches:
             if request.in_pieces:
-                yield pb.LogRecord(pieces=[_piece(line) for line in lines], details=details)
+                yield pb.LogRecord(pieces=[_log_piece_message(line) for line in lines], details=details)
                 continue
             for line in lines:
                 for timestamp, stream, data in line.each():
                     yield pb.LogRecord(timestamp=timestamp, stream=stream, data=data, details=details)
 
 
-def _piece(line: Line) -> types.LogPiece:
+def _log_piece_message(line: Line) -> types.LogPiece:
     at, stream, data = line
     return types.LogPiece(timestamp=at, stream=stream, data=data, unfinished=isinstance(line, Unfinished))
 

@@ -17,47 +17,47 @@ from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 
-Told = Callable[[str, int], None]
+OomCallback = Callable[[str, int], None]
 """Called with a container's id and how many of its processes were killed so far."""
 
-FIRST_LOOK_SECONDS = 0.2
+WATCH_DELAY_SECONDS = 0.2
 """Delay between a container's start and its watch. Short-lived containers cost nothing; they are checked at exit."""
-LOOK_AGAIN_SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0)
+RECHECK_DELAYS_SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0)
 """Delays between checks after a v1 OOM notification: the kill takes some time, and may turn out to be unnecessary."""
-PAUSE_SECONDS = 1.0
+REPORT_INTERVAL_SECONDS = 1.0
 """Minimum interval between reports for one container, so that constant OOM kills do not flood the event stream."""
 
 
 @dataclass
 class _Watched:
-    told: int
+    reported: int
     """How many kills have been reported."""
     timer: asyncio.TimerHandle | None = None
     quiet_until: float = 0.0
     """By the loop's clock."""
     eventfd: int | None = None
     watch: int | None = None
-    looks: list[float] = field(default_factory=list)
+    recheck_delays: list[float] = field(default_factory=list)
     """Delays before the remaining checks."""
 
 
 class OomWatch:
     """Create it inside the event loop."""
 
-    def __init__(self, cgroups: Cgroups, told: Told) -> None:
+    def __init__(self, cgroups: Cgroups, on_oom_kill: OomCallback) -> None:
         self._cgroups = cgroups
-        self._told = told
+        self._on_oom_kill = on_oom_kill
         self._loop = asyncio.get_running_loop()
         self._watched: dict[str, _Watched] = {}
         self._names: dict[int, str] = {}
         self._inotify: Inotify | None = None
         """Created lazily: containers run as the host's root, and may have used up that user's inotify instances."""
 
-    def watch(self, name: str, *, told: int = 0) -> None:
+    def watch(self, name: str, *, reported: int = 0) -> None:
         """Watch a running container until `forget`. `reported` is the number of kills that are already known."""
         assert name not in self._watched, name
-        watched = self._watched[name] = _Watched(told)
-        watched.timer = self._loop.call_later(FIRST_LOOK_SECONDS, self._begin, name, watched)
+        watched = self._watched[name] = _Watched(reported)
+        watched.timer = self._loop.call_later(WATCH_DELAY_SECONDS, self._begin, name, watched)
 
     def forget(self, name: str) -> None:
         """Watch a container no longer; one that is not watched is left alone."""
@@ -106,35 +106,35 @@ class OomWatch:
                 error=error,
             )
             return
-        self._look(name, watched)
+        self._check(name, watched)
 
     def _on_changes(self) -> None:
         assert self._inotify is not None, "it is what became readable"
         changed = self._inotify.changed()
         names = self._watched if OVERFLOWED in changed else {self._names[watch] for watch in changed & set(self._names)}
         for name in list(names):
-            self._look(name, self._watched[name])
+            self._check(name, self._watched[name])
 
     def _on_v1_event(self, name: str, watched: _Watched) -> None:
         assert watched.eventfd is not None, "it is what became readable"
         os.eventfd_read(watched.eventfd)
-        watched.looks = list(LOOK_AGAIN_SECONDS)
-        self._look(name, watched)
+        watched.recheck_delays = list(RECHECK_DELAYS_SECONDS)
+        self._check(name, watched)
 
-    def _look(self, name: str, watched: _Watched) -> None:
+    def _check(self, name: str, watched: _Watched) -> None:
         if watched.timer is not None:
             return  # a check is already scheduled
         now = self._loop.time()
         kills = self._cgroups.oom_kills(name)
-        if kills > watched.told:
+        if kills > watched.reported:
             if now < watched.quiet_until:
-                watched.timer = self._loop.call_at(watched.quiet_until, self._look_later, name, watched)
+                watched.timer = self._loop.call_at(watched.quiet_until, self._recheck, name, watched)
                 return
-            watched.told, watched.quiet_until, watched.looks = kills, now + PAUSE_SECONDS, []
-            self._told(name, kills)
-        elif watched.looks:
-            watched.timer = self._loop.call_later(watched.looks.pop(0), self._look_later, name, watched)
+            watched.reported, watched.quiet_until, watched.recheck_delays = kills, now + REPORT_INTERVAL_SECONDS, []
+            self._on_oom_kill(name, kills)
+        elif watched.recheck_delays:
+            watched.timer = self._loop.call_later(watched.recheck_delays.pop(0), self._recheck, name, watched)
 
-    def _look_later(self, name: str, watched: _Watched) -> None:
+    def _recheck(self, name: str, watched: _Watched) -> None:
         watched.timer = None
-        self._look(name, watched)
+        self._check(name, watched)

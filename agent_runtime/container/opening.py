@@ -1,6 +1,6 @@
 """Open the descriptors that are passed to a start program: mounts, streams, terminal, namespaces. Blocking.
 
-Functions that take a `Calls` only add their system calls to that batch. The others act at once, and the caller closes
+Functions that take a `SyscallBatch` only add their system calls to that batch. The others act at once, and the caller closes
 the result.
 """
 
@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.bundle.defaults import MAKE_SOURCE, TOP_ONLY
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.kernel import mounts, terminals
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -35,18 +35,18 @@ def terminal_in(spec: Spec, devpts: int) -> tuple[int, int]:
     return master, slave
 
 
-def cgroup_tree(calls: Calls, source: str, *, is_writable: bool) -> int:
+def cgroup_tree(calls: SyscallBatch, source: str, *, is_writable: bool) -> int:
     """Create a detached mount of a cgroup, or of the directory with the cgroups' mount points."""
     tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
     calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, _WRITABLE if is_writable else _READ_ONLY, len(_READ_ONLY))
     return tree
 
 
-def file_to_write(calls: Calls, path: str) -> int:
+def file_to_write(calls: SyscallBatch, path: str) -> int:
     return calls.call("openat", n.AT_FDCWD, path.encode(), os.O_WRONLY | os.O_CLOEXEC)
 
 
-def fifo(calls: Calls, folder: int, name: str, spec: Spec) -> int:
+def fifo(calls: SyscallBatch, folder: int, name: str, spec: Spec) -> int:
     """Open a FIFO for the container; its user may open it again, as /dev/stdout."""
     user = spec.process.user
     if user.uid or user.gid:
@@ -106,9 +106,9 @@ def _check_shared(source: str) -> None:
     path, point, is_shared = os.path.realpath(source), "", False
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         words = line.partition(" - ")[0].split()
-        place = re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), words[4])
-        if f"{path}/".startswith(f"{place.rstrip('/')}/") and len(place) >= len(point):
-            point, is_shared = place, any(word.startswith("shared:") for word in words[6:])
+        mount_point = re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), words[4])
+        if f"{path}/".startswith(f"{mount_point.rstrip('/')}/") and len(mount_point) >= len(point):
+            point, is_shared = mount_point, any(word.startswith("shared:") for word in words[6:])
     if not is_shared:
         raise FailedPrecondition(
             f"path {source} is mounted on {point} but it is not a shared mount",

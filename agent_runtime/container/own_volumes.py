@@ -9,38 +9,41 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.bundle import build
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.proto.v1 import types_pb2 as types
 
 
-class OwnVolume(NamedTuple):
+class AnonymousVolume(NamedTuple):
     """`target`: the mount point in the container."""
 
     name: str
     target: str
     directory: str
-    record: Record
+    record: ContainerRecord
 
 
-def own_volumes(record: Record, host: build.HostFacts) -> list[OwnVolume]:
+def anonymous_volumes_of(record: ContainerRecord, host: build.HostInfo) -> list[AnonymousVolume]:
     return [
-        OwnVolume(
-            name_of_own(record.id, mount.target), mount.target, build.volume_directory(record.id, mount, host), record
+        AnonymousVolume(
+            anonymous_volume_name(record.id, mount.target),
+            mount.target,
+            build.volume_directory(record.id, mount, host),
+            record,
         )
         for mount in mounts_of(record.config, record.created.image)
         if mount.type == types.VOLUME and not mount.source
     ]
 
 
-def holders(records: Iterable[Record]) -> dict[str, list[str]]:
+def containers_by_volume(records: Iterable[ContainerRecord]) -> dict[str, list[str]]:
     """Return the ids of the containers that have a volume mounted, or will, for each volume with a name."""
-    found: defaultdict[str, list[str]] = defaultdict(list)
+    users: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:
         for name in {mount.source for mount in record.config.mounts if mount.type == types.VOLUME and mount.source}:
-            found[name].append(record.id)
-    return {name: sorted(ids) for name, ids in found.items()}
+            users[name].append(record.id)
+    return {name: sorted(ids) for name, ids in users.items()}
 
 
-def name_of_own(container_id: str, target: str) -> str:
+def anonymous_volume_name(container_id: str, target: str) -> str:
     return sha256(f"{container_id}:{target}".encode()).hexdigest()

@@ -21,11 +21,11 @@ from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.container import opening
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE, StateDirectory
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files, small_files
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls, close_all
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 from pyswarm.agent_runtime.kernel.cgroup_view import CgroupView
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.kernel.program import Program
@@ -41,8 +41,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.grants import Grants
-    from pyswarm.agent_runtime.container.node_devices import Found
+    from pyswarm.agent_runtime.container.grants import PrivilegeSetup
+    from pyswarm.agent_runtime.container.node_devices import DeviceSet
 
 _DIRECTORY = os.O_DIRECTORY | os.O_CLOEXEC
 _NEW = os.O_CREAT | os.O_TRUNC
@@ -60,7 +60,7 @@ class Prepared:
     """The master of the container's terminal, if it has one; `close` closes it too."""
 
     @property
-    def is_beside(self) -> bool:
+    def joins_pid_namespace(self) -> bool:
         """Whether it is cloned into another container's PID namespace."""
         return any(each.type == "pid" and each.path for each in self.spec.linux.namespaces)
 
@@ -70,7 +70,7 @@ class Prepared:
 
 
 @dataclass(frozen=True)
-class Lent:
+class BuildStepExtras:
     """What a build step's container has besides its config: variables that are never written to disk, and factories,
     keyed by mount source, for bind mounts that have no path on this host.
     """
@@ -79,10 +79,10 @@ class Lent:
     trees: Mapping[str, Callable[[], int]] = field(default_factory=dict)
 
 
-_NOTHING_LENT = Lent()
-_Wanted = tuple[tuple[str, ...], str, tuple[str, ...]]
+_NO_EXTRAS = BuildStepExtras()
+_UserCacheKey = tuple[tuple[str, ...], str, tuple[str, ...]]
 """An image's layers, the user as written, and the additional groups."""
-_MOST_KNOWN = 64
+_MAX_CACHE_ENTRIES = 64
 
 
 @dataclass(frozen=True)
@@ -91,47 +91,49 @@ class Preparer:
     cgroups: Cgroups
     filters: SeccompFilters
     volumes: Volumes
-    host: build.HostFacts
+    host: build.HostInfo
     view: CgroupView | None = None
     caps: ContainerCaps | None = None
-    lent: dict[str, Lent] = field(default_factory=dict, init=False, compare=False)
+    build_step_extras: dict[str, BuildStepExtras] = field(default_factory=dict, init=False, compare=False)
     """By container ID. The layers of build steps never recur, so nothing is cached for them."""
-    _users: dict[_Wanted, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
-    _etc: dict[tuple[str, ...], rootfs_files.Folder | None] = field(default_factory=dict, init=False, compare=False)
+    _users: dict[_UserCacheKey, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
+    _etc: dict[tuple[str, ...], rootfs_files.DirectoryInfo | None] = field(
+        default_factory=dict, init=False, compare=False
+    )
     """Cached metadata of each image's /etc directory, keyed by its layers."""
 
     @cached_property
-    def grants(self) -> "Grants":
-        from pyswarm.agent_runtime.container.grants import Grants
+    def privileges(self) -> "PrivilegeSetup":
+        from pyswarm.agent_runtime.container.grants import PrivilegeSetup
 
-        return Grants(self.cgroups, self.state, self.host, self.caps)
+        return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps)
 
     def spec_of(self, container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any]) -> Spec:
         """Return the spec of a new container. Raises InvalidArgument for one that could never start on this node."""
-        if _asks_for_more(config):
-            self.grants.check(config)
+        if _has_custom_privileges(config):
+            self.privileges.check(config)
         return build.build(container_id, config, image, self.host)
 
     def filter_for(self, config: pb.ContainerConfig, capabilities: frozenset[str]) -> bytes:
         """Return the BPF program of a container's seccomp filter; empty if it has none."""
         if config.confinement.seccomp or config.confinement.privileged:
-            return self.grants.filter_for(config.confinement, capabilities)
+            return self.privileges.filter_for(config.confinement, capabilities)
         return self.filters.filter_for(capabilities)
 
     def prepare(
-        self, record: Record, built: Spec | None = None, *, held: bool = False, stdin: int | None = None
+        self, record: ContainerRecord, built: Spec | None = None, *, held: bool = False, stdin: int | None = None
     ) -> Prepared:
         """Create and open everything. `built`: the spec from the container's creation, if available; `held`: the
         program waits for its start; `stdin`: a pipe to use instead of its FIFO.
 
         Raises SwarmError or OSError, leaving no cgroup behind.
         """
-        config = record.present_config
+        config = record.current_config
         if built is None or record.limits is not None:
             built = build.build(record.id, config, record.created.image, self.host)
         opened: list[int] = []
         try:
-            devices = self.grants.make_cgroup(record.id, config) if _asks_for_more(config) else None
+            devices = self.privileges.make_cgroup(record.id, config) if _has_custom_privileges(config) else None
             if devices is None:
                 self.cgroups.create(record.id, build.limits_of(config.limits))
             return self._open_all(record, built, opened, devices, held=held, stdin=stdin)
@@ -141,58 +143,67 @@ class Preparer:
             raise
 
     def _open_all(
-        self, record: Record, spec: Spec, opened: list[int], devices: "Found | None", *, held: bool, stdin: int | None
+        self,
+        record: ContainerRecord,
+        spec: Spec,
+        opened: list[int],
+        devices: "DeviceSet | None",
+        *,
+        held: bool,
+        stdin: int | None,
     ) -> Prepared:
         def keep(descriptor: int) -> int:
             opened.append(descriptor)
             return descriptor
 
         folder = str(self.state.path(record.id))
-        own_etc = _etc_files(record, spec)
+        generated_etc = _etc_files(record, spec)
         etc = self._etc.get(record.created.layers)
-        are_written = etc is not None and rootfs_files.write_above(
-            f"{folder}/upper", "etc", etc, own_etc, etc_files.LINKS
+        are_written = etc is not None and rootfs_files.write_to_upper(
+            f"{folder}/upper", "etc", etc, generated_etc, etc_files.LINKS
         )
         rootfs = keep(self.overlay(record, folder))
         spec = _with_user(spec, self._user(record, rootfs))
         if devices is not None:
-            spec = self.grants.furnish(spec, devices, rootfs)
+            spec = self.privileges.add_devices(spec, devices, rootfs)
         spec = with_links_followed(spec, partial(rootfs_files.follow_links, rootfs))
         if not are_written:
-            self._write_etc(record, rootfs, own_etc)
-        self._furnish_volumes(record, rootfs)
+            self._write_etc(record, rootfs, generated_etc)
+        self._populate_volumes(record, rootfs)
 
         cgroup_files = self.cgroups.attach_files(record.id)
         has_stdin = record.config.open_stdin and not spec.process.terminal
-        given = of_daemon(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin)
-        opened_by_name = {"rootfs": rootfs} | ({} if devices is None else self.grants.open_shared(spec, keep))
+        handover = of_daemon(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin)
+        opened_by_name = {"rootfs": rootfs} | ({} if devices is None else self.privileges.open_shared(spec, keep))
         if record.config.network_namespace not in ("", HOST):
             opened_by_name["namespace network"] = keep(opening.network_namespace(record.config.network_namespace))
-        terminal, lent = None, self.lent.get(record.id, _NOTHING_LENT)
-        for name, mount in _handed_over(spec, given):
+        terminal, extras = None, self.build_step_extras.get(record.id, _NO_EXTRAS)
+        for name, mount in _handed_over(spec, handover):
             if mount.type == "devpts":
                 opened_by_name[name] = keep(opening.devpts(mount))
                 terminal, slave = map(keep, opening.terminal_in(spec, opened_by_name[name]))
                 opened_by_name |= {"stdout": slave, "stderr": slave}
             elif mount.type == "bind" and name not in opened_by_name:
-                make = lent.trees.get(mount.source)
+                make = extras.trees.get(mount.source)
                 opened_by_name[name] = keep(make() if make else opening.bind_source(mount))
         directories = frozenset(
             name
-            for name, mount in _handed_over(spec, given)
+            for name, mount in _handed_over(spec, handover)
             if name not in opened_by_name or stat.S_ISDIR(os.fstat(opened_by_name[name]).st_mode)
         )
         granted = frozenset(spec.process.capabilities.bounding)
         seccomp = self.filter_for(record.config, granted)
-        program = program_for(_with_env(spec, lent.env), given, seccomp=seccomp, is_directory=directories, is_held=held)
+        program = program_for(
+            _with_env(spec, extras.env), handover, seccomp=seccomp, is_directory=directories, is_held=held
+        )
 
-        calls = Calls()
+        calls = SyscallBatch()
         first = [memory_file(calls, program.encode())]
         first.append(calls.call("openat", n.AT_FDCWD, folder.encode(), _DIRECTORY | os.O_RDONLY))
         calls.write_file(first[1], SPEC_FILE.encode(), runtime_spec.encode(spec), flags=_NEW, mode=0o644)
-        birthplace = self.cgroups.birthplace(record.id)
-        if birthplace is not None:
-            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(birthplace), _DIRECTORY | os.O_PATH))
+        clone_cgroup = self.cgroups.clone_target(record.id)
+        if clone_cgroup is not None:
+            first.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), _DIRECTORY | os.O_PATH))
         made = {f"cgroup {at}": opening.file_to_write(calls, path) for at, path in enumerate(cgroup_files)}
         if terminal is None:
             made |= {stream: opening.fifo(calls, first[1], stream, spec) for stream in STREAMS}
@@ -201,22 +212,22 @@ class Preparer:
             opened_by_name["stdin"] = keep(os.dup(stdin))
         elif has_stdin:
             made["stdin"] = opening.fifo(calls, first[1], STDIN, spec)
-        made |= self._cgroups_to_see(calls, record, spec, given, opened_by_name)
+        made |= self._cgroup_mounts(calls, record, spec, handover, opened_by_name)
         results = calls.make()
         ours = [keep(results[each]) for each in first]
         opened_by_name |= {name: keep(results[each]) for name, each in made.items()}
         if terminal is not None:
             ours.append(terminal)
-        slots = (opened_by_name[name] for name in given.names)
-        return Prepared(spec, program, (*ours, *slots), birthplace is not None, terminal)
+        slots = (opened_by_name[name] for name in handover.names)
+        return Prepared(spec, program, (*ours, *slots), clone_cgroup is not None, terminal)
 
-    def _cgroups_to_see(
-        self, calls: Calls, record: Record, spec: Spec, given: Handover, opened: Mapping[str, int]
+    def _cgroup_mounts(
+        self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, given: Handover, opened: Mapping[str, int]
     ) -> dict[str, int]:
         """Create mounts of the container's cgroups, and of the directory with their mount points."""
         if self.view is None:
             return {}
-        own = self.grants.own_cgroups(record.id) if record.id in self.cgroups.places.known else {}
+        own = self.privileges.own_cgroups(record.id) if record.id in self.cgroups.paths.known else {}
         return {
             name: opening.cgroup_tree(
                 calls,
@@ -227,28 +238,28 @@ class Preparer:
             if name not in opened
         }
 
-    def _user(self, record: Record, rootfs: int) -> users.ResolvedUser:
+    def _user(self, record: ContainerRecord, rootfs: int) -> users.ResolvedUser:
         """Resolve the container's user. Layers are immutable and the writable layer is still empty, so the result is
         cached per image, except for restartable containers.
         """
         wanted = record.config.user or record.created.image.get("User") or ""
         key = record.created.layers, wanted, tuple(record.config.groups)
-        found = None if record.config.restartable else self._users.get(key)
-        if found is None:
+        resolved_user = None if record.config.restartable else self._users.get(key)
+        if resolved_user is None:
             passwd, group = (rootfs_files.read_file(rootfs, path) for path in ("/etc/passwd", "/etc/group"))
-            found = users.resolve(wanted, passwd, group, key[2])
-            if len(self._users) >= _MOST_KNOWN:
+            resolved_user = users.resolve(wanted, passwd, group, key[2])
+            if len(self._users) >= _MAX_CACHE_ENTRIES:
                 self._users.clear()
-            if not record.config.restartable and record.id not in self.lent:
-                self._users[key] = found
-        return found
+            if not record.config.restartable and record.id not in self.build_step_extras:
+                self._users[key] = resolved_user
+        return resolved_user
 
-    def overlay(self, record: Record, folder: str, *, only_to_read: bool = False) -> int:
+    def overlay(self, record: ContainerRecord, folder: str, *, only_to_read: bool = False) -> int:
         """Return the detached mount of a container's layers."""
-        lasts = record.config.restartable and not record.config.volatile and not only_to_read
+        is_durable = record.config.restartable and not record.config.volatile and not only_to_read
         try:
             return mounts.overlay(
-                record.created.layers, f"{folder}/upper", f"{folder}/work", at=f"{folder}/rootfs", lasts=lasts
+                record.created.layers, f"{folder}/upper", f"{folder}/work", at=f"{folder}/rootfs", lasts=is_durable
             )
         except FileNotFoundError as error:
             raise NotFound(
@@ -256,22 +267,26 @@ class Preparer:
                 remedy=f"Remove the container and pull the image again: `pyswarm image pull {record.config.image}`.",
             ) from error
 
-    def _furnish_volumes(self, record: Record, rootfs: int) -> None:
+    def _populate_volumes(self, record: ContainerRecord, rootfs: int) -> None:
         for mount in mounts_of(record.config, record.created.image):
             if mount.type == types.VOLUME:
                 directory = Path(build.volume_directory(record.id, mount, self.host))
-                self.volumes.furnish(directory, rootfs, mount.target, copy=not mount.no_copy and not mount.subpath)
+                self.volumes.populate(directory, rootfs, mount.target, copy=not mount.no_copy and not mount.subpath)
 
-    def _write_etc(self, record: Record, rootfs: int, files: Mapping[str, str]) -> None:
+    def _write_etc(self, record: ContainerRecord, rootfs: int, files: Mapping[str, str]) -> None:
         """Write through the overlay, which copies up the image's /etc first."""
-        if record.created.layers not in self._etc and not record.config.restartable and record.id not in self.lent:
-            if len(self._etc) >= _MOST_KNOWN:
+        if (
+            record.created.layers not in self._etc
+            and not record.config.restartable
+            and record.id not in self.build_step_extras
+        ):
+            if len(self._etc) >= _MAX_CACHE_ENTRIES:
                 self._etc.clear()
-            self._etc[record.created.layers] = rootfs_files.plain_folder(rootfs, "etc")
+            self._etc[record.created.layers] = rootfs_files.directory_info(rootfs, "etc")
         rootfs_files.write_files(rootfs, "/etc", files, etc_files.LINKS)
 
 
-def can_wait(config: pb.ContainerConfig) -> bool:
+def can_be_held(config: pb.ContainerConfig) -> bool:
     """Whether a container may be held before its start. It may not if it joins another container's namespaces, which
     may be gone by then, or has a custom seccomp filter, which may forbid waiting.
     """
@@ -280,20 +295,20 @@ def can_wait(config: pb.ContainerConfig) -> bool:
     return not joins and not wanted.seccomp
 
 
-def _asks_for_more(config: pb.ContainerConfig) -> bool:
+def _has_custom_privileges(config: pb.ContainerConfig) -> bool:
     return config.HasField("confinement") or config.HasField("tuning")
 
 
-def _etc_files(record: Record, spec: Spec) -> dict[str, str]:
+def _etc_files(record: ContainerRecord, spec: Spec) -> dict[str, str]:
     """Return the /etc files that are generated for every container."""
     return {
         "hostname": f"{spec.hostname}\n",
         "hosts": etc_files.hosts(spec.hostname, record.config.extra_hosts, record.config.domainname),
-        "resolv.conf": etc_files.resolv_conf(record.config, machines_resolver()),
+        "resolv.conf": etc_files.resolv_conf(record.config, host_resolv_conf()),
     }
 
 
-def machines_resolver(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
+def host_resolv_conf(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
     """Return the content of the first file that lists a DNS server which containers can reach, else of the
     first file.
     """
@@ -303,18 +318,18 @@ def machines_resolver(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
             text = small_files.read(file).decode(errors="replace")
         except FileNotFoundError:
             continue
-        if etc_files.names_a_server(text):
+        if etc_files.has_reachable_server(text):
             return text
         first = text if first is None else first
     return first or ""
 
 
-def _with_user(spec: Spec, found: users.ResolvedUser) -> Spec:
+def _with_user(spec: Spec, resolved_user: users.ResolvedUser) -> Spec:
     """Return the spec with its user, and HOME set as a login would."""
     env = spec.process.env
     if not any(line.startswith("HOME=") for line in env):
-        env = (*env, f"HOME={found.home}")
-    process = users.with_rights(msgspec.structs.replace(spec.process, user=found.user, env=env))
+        env = (*env, f"HOME={resolved_user.home}")
+    process = users.with_user_capabilities(msgspec.structs.replace(spec.process, user=resolved_user.user, env=env))
     return msgspec.structs.replace(spec, process=process)
 
 
@@ -331,7 +346,7 @@ def _handed_over(spec: Spec, given: Handover) -> Iterator[tuple[str, Mount]]:
     return ((name, mount) for name, mount in names if name in given)
 
 
-def memory_file(calls: Calls, content: bytes) -> int:
+def memory_file(calls: SyscallBatch, content: bytes) -> int:
     """Open a file in memory with this content."""
     file = calls.call("memfd_create", b"program", n.MFD_CLOEXEC)
     calls.call("write", file, content, len(content), least=len(content))

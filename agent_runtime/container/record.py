@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import Message
 
-from pyswarm.agent_runtime.bundle.build import words_of
+from pyswarm.agent_runtime.bundle.build import argv_of
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
@@ -58,7 +58,7 @@ class Exited(msgspec.Struct, frozen=True):
     status: int | None = None
 
 
-class Ending(msgspec.Struct, frozen=True):
+class ContainerOutcome(msgspec.Struct, frozen=True):
     """How a container ended. `finished_at`: seconds since the epoch."""
 
     exit_code: int
@@ -67,13 +67,13 @@ class Ending(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-class Former(msgspec.Struct, frozen=True):
+class PreviousRun(msgspec.Struct, frozen=True):
     """The previous run of a restartable container. If a start has failed since, exit code and error are
     that start's.
     """
 
     started_at: float
-    outcome: Ending
+    outcome: ContainerOutcome
 
 
 class Created(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -90,14 +90,14 @@ class Created(msgspec.Struct, frozen=True, omit_defaults=True):
     """The generated names of its anonymous volumes, which outlive it."""
 
 
-class Record(msgspec.Struct, frozen=True):
+class ContainerRecord(msgspec.Struct, frozen=True):
     id: str
     config: pb.ContainerConfig
     created: Created
     process: ProcessId | None = None
     started_at: float = 0.0
     exited: Exited | None = None
-    outcome: Ending | None = None
+    outcome: ContainerOutcome | None = None
     limits: types.Resources | None = None
     """Limits that were updated since; None: those of the request."""
     tuning: types.Tuning | None = None
@@ -107,20 +107,20 @@ class Record(msgspec.Struct, frozen=True):
     """How many OOM kills have been detected in it."""
     health: pb.ContainerHealth | None = None
     """Its last reported health; None if it has no health check."""
-    former: Former | None = None
+    former: PreviousRun | None = None
     was_stopped: bool = False
     """A stop of this restartable container was requested during this run."""
     mounts: tuple[pb.MountInForce, ...] = ()
 
-    def was_asked_for(self, config: pb.ContainerConfig) -> bool:
+    def matches_request(self, config: pb.ContainerConfig) -> bool:
         return fingerprint(config) == self.created.request if self.created.request else config == self.config
 
     @property
-    def last_life(self) -> Former | None:
+    def last_run(self) -> PreviousRun | None:
         """For a container that is not running: the `former` run that its next run will record."""
         if self.outcome is None or (self.former is not None and self.process is None):
             return self.former
-        return Former(self.started_at, self.outcome)
+        return PreviousRun(self.started_at, self.outcome)
 
     @property
     def input_can_end(self) -> bool:
@@ -129,7 +129,7 @@ class Record(msgspec.Struct, frozen=True):
         return config.restartable and config.open_stdin and config.stdin_once and not config.tty
 
     @property
-    def present_config(self) -> pb.ContainerConfig:
+    def current_config(self) -> pb.ContainerConfig:
         """The requested config, with the current limits."""
         if self.limits is None:
             return self.config
@@ -144,11 +144,11 @@ class Record(msgspec.Struct, frozen=True):
     def labels(self) -> dict[str, str]:
         """Its labels over the image's, without the image's ownership labels (`pyswarm.…`)."""
         of_image = self.created.image.get("Labels") or {}
-        kept = {name: str(value or "") for name, value in of_image.items() if not name.startswith("pyswarm.")}
-        return {**kept, **self.config.labels}
+        image_labels = {name: str(value or "") for name, value in of_image.items() if not name.startswith("pyswarm.")}
+        return {**image_labels, **self.config.labels}
 
     @property
-    def present_limits(self) -> types.Resources:
+    def current_limits(self) -> types.Resources:
         return self.config.limits if self.limits is None else self.limits
 
     @property
@@ -175,11 +175,11 @@ class Record(msgspec.Struct, frozen=True):
         return pb.CONTAINER_PAUSED if self.paused else pb.CONTAINER_RUNNING
 
     def to_message(self, *, removed: bool = False) -> pb.Container:
-        outcome, started_at = self.outcome or Ending(0, 0.0), self.started_at
+        outcome, started_at = self.outcome or ContainerOutcome(0, 0.0), self.started_at
         if self.former is not None and self.process is None:
             outcome, started_at = self.former.outcome, self.former.started_at
         elif self.former is not None and self.outcome is None:
-            outcome = Ending(0, self.former.outcome.finished_at)
+            outcome = ContainerOutcome(0, self.former.outcome.finished_at)
         message = pb.Container(
             id=self.id,
             config=self.config,
@@ -193,9 +193,9 @@ class Record(msgspec.Struct, frozen=True):
             error=outcome.error,
             image_id=self.created.image_id,
             removed=removed,
-            limits=self.present_limits,
+            limits=self.current_limits,
             health=self.health,
-            command=words_of(self.config, self.created.image),
+            command=argv_of(self.config, self.created.image),
             mounts=self.mounts,
             was_stopped=self.was_stopped,
         )
@@ -229,13 +229,13 @@ def copy_of(message: M) -> M:
     return copy
 
 
-def named(config: pb.ContainerConfig, name: str) -> pb.ContainerConfig:
+def with_name(config: pb.ContainerConfig, name: str) -> pb.ContainerConfig:
     config = copy_of(config)
     config.name = name
     return config
 
 
-def in_network(config: pb.ContainerConfig, network: pb.StartContainerInRequest) -> pb.ContainerConfig:
+def with_network(config: pb.ContainerConfig, network: pb.StartContainerInRequest) -> pb.ContainerConfig:
     config = copy_of(config)
     config.network_namespace, config.machines_resolver = network.network_namespace, network.machines_resolver
     config.dns_servers[:], config.extra_hosts[:] = network.dns_servers, network.extra_hosts

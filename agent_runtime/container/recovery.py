@@ -13,12 +13,12 @@ from collections.abc import Set
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from pyswarm.agent_runtime.container.record import Record
-from pyswarm.agent_runtime.container.state_directory import Found
+from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.container.state_directory import StoredContainer
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 
 
-class Fate(Enum):
+class RecoveredState(Enum):
     SETTLED = auto()
     ENDED = auto()
     RUNNING = auto()
@@ -29,32 +29,32 @@ class Fate(Enum):
 class Discovery:
     """A container and its recovered state. `pidfd` is open if it is RUNNING, unless it has only just exited."""
 
-    record: Record
-    fate: Fate
+    record: ContainerRecord
+    fate: RecoveredState
     pidfd: int | None = None
     reason: str = ""
 
 
-def judge(found: Found, *, alive: bool, owned: bool, machine: str) -> tuple[Fate, str]:
+def classify(stored: StoredContainer, *, alive: bool, owned: bool, machine: str) -> tuple[RecoveredState, str]:
     """Return the container's recovered state and, for LOST, the error message. Pure."""
-    if found.record.outcome is not None or found.process is None:
-        return Fate.SETTLED, ""
-    if found.exit is not None:
-        return Fate.ENDED, ""
-    if found.process.machine != machine:
-        return Fate.LOST, "the machine went down while it was running"
+    if stored.record.outcome is not None or stored.process is None:
+        return RecoveredState.SETTLED, ""
+    if stored.exit is not None:
+        return RecoveredState.ENDED, ""
+    if stored.process.machine != machine:
+        return RecoveredState.LOST, "the machine went down while it was running"
     if alive or owned:
-        return Fate.RUNNING, ""
-    return Fate.LOST, "it ended while neither daemon nor spawner was there: its exit status was lost"
+        return RecoveredState.RUNNING, ""
+    return RecoveredState.LOST, "it ended while neither daemon nor spawner was there: its exit status was lost"
 
 
-def discover(found: list[Found], *, owned: Set[str], machine: str) -> list[Discovery]:
+def discover(stored: list[StoredContainer], *, owned: Set[str], machine: str) -> list[Discovery]:
     """Classify every container, opening a pidfd for each one that is running."""
     discoveries = []
-    for container in found:
+    for container in stored:
         undecided = container.record.outcome is None and container.process is not None and container.exit is None
         same_machine = container.process is not None and container.process.machine == machine
         pidfd = open_pidfd(container.process.process) if undecided and same_machine and container.process else None
-        fate, reason = judge(container, alive=pidfd is not None, owned=container.record.id in owned, machine=machine)
+        fate, reason = classify(container, alive=pidfd is not None, owned=container.record.id in owned, machine=machine)
         discoveries.append(Discovery(container.record, fate, pidfd, reason))
     return discoveries

@@ -12,38 +12,38 @@ from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 
-MOST_WAITING = 256
+MAX_PENDING = 256
 """Above this many pending directories, callers have to wait, so that the disk cannot fill up."""
 
 
-class Removals:
+class BackgroundEraser:
     """`tasks` owns the work. Use it inside the event loop."""
 
     def __init__(self, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
-        self._waiting: list[str] = []
+        self._pending: list[str] = []
         self._work: asyncio.Task[None] | None = None
 
     async def add(self, discarded: str) -> None:
         """Queue a directory to be erased, waiting if the queue is long."""
         self.begin([discarded])
-        if self._work is not None and len(self._waiting) > MOST_WAITING:
+        if self._work is not None and len(self._pending) > MAX_PENDING:
             await asyncio.shield(self._work)
 
     def begin(self, discarded: Iterable[str]) -> None:
         """Queue directories to be erased."""
-        self._waiting += discarded
-        if self._waiting and (self._work is None or self._work.done()):
+        self._pending += discarded
+        if self._pending and (self._work is None or self._work.done()):
             self._work = self._tasks.create_task(self._erase_all())
 
     async def _erase_all(self) -> None:
-        while self._waiting:
-            taken, self._waiting = self._waiting, []
-            await asyncio.to_thread(_erase, taken)
+        while self._pending:
+            batch, self._pending = self._pending, []
+            await asyncio.to_thread(_erase, batch)
 
 
-def _erase(taken: list[str]) -> None:
-    for discarded in taken:
+def _erase(batch: list[str]) -> None:
+    for discarded in batch:
         try:
             remove_tree(discarded)
         except OSError as error:

@@ -32,12 +32,12 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from pyswarm.agent_runtime.container.lives import files as lives
-from pyswarm.agent_runtime.container.record import Created, Ending, ExitRecord, Record
+from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, correct_record, show_record
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import small_files
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.top_directory import mark_top_directory
 from pyswarm.agent_runtime.kernel.trees import remove_tree
@@ -68,15 +68,15 @@ class ProcessRecord(msgspec.Struct, frozen=True):
         return ProcessId(self.pid, self.start_ticks)
 
 
-_BEFORE_A_POWER_CUT = ProcessRecord(pid=0, start_ticks=0, started_at=0.0, machine="")
+_TORN_PROCESS_RECORD = ProcessRecord(pid=0, start_ticks=0, started_at=0.0, machine="")
 """Stands in for a torn process.json: the container was started, and only a host crash can have torn the file."""
 
 
 @dataclass(frozen=True)
-class Found:
+class StoredContainer:
     """A container as loaded from disk."""
 
-    record: Record
+    record: ContainerRecord
     process: ProcessRecord | None
     exit: ExitRecord | None
 
@@ -86,7 +86,7 @@ class StateDirectory:
     root: Path
     _discarded: Iterator[int] = field(default_factory=count, init=False, compare=False)
     """Numbers the discarded directories: an ID may be reused before its previous container has been erased."""
-    _mark: str = field(default_factory=lambda: os.urandom(4).hex(), init=False, compare=False)
+    _instance_tag: str = field(default_factory=lambda: os.urandom(4).hex(), init=False, compare=False)
     """Part of our temporary names, to tell them from a previous daemon's, which may still be being erased."""
 
     def path(self, container_id: str) -> Path:
@@ -99,29 +99,29 @@ class StateDirectory:
         self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
         mark_top_directory(self.root)
 
-    def create(self, record: Record) -> None:
+    def create(self, record: ContainerRecord) -> None:
         """Write a new container, which exists once its directory is renamed into place. Raises FailedPrecondition if
         the write fails.
         """
-        aside = f"{self.root}/.new-{self._mark}-{record.id}"
+        temporary = f"{self.root}/.new-{self._instance_tag}-{record.id}"
         try:
             try:
-                self._create(record, aside.encode())
+                self._create(record, temporary.encode())
             except FileExistsError:
-                remove_tree(aside)
-                self._create(record, aside.encode())
+                remove_tree(temporary)
+                self._create(record, temporary.encode())
         except OSError as error:
             with suppress(OSError):
-                remove_tree(aside)
+                remove_tree(temporary)
             raise FailedPrecondition(
                 f"failed to write container {record.id} to this node's disk: {error.strerror}",
                 remedy=f"Free disk space, or repair the disk: `df -h {self.root}`, `df -i {self.root}`.",
             ) from error
 
-    def _create(self, record: Record, aside: bytes) -> None:
-        calls = Calls()
-        calls.call("mkdirat", n.AT_FDCWD, aside, 0o700)
-        folder = calls.call("openat", n.AT_FDCWD, aside, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    def _create(self, record: ContainerRecord, temporary: bytes) -> None:
+        calls = SyscallBatch()
+        calls.call("mkdirat", n.AT_FDCWD, temporary, 0o700)
+        folder = calls.call("openat", n.AT_FDCWD, temporary, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         calls.write_file(folder, b"config.pb", record.config.SerializeToString(), flags=os.O_CREAT, mode=0o644)
         calls.write_file(folder, b"container.json", msgspec.json.encode(record.created), flags=os.O_CREAT, mode=0o644)
         for name in (b"upper", b"work"):
@@ -134,7 +134,7 @@ class StateDirectory:
         for name in (b"stdout", b"stderr", *((b"stdin",) if record.config.open_stdin else ())):
             calls.call("mknodat", folder, name, stat.S_IFIFO | 0o600, 0)
         calls.close(folder)
-        calls.call("renameat2", n.AT_FDCWD, aside, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
+        calls.call("renameat2", n.AT_FDCWD, temporary, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
         calls.make()
 
     def sync(self, container_id: str) -> None:
@@ -142,7 +142,7 @@ class StateDirectory:
         folder = self.path(container_id)
         lives.sync([folder / "config.pb", folder / "container.json", folder, self.root])
 
-    def write_outcome(self, container_id: str, outcome: Ending) -> None:
+    def write_outcome(self, container_id: str, outcome: ContainerOutcome) -> None:
         self._replace(container_id, lives.OUTCOME_FILE, msgspec.json.encode(outcome))
 
     def write_limits(self, container_id: str, limits: types.Resources, tuning: types.Tuning | None = None) -> None:
@@ -155,14 +155,14 @@ class StateDirectory:
 
     def _replace(self, container_id: str, name: str, content: bytes) -> None:
         path = self._file(container_id, name)
-        aside = f"{path}.new"
-        small_files.write_new(aside, content)
-        os.rename(aside, path)
+        temporary = f"{path}.new"
+        small_files.write_new(temporary, content)
+        os.rename(temporary, path)
 
     def exit_record(self, container_id: str) -> ExitRecord | None:
         return _read(self._file(container_id, EXIT_FILE), ExitRecord)
 
-    def show_process(self, container_id: str) -> None:
+    def publish_process(self, container_id: str) -> None:
         """Publish the process record that the spawner prepared for a held container. Raises OSError."""
         show_record(self._file(container_id, PROCESS_FILE))
 
@@ -175,31 +175,31 @@ class StateDirectory:
 
     def discard(self, container_id: str) -> str:
         """Remove a container atomically, by renaming its directory. Return the new path, to be erased."""
-        aside = f"{self.root}/.dead-{self._mark}-{next(self._discarded)}"
-        os.rename(f"{self.root}/{container_id}", aside)
-        return aside
+        temporary = f"{self.root}/.dead-{self._instance_tag}-{next(self._discarded)}"
+        os.rename(f"{self.root}/{container_id}", temporary)
+        return temporary
 
-    def halves(self) -> list[str]:
+    def leftovers(self) -> list[str]:
         """Return the directories of containers that a previous daemon was creating or removing, or that
         were damaged.
         """
         return [str(path) for path in self.root.glob(".*")]
 
-    def load_all(self) -> list[Found]:
+    def load_all(self) -> list[StoredContainer]:
         """Return every container. A damaged one is discarded; one that cannot be read is left to the next daemon."""
-        found = []
+        containers = []
         for path in sorted(self.root.glob("[!.]*")):
             try:
                 container = self._load(path)
                 if container is None:
                     self.discard(path.name)
                 else:
-                    found.append(container)
+                    containers.append(container)
             except OSError as error:
                 log.error("skipping a container whose state cannot be read", directory=path.name, error=error)
-        return found
+        return containers
 
-    def _load(self, path: Path) -> Found | None:
+    def _load(self, path: Path) -> StoredContainer | None:
         """Return a container; None if it is damaged. Raises OSError."""
         try:
             config = pb.ContainerConfig.FromString((path / "config.pb").read_bytes())
@@ -214,9 +214,9 @@ class StateDirectory:
             return None
         process = _read(path / PROCESS_FILE, ProcessRecord)
         if process is None and (path / PROCESS_FILE).exists():
-            process = _BEFORE_A_POWER_CUT
-        outcome = _read(path / lives.OUTCOME_FILE, Ending)
-        record = Record(
+            process = _TORN_PROCESS_RECORD
+        outcome = _read(path / lives.OUTCOME_FILE, ContainerOutcome)
+        record = ContainerRecord(
             path.name,
             config,
             created,
@@ -228,8 +228,8 @@ class StateDirectory:
             oom_kills=_read(path / lives.OOM_KILLS_FILE, int) or 0,
         )
         if config.restartable:
-            record = lives.completed(path, record)
-        return Found(record, process, _read(path / EXIT_FILE, ExitRecord))
+            record = lives.load_into(path, record)
+        return StoredContainer(record, process, _read(path / EXIT_FILE, ExitRecord))
 
 
 def _root_of(layers: Sequence[str]) -> tuple[int, int, int]:
@@ -238,11 +238,11 @@ def _root_of(layers: Sequence[str]) -> tuple[int, int, int]:
     Archives of a temporary directory have mode 700. Docker uses 755 regardless, so that such images run as any user.
     """
     try:
-        found = os.stat(layers[-1])
+        status = os.stat(layers[-1])
     except (IndexError, FileNotFoundError):
         return 0, 0, 0o755  # an image without layers, or a missing layer, which the start reports
-    mode = stat.S_IMODE(found.st_mode)
-    return found.st_uid, found.st_gid, mode if mode & stat.S_IXOTH else mode | 0o055
+    mode = stat.S_IMODE(status.st_mode)
+    return status.st_uid, status.st_gid, mode if mode & stat.S_IXOTH else mode | 0o055
 
 
 def _read(path: Path | str, kind: type[T]) -> T | None:

@@ -5,9 +5,9 @@ import os
 from collections.abc import Sequence
 
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.life import Wish, grant
-from pyswarm.agent_runtime.container.record import Record
-from pyswarm.agent_runtime.container.usage_counts import UsageCounts
+from pyswarm.agent_runtime.container.life import Request, action_for
+from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.container.usage_counts import UsageCache
 from pyswarm.agent_runtime.kernel import cgroup_usage
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.kernel.process_table import read_processes, user_name
@@ -17,7 +17,7 @@ from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
-class Statistics:
+class StatsCollector:
     """Use it inside the event loop."""
 
     def __init__(self, inventory: Inventory, cgroups: Cgroups, clock: Clock) -> None:
@@ -25,7 +25,7 @@ class Statistics:
         self._cgroups = cgroups
         self._clock = clock
         self._files = cgroup_usage.UsageFiles.of(cgroups)
-        self._counts = UsageCounts(self._files)
+        self._usage_cache = UsageCache(self._files)
 
     async def usage(self, ids: Sequence[str], *, pressure: bool, details: bool = False) -> pb.GetStatsResponse:
         """Return the usage of these containers, or of all running ones if `ids` is empty. A stopped one has zero usage.
@@ -34,43 +34,43 @@ class Statistics:
         """
         running = self._inventory.running()
         records = [self._inventory.record(name) for name in ids] if ids else running
-        asked = [record for record in records if record.is_alive]
+        alive = [record for record in records if record.is_alive]
         read_at = self._clock.now()
-        counts = await self._counts.read(asked, running)
-        pressures = await asyncio.to_thread(self._read_pressures, asked) if pressure else {}
-        detailed = await asyncio.to_thread(self._read_details, asked) if details else {}
-        answer = pb.GetStatsResponse()
+        counts = await self._usage_cache.read(alive, running)
+        pressures = await asyncio.to_thread(self._read_pressures, alive) if pressure else {}
+        detailed = await asyncio.to_thread(self._read_details, alive) if details else {}
+        response = pb.GetStatsResponse()
         for record in records:
-            answer.stats.append(counts.get(record.id) or pb.ContainerStats(id=record.id))
-            stats = answer.stats[-1]
+            response.stats.append(counts.get(record.id) or pb.ContainerStats(id=record.id))
+            stats = response.stats[-1]
             stats.read_at = read_at
             if record.id in detailed:
                 stats.details.CopyFrom(_details(detailed[record.id], stats))
             for kind, waited in pressures.get(record.id, {}).items():
                 getattr(stats, f"{kind}_pressure").CopyFrom(_pressure(waited))
-        return answer
+        return response
 
-    def _read_pressures(self, records: Sequence[Record]) -> dict[str, dict[str, cgroup_usage.Pressure]]:
+    def _read_pressures(self, records: Sequence[ContainerRecord]) -> dict[str, dict[str, cgroup_usage.Pressure]]:
         names = [record.id for record in records]
         return dict(zip(names, cgroup_usage.read_pressures(self._files, names), strict=True))
 
-    def _read_details(self, records: Sequence[Record]) -> dict[str, Details]:
+    def _read_details(self, records: Sequence[ContainerRecord]) -> dict[str, Details]:
         return {record.id: read_details(self._cgroups, record.id, _pid_in_own_network(record)) for record in records}
 
     async def top(self, container_id: str) -> pb.TopContainerResponse:
         """Return the processes of a running container."""
-        grant(self._inventory.record(container_id), Wish.CHECK)
+        action_for(self._inventory.record(container_id), Request.CHECK)
         memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         rows = await asyncio.to_thread(self._read_processes, container_id)
         return pb.TopContainerResponse(processes=rows, machine_memory_bytes=memory_bytes)
 
     def _read_processes(self, container_id: str) -> list[pb.ProcessRow]:
-        found = read_processes(self._cgroups.processes(container_id))
-        users = {uid: user_name(uid) for uid in {one.uid for one in found}}
-        return [pb.ProcessRow(**vars(one), user=users[one.uid]) for one in found]
+        processes = read_processes(self._cgroups.processes(container_id))
+        users = {uid: user_name(uid) for uid in {process.uid for process in processes}}
+        return [pb.ProcessRow(**vars(process), user=users[process.uid]) for process in processes]
 
 
-def _pid_in_own_network(record: Record) -> int | None:
+def _pid_in_own_network(record: ContainerRecord) -> int | None:
     return None if record.process is None or record.config.network_namespace == HOST else record.process.pid
 
 

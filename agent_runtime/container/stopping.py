@@ -4,12 +4,12 @@ import asyncio
 import signal
 
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import AskedToStop, Thawed
+from pyswarm.agent_runtime.container.facts import StopRequested, Unpaused
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.life import Do, Wish, grant
+from pyswarm.agent_runtime.container.life import Action, Request, action_for
 from pyswarm.agent_runtime.container.lives.files import write_was_stopped
 from pyswarm.agent_runtime.container.record import Phase, parse_signal
-from pyswarm.agent_runtime.container.turns import Turns
+from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
@@ -21,10 +21,10 @@ KILL_SECONDS = 30.0
 """How long SIGKILL may take: longer means a process stuck in the kernel."""
 
 
-class Stopping:
-    def __init__(self, inventory: Inventory, turns: Turns, cgroups: Cgroups) -> None:
+class ContainerStopper:
+    def __init__(self, inventory: Inventory, locks: ContainerLocks, cgroups: Cgroups) -> None:
         self._inventory = inventory
-        self._turns = turns
+        self._locks = locks
         self._cgroups = cgroups
 
     async def stop(self, container_id: str, grace_seconds: float | None, signal_name: str = "") -> pb.Container:
@@ -32,24 +32,24 @@ class Stopping:
         stopped. None means its configured grace period; with a negative one, a restartable container is never killed.
         """
         number = parse_signal(signal_name) if signal_name else None
-        return await self._turns.carry_out(self._stop(self._inventory.entry(container_id), grace_seconds, number))
+        return await self._locks.run_shielded(self._stop(self._inventory.entry(container_id), grace_seconds, number))
 
-    async def end(self, container_id: str, *, seconds: float, because: str) -> None:
+    async def stop_for_shutdown(self, container_id: str, *, seconds: float, reason: str) -> None:
         """Stop a container within its grace period, but at most `seconds`, and wait until its cgroup is removed.
 
         `reason` is reported as its error whatever its exit code, since it did not exit by itself.
         """
         entry = self._inventory.entry(container_id)
-        entry.ended_because = because
+        entry.stop_reason = reason
         await self.stop(container_id, min(entry.record.grace_seconds, seconds))
         await entry.cleaned.wait()
 
     async def _stop(self, entry: Entry, grace_seconds: float | None, number: int | None) -> pb.Container:
-        async with entry.turn:
-            if grant(entry.record, Wish.STOP) is Do.NOTHING:
+        async with entry.lock:
+            if action_for(entry.record, Request.STOP) is Action.NOTHING:
                 return entry.record.to_message()
             ended = entry.ended  # this run's event: the container may have been restarted by the time we check again
-            self._note_wish(entry)
+            self._record_stop_request(entry)
             self._signal(entry, number or entry.record.stop_signal)
             await self._thaw(entry)
         seconds = entry.record.grace_seconds if grace_seconds is None else grace_seconds
@@ -59,19 +59,19 @@ class Stopping:
             async with asyncio.timeout(None if seconds < 0 and entry.record.config.restartable else max(0.0, seconds)):
                 await ended.wait()
         except TimeoutError:
-            async with entry.turn:
+            async with entry.lock:
                 if not ended.is_set():
                     await self.kill_all(entry)
-        self._inventory.events.tell("stop", entry.record)
+        self._inventory.events.emit("stop", entry.record)
         return entry.record.to_message()
 
     async def kill(self, container_id: str, signal_name: str) -> pb.Container:
         """Send a signal to the container's first process; SIGKILL kills all of it, also one that is paused."""
         entry = self._inventory.entry(container_id)
         number = parse_signal(signal_name or "SIGKILL")
-        grant(entry.record, Wish.SIGNAL)
+        action_for(entry.record, Request.SIGNAL)
         if number in (signal.SIGKILL, entry.record.stop_signal):
-            self._note_wish(entry)
+            self._record_stop_request(entry)
         self._signal(entry, number)
         if number == signal.SIGKILL:
             await self._thaw(entry)
@@ -79,7 +79,7 @@ class Stopping:
 
     async def kill_all(self, entry: Entry) -> None:
         """Kill a running container and wait for its exit. Call with its lock held. Raises Internal."""
-        self._note_wish(entry)
+        self._record_stop_request(entry)
         # The exit of PID 1 kills all other processes in its PID namespace.
         self._signal(entry, signal.SIGKILL)
         self._cgroups.kill(entry.record.id)
@@ -93,16 +93,16 @@ class Stopping:
                 remedy="Look at the kernel's log on that node; only a reboot may help.",
             ) from None
 
-    def _note_wish(self, entry: Entry) -> None:
+    def _record_stop_request(self, entry: Entry) -> None:
         """Record that the stop was requested, so that restart policies can tell; not during a host shutdown."""
-        if entry.record.config.restartable and not entry.record.was_stopped and not entry.ended_because:
+        if entry.record.config.restartable and not entry.record.was_stopped and not entry.stop_reason:
             try:
                 write_was_stopped(entry.directory)
             except OSError as error:
                 log.error(
                     "failed to record that the container was stopped on request", container=entry.record.id, error=error
                 )
-            self._inventory.learn(entry, AskedToStop())
+            self._inventory.apply(entry, StopRequested())
 
     async def _thaw(self, entry: Entry) -> None:
         """Resume a paused container, so that it can receive a signal."""
@@ -111,7 +111,7 @@ class Stopping:
                 await asyncio.to_thread(self._cgroups.freeze, entry.record.id, frozen=False)
             except FileNotFoundError:
                 return  # it ended meanwhile
-            self._inventory.learn(entry, Thawed())
+            self._inventory.apply(entry, Unpaused())
 
     def _signal(self, entry: Entry, number: int) -> None:
         if entry.pidfd is not None:
@@ -119,4 +119,4 @@ class Stopping:
                 signal.pidfd_send_signal(entry.pidfd, number)
             except ProcessLookupError:
                 return  # it is ending; its exit is on the way
-            self._inventory.events.tell("kill", entry.record, signal=number)
+            self._inventory.events.emit("kill", entry.record, signal=number)

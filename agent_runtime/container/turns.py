@@ -11,13 +11,13 @@ from typing import Any, NoReturn, TypeVar
 
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 T = TypeVar("T")
 
 
-class Turns:
+class ContainerLocks:
     """`tasks` owns the operations."""
 
     def __init__(self, inventory: Inventory, tasks: asyncio.TaskGroup) -> None:
@@ -26,31 +26,31 @@ class Turns:
         self._operations: set[asyncio.Task[Any]] = set()
 
     @asynccontextmanager
-    async def turn(self, container_id: str) -> AsyncIterator[Entry]:
+    async def locked(self, container_id: str) -> AsyncIterator[Entry]:
         """Hold a container's lock. Not shielded: use it only for work that is safe to cancel."""
         entry = self._inventory.entry(container_id)
-        async with entry.turn:
+        async with entry.lock:
             self._inventory.check_present(entry)
             yield entry
 
-    def record(self, container_id: str) -> Record:
+    def record(self, container_id: str) -> ContainerRecord:
         """Return a container's current record without taking its lock. Raises NotFound."""
         return self._inventory.record(container_id)
 
-    async def in_turn(self, container_id: str, change: Callable[[Entry], Awaitable[None]]) -> pb.Container:
+    async def run_locked(self, container_id: str, change: Callable[[Entry], Awaitable[None]]) -> pb.Container:
         """Run `change` shielded and under the container's lock; return the container's resulting state."""
 
         async def take_turn() -> pb.Container:
-            async with self.turn(container_id) as entry:
+            async with self.locked(container_id) as entry:
                 await change(entry)
                 return entry.record.to_message()
 
-        return await self.carry_out(take_turn())
+        return await self.run_shielded(take_turn())
 
-    async def carry_out(self, operation: Coroutine[Any, Any, T]) -> T:
+    async def run_shielded(self, operation: Coroutine[Any, Any, T]) -> T:
         """Run an operation to completion even if the caller is cancelled."""
 
-        answer: asyncio.Future[Callable[[], T]] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[Callable[[], T]] = asyncio.get_running_loop().create_future()
 
         async def run() -> None:
             outcome: Callable[[], T]
@@ -58,19 +58,19 @@ class Turns:
                 outcome = partial(_return, await operation)
             except Exception as error:  # noqa: BLE001 - handed to the caller, if there still is one
                 outcome = partial(_raise, error)
-            if not answer.done():
-                answer.set_result(outcome)
+            if not result.done():
+                result.set_result(outcome)
 
         def end(task: asyncio.Task[None]) -> None:
             self._operations.discard(task)
-            if not answer.done():
-                answer.cancel()  # the daemon stops
+            if not result.done():
+                result.cancel()  # the daemon stops
 
         # Not `asyncio.shield`, which would cost the caller one more loop iteration.
         task = self._tasks.create_task(run())
         self._operations.add(task)
         task.add_done_callback(end)
-        return (await answer)()
+        return (await result)()
 
     def close(self) -> None:
         """Cancel the operations in progress; the next daemon cleans up."""

@@ -14,74 +14,83 @@ from dataclasses import dataclass
 from functools import partial
 
 from pyswarm.agent_runtime.bundle.build import limits_of
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import cgroup_usage
 from pyswarm.agent_runtime.kernel.cgroup_limits import DEFAULT_PIDS
 from pyswarm.agent_runtime.kernel.cgroup_usage import Usage, UsageFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-READ_AGAIN = 32
+IDLE_REFRESH_COUNT = 32
 """How many idle containers are reread on each call. On a node with no more than this, no reading is ever stale."""
-_WORTH_A_THREAD = 256
+_CONTAINERS_PER_THREAD = 256
 """One more reader thread is used for every so many containers, up to the number of CPUs."""
 
 
 @dataclass(frozen=True)
-class _Known:
+class _CachedUsage:
     """One reading of a container. `clock` was its CPU time then; `reading` is a sequence number."""
 
-    record: Record
+    record: ContainerRecord
     clock: bytes
     reading: int
     stats: pb.ContainerStats
 
 
-class UsageCounts:
+class UsageCache:
     """Use it inside the event loop."""
 
     def __init__(self, files: UsageFiles) -> None:
         self._files = files
-        self._known: dict[str, _Known] = {}
+        self._cache: dict[str, _CachedUsage] = {}
         self._readings = 0
 
-    async def read(self, asked: Sequence[Record], running: Sequence[Record]) -> dict[str, pb.ContainerStats]:
+    async def read(
+        self, requested: Sequence[ContainerRecord], running: Sequence[ContainerRecord]
+    ) -> dict[str, pb.ContainerStats]:
         """Return the stats of the `requested` containers by ID; do not modify them. `running`: all running
         containers.
         """
         self._readings += 1
-        threads = min(len(os.sched_getaffinity(0)), 1 + len(asked) // _WORTH_A_THREAD)
-        read = partial(self._read, before=self._known, reading=self._readings, most_again=READ_AGAIN // threads)
-        parts = await asyncio.gather(*(asyncio.to_thread(read, asked[part::threads]) for part in range(threads)))
+        threads = min(len(os.sched_getaffinity(0)), 1 + len(requested) // _CONTAINERS_PER_THREAD)
+        read = partial(
+            self._read, before=self._cache, reading=self._readings, refresh_count=IDLE_REFRESH_COUNT // threads
+        )
+        parts = await asyncio.gather(*(asyncio.to_thread(read, requested[part::threads]) for part in range(threads)))
         fresh = {name: known for part in parts for name, known in part.items()}
-        known = self._known | fresh
-        self._known = {record.id: known[record.id] for record in running if record.id in known}
+        known = self._cache | fresh
+        self._cache = {record.id: known[record.id] for record in running if record.id in known}
         return {name: each.stats for name, each in fresh.items()}
 
     def _read(
-        self, asked: Sequence[Record], *, before: Mapping[str, _Known], reading: int, most_again: int
-    ) -> dict[str, _Known]:
-        clocks = cgroup_usage.read_clocks(self._files, [record.id for record in asked])
-        found: dict[str, _Known] = {}
-        ran: list[tuple[Record, bytes]] = []
-        for record, clock in zip(asked, clocks, strict=True):
-            known = before.get(record.id)
+        self,
+        requested: Sequence[ContainerRecord],
+        *,
+        before: Mapping[str, _CachedUsage],
+        reading: int,
+        refresh_count: int,
+    ) -> dict[str, _CachedUsage]:
+        clocks = cgroup_usage.read_clocks(self._files, [record.id for record in requested])
+        usage_by_id: dict[str, _CachedUsage] = {}
+        ran: list[tuple[ContainerRecord, bytes]] = []
+        for record, clock in zip(requested, clocks, strict=True):
+            cached = before.get(record.id)
             # A record is replaced by another one when anything about its container changes.
-            if known is not None and known.record is record and known.clock == clock:
-                found[record.id] = known
+            if cached is not None and cached.record is record and cached.clock == clock:
+                usage_by_id[record.id] = cached
             else:
                 ran.append((record, clock))
-        oldest = heapq.nsmallest(most_again, found.values(), key=lambda known: known.reading)
-        again = ran + [(known.record, known.clock) for known in oldest]
-        usages = cgroup_usage.read_usages(self._files, [(record.id, clock) for record, clock in again])
-        networks = cgroup_usage.read_networks([record.process.pid if record.process else 0 for record, _ in again])
-        for (record, clock), usage, network in zip(again, usages, networks, strict=True):
-            found[record.id] = _Known(record, clock, reading, _to_message(record, usage, network))
-        return found
+        oldest = heapq.nsmallest(refresh_count, usage_by_id.values(), key=lambda cached: cached.reading)
+        to_read = ran + [(cached.record, cached.clock) for cached in oldest]
+        usages = cgroup_usage.read_usages(self._files, [(record.id, clock) for record, clock in to_read])
+        networks = cgroup_usage.read_networks([record.process.pid if record.process else 0 for record, _ in to_read])
+        for (record, clock), usage, network in zip(to_read, usages, networks, strict=True):
+            usage_by_id[record.id] = _CachedUsage(record, clock, reading, _to_message(record, usage, network))
+        return usage_by_id
 
 
-def _to_message(record: Record, usage: Usage, network: tuple[int, int]) -> pb.ContainerStats:
+def _to_message(record: ContainerRecord, usage: Usage, network: tuple[int, int]) -> pb.ContainerStats:
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    limits = limits_of(record.present_limits)
+    limits = limits_of(record.current_limits)
     return pb.ContainerStats(
         id=record.id,
         cpu_ns=usage.cpu,

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.container.opening import bind_source
 from pyswarm.agent_runtime.container.prepare import Preparer
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 _ROOT = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
-_OF_PROCESSES = ("/dev/", "/proc/", "/sys/")
+_KERNEL_TREES = ("/dev/", "/proc/", "/sys/")
 _BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 
 
@@ -42,10 +42,10 @@ def view_of_process(pidfd: int, opened: list[int]) -> int:
         syscall("setns", pidfd, n.CLONE_NEWNS)
         return os.open("/", _ROOT)
 
-    return _look(enter, opened)
+    return _open_in_thread(enter, opened)
 
 
-def view_of_files(preparer: Preparer, record: Record, opened: list[int], *, to_write: bool = False) -> int:
+def view_of_files(preparer: Preparer, record: ContainerRecord, opened: list[int], *, to_write: bool = False) -> int:
     """Return the root directory of a container without processes. What is to be closed afterwards goes to `opened`."""
 
     def assemble() -> int:
@@ -54,28 +54,28 @@ def view_of_files(preparer: Preparer, record: Record, opened: list[int], *, to_w
         root = _attached_rootfs(preparer, record, to_write=to_write)
         for wanted in build.build(record.id, record.config, record.created.image, preparer.host).mounts:
             if wanted.type == "bind":
-                _attach(wanted, root, makes_place=record.config.restartable)
+                _attach(wanted, root, create_mount_point=record.config.restartable)
         if record.config.read_only:
             mounts.change(root, add=n.MOUNT_ATTR_RDONLY)
         return root
 
-    return _look(assemble, opened)
+    return _open_in_thread(assemble, opened)
 
 
-def _look(get_there: Callable[[], int], opened: list[int]) -> int:
+def _open_in_thread(enter: Callable[[], int], opened: list[int]) -> int:
     def look() -> int:
         namespaces = os.open("/proc/thread-self/ns", _ROOT)
         opened.append(namespaces)
-        opened.append(get_there())
+        opened.append(enter())
         # A namespace's mounts disappear once no process is in it or has it open.
         opened.append(os.open("mnt", os.O_RDONLY | os.O_CLOEXEC, dir_fd=namespaces))
         return opened[-2]
 
-    with ThreadPoolExecutor(1) as passing:
-        return passing.submit(look).result()
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(look).result()
 
 
-def _attached_rootfs(preparer: Preparer, record: Record, *, to_write: bool) -> int:
+def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: bool) -> int:
     folder = preparer.state.path(record.id)
     root, point = preparer.overlay(record, str(folder), only_to_read=not to_write), folder / "rootfs"
     point.mkdir(exist_ok=True)
@@ -83,7 +83,7 @@ def _attached_rootfs(preparer: Preparer, record: Record, *, to_write: bool) -> i
     return root
 
 
-def _attach(wanted: Mount, root: int, *, makes_place: bool) -> None:
+def _attach(wanted: Mount, root: int, *, create_mount_point: bool) -> None:
     """Attach a bind mount from the host. A source that no longer exists, such as a task's secrets, is skipped.
 
     `create_mount_point`: the container may never have run, so the mount point may be missing.
@@ -94,8 +94,8 @@ def _attach(wanted: Mount, root: int, *, makes_place: bool) -> None:
         log.info("leaving out a mount of a container that has ended", target=wanted.destination, error=error)
         return
     try:
-        if makes_place and not wanted.destination.startswith(_OF_PROCESSES):
-            _make_place(root, wanted.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
+        if create_mount_point and not wanted.destination.startswith(_KERNEL_TREES):
+            _create_mount_point(root, wanted.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
         target = openat2(root, wanted.destination, os.O_PATH | os.O_CLOEXEC, resolve=_IN_ROOT)
         try:
             syscall("move_mount", tree, b"", target, b"", _BOTH_EMPTY)
@@ -107,7 +107,7 @@ def _attach(wanted: Mount, root: int, *, makes_place: bool) -> None:
         os.close(tree)
 
 
-def _make_place(root: int, path: str, *, is_directory: bool) -> None:
+def _create_mount_point(root: int, path: str, *, is_directory: bool) -> None:
     folder, name = posixpath.split(rootfs_files.follow_links(root, path))
     parent = rootfs_files.make_directory(root, folder)
     try:

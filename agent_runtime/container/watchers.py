@@ -7,7 +7,7 @@ latest, and memory stays bounded.
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
@@ -15,7 +15,7 @@ class Watchers:
     def __init__(self) -> None:
         self._pending: set[_Subscription] = set()
 
-    def publish(self, record: Record, *, removed: bool = False) -> None:
+    def publish(self, record: ContainerRecord, *, removed: bool = False) -> None:
         """A container has changed, or is gone."""
         if self._pending:
             container = record.to_message(removed=removed)

@@ -15,7 +15,7 @@ from msgspec import Struct
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
 from pyswarm.agent_runtime.image.extract import extract
-from pyswarm.agent_runtime.image.layers import LayerStore, decompressed, erase_half
+from pyswarm.agent_runtime.image.layers import LayerStore, decompressed, remove_partial
 from pyswarm.agent_runtime.image.manifest import (
     chain_ids,
     check_digest,
@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.image.manifest import (
     read_json,
     read_manifest,
 )
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.errors import InvalidArgument
 
 REFERENCE_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
@@ -41,7 +41,7 @@ class SavedImage(Struct, frozen=True):
     config: bytes
     layers: tuple[Path, ...]
     references: tuple[str, ...]
-    lone_tag: str = ""
+    bare_tag: str = ""
     """A tag without a repository, as skopeo and buildah write for `oci:FOLDER:TAG`."""
 
 
@@ -56,19 +56,19 @@ async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Pa
             with file.open("wb") as out:
                 async for chunk in chunks:
                     out.write(chunk)
-            await to_its_end(partial(_extract, file, content))
+            await run_to_completion(partial(_extract, file, content))
         except OSError as error:
             raise disk_error(error, "the archive", near) from error
         file.unlink()
         yield content
     finally:
-        erase_half(folder)
+        remove_partial(folder)
 
 
 def clear_leftovers(near: Path) -> None:
     """Remove the temporary files of interrupted loads."""
     for folder in near.glob(f"{_PREFIX}*"):
-        erase_half(folder)
+        remove_partial(folder)
 
 
 def _extract(file: Path, folder: Path) -> None:
@@ -110,7 +110,7 @@ def _from_layout(folder: Path) -> Iterator[SavedImage]:
             config=_blob(folder, manifest.config.digest),
             layers=tuple(_inside(folder, _blob_name(layer.digest)) for layer in manifest.layers),
             references=(name,) if is_name else (),
-            lone_tag="" if is_name else name,
+            bare_tag="" if is_name else name,
         )
 
 
@@ -144,7 +144,7 @@ def _from_docker(folder: Path) -> Iterator[SavedImage]:
         )
 
 
-def adopt(saved: SavedImage, content: ContentStore, layers: LayerStore) -> str:
+def import_saved_image(saved: SavedImage, content: ContentStore, layers: LayerStore) -> str:
     """Take a saved image into the stores and return its manifest's digest. Blocks: call it in a thread."""
     manifest = read_manifest(saved.manifest, "the saved image")
     stack = diff_ids(read_config(saved.config, "the saved image"), "the saved image")

@@ -16,12 +16,12 @@ from pyswarm.proto.errors import OutOfSequence
 
 T = TypeVar("T")
 
-PIECE_BYTES = 1 << 20
-SIGN_OF_LIFE_SECONDS = 1.0
+CHUNK_BYTES = 1 << 20
+KEEPALIVE_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
-class Documents:
+class ImageDocuments:
     """`index` is empty for an image that is named by its manifest."""
 
     index: bytes
@@ -30,23 +30,23 @@ class Documents:
     diff_ids: tuple[str, ...]
 
 
-class Growing:
+class PartialLayer:
     """A layer's archive while it is being written. It can be read until `close`, even after the file is unlinked."""
 
     def __init__(self) -> None:
         self._file: int | None = None
         self._size = 0
-        self._is_whole = False
+        self._is_complete = False
         self._is_closed = False
         self._changed = asyncio.Event()
 
-    def lies_in(self, path: Path) -> None:
+    def attach_file(self, path: Path) -> None:
         if self._file is None:
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
-    def has(self, size: int, *, is_whole: bool = False) -> None:
-        if not self._is_whole:
-            self._size, self._is_whole = size, is_whole
+    def set_size(self, size: int, *, is_whole: bool = False) -> None:
+        if not self._is_complete:
+            self._size, self._is_complete = size, is_whole
             self._changed.set()
 
     def close(self) -> None:
@@ -62,19 +62,19 @@ class Growing:
         """
         file, offset = None, 0
         try:
-            while not (self._is_whole and offset == self._size):
+            while not (self._is_complete and offset == self._size):
                 if file is None and self._file is not None and not self._is_closed:
                     file = os.dup(self._file)
-                if self._is_closed and (file is None or not self._is_whole):
+                if self._is_closed and (file is None or not self._is_complete):
                     raise OutOfSequence("its own transfer of the layer has broken off", remedy="Ask again.")
                 if file is not None and offset < self._size:
-                    data = os.pread(file, min(PIECE_BYTES, self._size - offset), offset)
+                    data = os.pread(file, min(CHUNK_BYTES, self._size - offset), offset)
                     offset += len(data)
-                    yield data, offset == self._size and not self._is_whole
+                    yield data, offset == self._size and not self._is_complete
                     continue
                 self._changed.clear()
                 try:
-                    async with asyncio.timeout(SIGN_OF_LIFE_SECONDS):
+                    async with asyncio.timeout(KEEPALIVE_SECONDS):
                         await self._changed.wait()
                 except TimeoutError:
                     yield b"", True
@@ -83,69 +83,69 @@ class Growing:
                 os.close(file)
 
 
-class Arrivals:
+class ActiveDownloads:
     def __init__(self) -> None:
-        self._images: dict[str, list[Documents]] = {}
-        self._layers: dict[str, list[Growing]] = {}
-        self._bringing: dict[str, list[asyncio.Timeout]] = {}
+        self._images: dict[str, list[ImageDocuments]] = {}
+        self._layers: dict[str, list[PartialLayer]] = {}
+        self._racing: dict[str, list[asyncio.Timeout]] = {}
         self._changed = asyncio.Event()
 
-    def documents(self, digest: str) -> Documents | None:
+    def documents(self, digest: str) -> ImageDocuments | None:
         """Return the documents of an image that is being downloaded, by the digest it was requested by."""
         return next(iter(self._images.get(digest, ())), None)
 
-    def growing(self, diff_id: str) -> Growing | None:
+    def partial_layer(self, diff_id: str) -> PartialLayer | None:
         return next(iter(self._layers.get(diff_id, ())), None)
 
     @contextmanager
-    def image(self, digest: str, documents: Documents) -> Iterator[None]:
-        with self._listed(self._images, digest, documents):
+    def image(self, digest: str, documents: ImageDocuments) -> Iterator[None]:
+        with self._registered(self._images, digest, documents):
             yield
 
     @contextmanager
-    def layer(self, diff_id: str) -> Iterator[Growing]:
+    def layer(self, diff_id: str) -> Iterator[PartialLayer]:
         """Stay in this context until the layer is stored, so that it is readable without a gap."""
-        growing = Growing()
+        partial_layer = PartialLayer()
         try:
-            with self._listed(self._layers, diff_id, growing):
-                yield growing
+            with self._registered(self._layers, diff_id, partial_layer):
+                yield partial_layer
         finally:
-            growing.close()
+            partial_layer.close()
 
-    async def bring(self, chain_id: str, work: Callable[[], Awaitable[bool]]) -> bool:
+    async def race(self, chain_id: str, work: Callable[[], Awaitable[bool]]) -> bool:
         """Run `work`, which stores a layer and returns whether it fetched it, and return its result.
 
         If a concurrent download of the same layer finishes first, cancel `work` and return False.
         """
         try:
-            async with asyncio.timeout(None) as own:
-                with self._listed(self._bringing, chain_id, own):
-                    has_brought = await work()
+            async with asyncio.timeout(None) as deadline:
+                with self._registered(self._racing, chain_id, deadline):
+                    has_fetched = await work()
         except TimeoutError:
-            if own.expired():
+            if deadline.expired():
                 return False
             raise
-        for other in self._bringing.get(chain_id, ()) if has_brought else ():
+        for other in self._racing.get(chain_id, ()) if has_fetched else ():
             if not other.expired():
                 other.reschedule(asyncio.get_running_loop().time())
-        return has_brought
+        return has_fetched
 
-    async def until(self, holds: Callable[[], object], seconds: float | None = None) -> None:
+    async def wait_until(self, condition: Callable[[], object], seconds: float | None = None) -> None:
         """Wait until a condition on the downloads holds, or until `seconds` have passed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                while not holds():
+                while not condition():
                     self._changed.clear()
                     await self._changed.wait()
 
     @contextmanager
-    def _listed(self, lists: dict[str, list[T]], key: str, one: T) -> Iterator[None]:
-        lists.setdefault(key, []).append(one)
+    def _registered(self, lists: dict[str, list[T]], key: str, item: T) -> Iterator[None]:
+        lists.setdefault(key, []).append(item)
         self._changed.set()
         try:
             yield
         finally:
-            lists[key].remove(one)
+            lists[key].remove(item)
             if not lists[key]:
                 del lists[key]
             self._changed.set()

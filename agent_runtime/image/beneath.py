@@ -43,7 +43,7 @@ def parts_of(path: str) -> list[str]:
     return parts
 
 
-class Place(NamedTuple):
+class EntryLocation(NamedTuple):
     """Location of an entry: an open parent directory and a name in it. `path` leads there without any symlink."""
 
     parent: int
@@ -61,12 +61,12 @@ def parent_of(root: int, parts: list[str], *, create: bool) -> Iterator[tuple[in
     walk = _Walk(root)
     try:
         walk.go(parts[:-1], create=create)
-        yield walk.here, parts[-1]
+        yield walk.current, parts[-1]
     finally:
         walk.close()
 
 
-class Folders:
+class DirectoryCursor:
     """Resolves and creates the parent directories of entries below an extraction root. Use as a context manager.
 
     The path to the last directory stays open, since the next entry is usually in or near it.
@@ -82,9 +82,9 @@ class Folders:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.forget()
+        self.reset()
 
-    def place(self, parts: list[str]) -> Place:
+    def locate(self, parts: list[str]) -> EntryLocation:
         """Return an entry's location, valid until the next call. Raises BadLayer."""
         assert parts, "the directory itself has no parent that may be touched"
         folder = parts[:-1]
@@ -92,7 +92,7 @@ class Folders:
             self._go_to(folder)
         assert self._last is not None
         walk = self._last[1]
-        return Place(walk.here, parts[-1], (*walk.path, parts[-1]))
+        return EntryLocation(walk.current, parts[-1], (*walk.path, parts[-1]))
 
     def _go_to(self, folder: list[str]) -> None:
         walk = _Walk(self._root) if self._last is None else self._last[1]
@@ -100,12 +100,12 @@ class Folders:
         try:
             walk.go(walk.back_towards(folder), create=True)
         except BaseException:
-            self.forget()
+            self.reset()
             raise
         self.implied |= walk.implied
         walk.implied.clear()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Drop the cached path, because a directory on it may have been removed."""
         if self._last is not None:
             self._last[1].close()
@@ -124,7 +124,7 @@ class _Walk:
         self.implied: set[tuple[str, ...]] = set()
 
     @property
-    def here(self) -> int:
+    def current(self) -> int:
         return self._opened[-1][1] if self._opened else self._root
 
     @property
@@ -164,7 +164,7 @@ class _Walk:
             links += 1
             if links > LINKS_FOLLOWED_MAX:
                 raise BadLayer("too many symbolic links on a path in the layer")
-            target = os.readlink(part, dir_fd=self.here)
+            target = os.readlink(part, dir_fd=self.current)
             if target.startswith("/"):
                 self._left += [descriptor for _, descriptor in self._opened]
                 self._opened = []
@@ -172,7 +172,7 @@ class _Walk:
 
     def _enter(self, name: str, *, create: bool) -> bool:
         """Enter a directory, creating it if needed. Return False for a symlink."""
-        parent = self.here
+        parent = self.current
         try:
             descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
         except FileNotFoundError:

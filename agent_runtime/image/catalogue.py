@@ -10,11 +10,11 @@ from msgspec import Struct
 
 from pyswarm.agent_runtime.image.config import normalised
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest
-from pyswarm.agent_runtime.image.facts import Facts, read_facts
+from pyswarm.agent_runtime.image.facts import ImageInfo, read_image_info
 from pyswarm.agent_runtime.image.layers import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, Manifest, read_json, read_manifest
 from pyswarm.agent_runtime.image.references import References
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -30,7 +30,7 @@ class LocalImage(Struct, frozen=True):
     references: tuple[str, ...]
     config: Mapping[str, Any]
     layers: tuple[Path, ...]
-    lone_tag: str = ""
+    bare_tag: str = ""
     """The archive's tag for the image, if it had no repository and so is not a valid name."""
     loaded_as: tuple[str, ...] = ()
     """The names that an archive gave it."""
@@ -38,12 +38,12 @@ class LocalImage(Struct, frozen=True):
 
 class Catalogue:
     def __init__(self, directory: Path, content: ContentStore, layers: LayerStore) -> None:
-        self.nothing = directory / "no-layers"
+        self.empty_layer = directory / "no-layers"
         """The lower directory for an image without layers: overlayfs requires one."""
-        self.nothing.mkdir(exist_ok=True)
+        self.empty_layer.mkdir(exist_ok=True)
         self._content = content
         self._layers = layers
-        self._facts: dict[str, Facts] = {}
+        self._info: dict[str, ImageInfo] = {}
         """Keyed by manifest digest."""
         self._sizes: dict[str, int] = {}
         """Total size of each layer's files, by chain id."""
@@ -51,59 +51,59 @@ class Catalogue:
 
     def images(self) -> list[pb.Image]:
         """Return every image, by id."""
-        found: dict[str, tuple[pb.Image, set[str]]] = {}
+        by_id: dict[str, tuple[pb.Image, set[str]]] = {}
         for digest, names in sorted(self.references.by_digest().items()):
-            image = self.facts(digest).listed
+            image = self.info(digest).listed
             # One image may have two manifests, for example one from a registry and one from an archive.
-            found.setdefault(image.id, (image, set()))[1].update(names)
+            by_id.setdefault(image.id, (image, set()))[1].update(names)
         listed = []
-        for _, (image, of_all) in sorted(found.items()):
-            listed.append(pb.Image(references=sorted(of_all)))
+        for _, (image, all_names) in sorted(by_id.items()):
+            listed.append(pb.Image(references=sorted(all_names)))
             listed[-1].MergeFrom(image)
         return listed
 
     async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
         """Return every image, or the one that is `wanted`, with its details. Raises NotFound."""
-        only = self.facts(self.find(self.pinned(wanted) or wanted)[0]).listed.id if wanted else ""
+        only = self.info(self.find(self.pinned(wanted) or wanted)[0]).listed.id if wanted else ""
         images = [image for image in self.images() if only in ("", image.id)]
-        facts: dict[str, Facts] = {}
-        digests, moments = defaultdict[str, list[str]](list), defaultdict[str, list[float]](list)
+        info: dict[str, ImageInfo] = {}
+        digests, tagged_times = defaultdict[str, list[str]](list), defaultdict[str, list[float]](list)
         for digest in sorted(self.references.digests()):
-            origin, image_id = self.references.origins.of(digest), self.facts(digest).listed.id
-            facts[image_id] = self.facts(digest)
+            origin, image_id = self.references.origins.of(digest), self.info(digest).listed.id
+            info[image_id] = self.info(digest)
             digests[image_id] += origin.digests
-            moments[image_id].append(origin.tagged_at)
-        sizes = await self.layer_sizes([facts[image.id] for image in images]) if with_sizes else {}
-        users = Counter(chain for each in facts.values() for chain in each.chains)
+            tagged_times[image_id].append(origin.tagged_at)
+        sizes = await self.layer_sizes([info[image.id] for image in images]) if with_sizes else {}
+        users = Counter(chain for each in info.values() for chain in each.chains)
         for image in images:
-            known = facts[image.id]
+            image_info = info[image.id]
             details = pb.ImageDetails(
                 digests=digests[image.id],
-                tagged_at=max(moments[image.id]),
-                labels=known.labels,
-                exposed_ports=known.exposed_ports,
-                unpacked_bytes=sum(sizes.get(chain, 0) for chain in known.chains),
-                shared_bytes=sum(sizes.get(chain, 0) for chain in known.chains if users[chain] > 1),
-                chains=known.chains,
-                layer_bytes=[sizes.get(chain, 0) for chain in known.chains],
+                tagged_at=max(tagged_times[image.id]),
+                labels=image_info.labels,
+                exposed_ports=image_info.exposed_ports,
+                unpacked_bytes=sum(sizes.get(chain, 0) for chain in image_info.chains),
+                shared_bytes=sum(sizes.get(chain, 0) for chain in image_info.chains if users[chain] > 1),
+                chains=image_info.chains,
+                layer_bytes=[sizes.get(chain, 0) for chain in image_info.chains],
             )
             image.details.CopyFrom(details)
         return images
 
-    async def layer_sizes(self, images: Collection[Facts]) -> Mapping[str, int]:
+    async def layer_sizes(self, images: Collection[ImageInfo]) -> Mapping[str, int]:
         """Return the size of the files in these images' layers, by chain id. The result may include other layers."""
         layers = {chain: diff for each in images for chain, diff in zip(each.chains, each.diff_ids, strict=True)}
         unknown = {chain: diff for chain, diff in layers.items() if chain not in self._sizes}
 
         def measure() -> dict[str, int]:
-            found = {}
+            sizes = {}
             for chain, diff_id in unknown.items():
                 with suppress(NotFound, FileNotFoundError):  # its image is being removed
-                    found[chain] = self._layers.size(chain, diff_id)
-            return found
+                    sizes[chain] = self._layers.size(chain, diff_id)
+            return sizes
 
         if unknown:
-            measured = await to_its_end(measure)
+            measured = await run_to_completion(measure)
             self._sizes |= measured
         return self._sizes
 
@@ -113,8 +113,8 @@ class Catalogue:
         if len(start) >= _SHORTEST_ID and all(c in "0123456789abcdef" for c in start):
             # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
             names = self.references.by_digest()
-            known = sorted(names, key=lambda digest: (bool(names[digest]), self.facts(digest).is_packed, digest))
-            ids = {self.facts(digest).listed.id: digest for digest in known}
+            known = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
+            ids = {self.info(digest).listed.id: digest for digest in known}
             matching = [image_id for image_id in ids if image_id.removeprefix("sha256:").startswith(start)]
             if len(matching) == 1:
                 return ids[matching[0]], ""
@@ -164,14 +164,14 @@ class Catalogue:
             digest=digest,
             references=self.references.names(digest),
             config=config,
-            layers=tuple(map(self._layers.path, self._facts[digest].chains)) or (self.nothing,),
+            layers=tuple(map(self._layers.path, self._info[digest].chains)) or (self.empty_layer,),
         )
 
     def _documents(self, digest: str) -> tuple[Manifest, dict[str, Any]]:
         manifest = read_manifest(self._content.read(digest), digest)
         config = normalised(read_json(self._content.read(manifest.config.digest), f"the config of {digest}"))
-        if digest not in self._facts:
-            self._facts[digest] = read_facts(digest, manifest, config)
+        if digest not in self._info:
+            self._info[digest] = read_image_info(digest, manifest, config)
         return manifest, config
 
     def repositories(self, blobs: Collection[str], *, by_any_name: bool) -> list[ImageReference]:
@@ -180,28 +180,31 @@ class Catalogue:
 
         With `by_any_name`, also include repositories that such an image is only tagged with.
         """
-        found = Counter[ImageReference]()
+        counts = Counter[ImageReference]()
         for digest, names in self.references.by_digest().items():
-            count = len({*self.facts(digest).blobs} & {*blobs})
+            count = len({*self.info(digest).blobs} & {*blobs})
             taken = [name for name in names if by_any_name or "@" in name]
             for name in (*taken, *self.references.origins.of(digest).digests) if count else ():
                 reference = parse_reference(name)
-                place = ImageReference(reference.registry, reference.repository)
-                found[place] = max(found[place], count)
-        return sorted(found, key=lambda place: (-found[place], place.name))
+                repository = ImageReference(reference.registry, reference.repository)
+                counts[repository] = max(counts[repository], count)
+        return sorted(counts, key=lambda repository: (-counts[repository], repository.name))
 
-    def packings(self, diff_ids: Collection[str]) -> dict[str, list[Descriptor]]:
+    def compressed_blobs(self, diff_ids: Collection[str]) -> dict[str, list[Descriptor]]:
         """Return the compressed blobs of these layers in registries, according to the manifests of all local images."""
-        found: dict[str, dict[str, Descriptor]] = {diff_id: {} for diff_id in diff_ids}
+        blobs_by_diff_id: dict[str, dict[str, Descriptor]] = {diff_id: {} for diff_id in diff_ids}
         for digest in sorted(self.references.digests()):
-            facts = self.facts(digest)
-            pairs = zip(facts.diff_ids, facts.blobs, strict=True)
-            if any(diff_id in found and blob != diff_id and blob not in found[diff_id] for diff_id, blob in pairs):
+            info = self.info(digest)
+            pairs = zip(info.diff_ids, info.blobs, strict=True)
+            if any(
+                diff_id in blobs_by_diff_id and blob != diff_id and blob not in blobs_by_diff_id[diff_id]
+                for diff_id, blob in pairs
+            ):
                 with suppress(OSError, WrongDigest):  # another image's corruption must not affect this one
-                    for diff_id, blob in zip(facts.diff_ids, self._documents(digest)[0].layers, strict=True):
-                        if diff_id in found and blob.digest != diff_id:
-                            found[diff_id].setdefault(blob.digest, blob)
-        return {diff_id: list(blobs.values()) for diff_id, blobs in found.items()}
+                    for diff_id, blob in zip(info.diff_ids, self._documents(digest)[0].layers, strict=True):
+                        if diff_id in blobs_by_diff_id and blob.digest != diff_id:
+                            blobs_by_diff_id[diff_id].setdefault(blob.digest, blob)
+        return {diff_id: list(blobs.values()) for diff_id, blobs in blobs_by_diff_id.items()}
 
     def manifest_of(self, digest: str) -> bytes:
         """Return an image's manifest. Raises WrongDigest."""
@@ -209,12 +212,12 @@ class Catalogue:
 
     def config_of(self, digest: str) -> bytes:
         """Return an image's original config bytes. Raises WrongDigest."""
-        return self._content.read(self.facts(digest).listed.id)
+        return self._content.read(self.info(digest).listed.id)
 
-    def facts(self, digest: str) -> Facts:
-        if digest not in self._facts:
+    def info(self, digest: str) -> ImageInfo:
+        if digest not in self._info:
             self._documents(digest)
-        return self._facts[digest]
+        return self._info[digest]
 
     def is_complete(self, digest: str) -> bool:
         """Return whether a manifest, its config and all its layers are present and intact."""
@@ -222,15 +225,15 @@ class Catalogue:
             self._documents(digest)
         except (OSError, WrongDigest):
             return False
-        return all(self._layers.has(chain) for chain in self._facts[digest].chains)
+        return all(self._layers.has(chain) for chain in self._info[digest].chains)
 
     def has_recipes(self, digest: str) -> bool:
         """Return whether the layer archives of a complete image can be reproduced."""
-        return all(map(self._layers.recipes.has, self._facts[digest].diff_ids))
+        return all(map(self._layers.recipes.has, self._info[digest].diff_ids))
 
-    def needed(self) -> dict[str, Facts]:
+    def needed(self) -> dict[str, ImageInfo]:
         """Return every image's info by manifest digest, and drop cached data of removed images."""
-        self._facts = {digest: self.facts(digest) for digest in self.references.digests()}
-        chains = {chain for facts in self._facts.values() for chain in facts.chains}
+        self._info = {digest: self.info(digest) for digest in self.references.digests()}
+        chains = {chain for info in self._info.values() for chain in info.chains}
         self._sizes = {chain: size for chain, size in self._sizes.items() if chain in chains}
-        return self._facts
+        return self._info

@@ -22,14 +22,14 @@ class Challenge(Struct, frozen=True):
 
 def read_challenges(headers: Iterable[str]) -> list[Challenge]:
     """Return the challenges in their order. A header may hold several, and their parameters need no quotes."""
-    found: list[Challenge] = []
+    challenges: list[Challenge] = []
     for header in headers:
         parameters: dict[str, str] | None = None
         for part in _PART.finditer(header):
             name, quoted, plain = part.groups()
             if quoted is None and plain is None:
                 parameters = {}
-                found.append(Challenge(name.lower(), parameters))
+                challenges.append(Challenge(name.lower(), parameters))
             elif parameters is not None:  # else it belongs to no scheme
                 parameters[name.lower()] = plain if quoted is None else _ESCAPED.sub(r"\1", quoted)
-    return found
+    return challenges

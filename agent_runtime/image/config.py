@@ -47,16 +47,16 @@ def normalised(document: Mapping[str, Any]) -> dict[str, Any]:
 
 def normalised_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Normalise the `config` object alone: the settings that a container of the image starts with."""
-    found = dict(settings)
+    result = dict(settings)
     for names, of_kind, empty in _KINDS:
         for name in names:
-            if name not in found:
+            if name not in result:
                 continue
-            if name in _COMMANDS and isinstance(found[name], str):
-                found[name] = [found[name]] if found[name] else []
-            elif not of_kind(found[name]):
-                found[name] = empty()
-    return found
+            if name in _COMMANDS and isinstance(result[name], str):
+                result[name] = [result[name]] if result[name] else []
+            elif not of_kind(result[name]):
+                result[name] = empty()
+    return result
 
 
 def _is_text(value: object) -> bool:

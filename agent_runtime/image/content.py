@@ -10,9 +10,9 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.image.arrivals import Growing
+from pyswarm.agent_runtime.image.arrivals import PartialLayer
 from pyswarm.agent_runtime.image.manifest import check_digest, digest_of
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import MAKE_ROOM, Internal, ResourceExhausted
 from pyswarm.proto.errors import WrongDigest as WrongDigest
@@ -32,7 +32,7 @@ class ContentStore:
     def has(self, digest: str) -> bool:
         return self.path(digest).exists()
 
-    def is_whole(self, digest: str) -> bool:
+    def is_intact(self, digest: str) -> bool:
         """Whether a small blob is here and undamaged."""
         try:
             self.read(digest)
@@ -47,56 +47,58 @@ class ContentStore:
             raise WrongDigest(f"blob {digest} is damaged on this node's disk")
         return data
 
-    def aside(self) -> Path:
+    def temporary_path(self) -> Path:
         """Return a path for a temporary file, which the next daemon removes if it is left behind."""
         return self._directory / f".new-{os.urandom(8).hex()}"
 
-    async def write(self, digest: str, size: int, chunks: AsyncIterator[bytes], growing: Growing | None = None) -> None:
+    async def write(
+        self, digest: str, size: int, chunks: AsyncIterator[bytes], partial_layer: PartialLayer | None = None
+    ) -> None:
         """Store `chunks` if they hash to `digest`, reporting progress to `partial_layer`.
 
         Raises WrongDigest or ResourceExhausted, and stores nothing in that case.
         """
-        aside = self._directory / f".new-{check_digest(digest).removeprefix('sha256:')}-{os.urandom(4).hex()}"
-        seen, count = hashlib.sha256(), 0
+        temporary = self._directory / f".new-{check_digest(digest).removeprefix('sha256:')}-{os.urandom(4).hex()}"
+        hasher, count = hashlib.sha256(), 0
         try:
-            with aside.open("wb") as file:
-                if growing is not None:
-                    growing.lies_in(aside)
+            with temporary.open("wb") as file:
+                if partial_layer is not None:
+                    partial_layer.attach_file(temporary)
                 async for chunk in chunks:
-                    seen.update(chunk)
+                    hasher.update(chunk)
                     count += len(chunk)
                     if 0 <= size < count:
                         raise WrongDigest(f"blob {digest} is longer than the {size} bytes declared for it")
                     file.write(chunk)
-                    if growing is not None:
+                    if partial_layer is not None:
                         file.flush()
-                        growing.has(count)
+                        partial_layer.set_size(count)
                 file.flush()
-                if growing is not None and "sha256:" + seen.hexdigest() == digest:
-                    growing.has(count, is_whole=True)
+                if partial_layer is not None and "sha256:" + hasher.hexdigest() == digest:
+                    partial_layer.set_size(count, is_whole=True)
                 # Syncing a large blob is slow and must not block the event loop.
-                await to_its_end(partial(os.fsync, file.fileno()), takes_long=True)
-            found = "sha256:" + seen.hexdigest()
-            if found != digest:
-                raise WrongDigest(f"a blob that should be {digest} is {found} ({count} bytes)")
-            aside.rename(self.path(digest))
+                await run_to_completion(partial(os.fsync, file.fileno()), takes_long=True)
+            actual = "sha256:" + hasher.hexdigest()
+            if actual != digest:
+                raise WrongDigest(f"a blob that should be {digest} is {actual} ({count} bytes)")
+            temporary.rename(self.path(digest))
         except OSError as error:
             raise disk_error(error, f"blob {digest}", self._directory) from error
         finally:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
     def put(self, data: bytes) -> str:
         """Store a small blob and return its digest."""
         digest = digest_of(data)
-        aside = self.aside()
+        temporary = self.temporary_path()
         try:
-            with aside.open("wb") as file:
+            with temporary.open("wb") as file:
                 file.write(data)
                 file.flush()
                 os.fsync(file.fileno())
-            aside.rename(self.path(digest))
+            temporary.rename(self.path(digest))
         except OSError as error:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             raise disk_error(error, "an image", self._directory) from error
         return digest
 

@@ -16,19 +16,19 @@ import msgspec
 
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
-PATIENCE_SECONDS = 30.0
-_ANSWER_BYTES_MAX = 1 << 20
+TIMEOUT_SECONDS = 30.0
+_OUTPUT_BYTES_MAX = 1 << 20
 _NAME = re.compile(r"[A-Za-z0-9_.-]+")
 _UNKNOWN = "credentials not found"
 """The message with which all helpers report that they have no login for a registry."""
 
 
-class _Answer(msgspec.Struct, frozen=True, rename="pascal"):
+class _Credentials(msgspec.Struct, frozen=True, rename="pascal"):
     username: str = ""
     secret: str = ""
 
 
-def ask_helper(name: str, registry: str, *, now: Callable[[], float] = time.monotonic) -> tuple[str, str]:
+def get_credentials(name: str, registry: str, *, now: Callable[[], float] = time.monotonic) -> tuple[str, str]:
     """Return (user, secret), both "" where the helper has none. Blocks: call it in a thread.
 
     Raises NotFound when there is no such helper, FailedPrecondition when it fails.
@@ -38,8 +38,8 @@ def ask_helper(name: str, registry: str, *, now: Callable[[], float] = time.mono
         raise FailedPrecondition(
             f"{name!r} is no name of a credential helper", remedy="Name it as in Docker: ecr-login."
         )
-    status, said = _run(program, registry.encode(), now() + PATIENCE_SECONDS, now)
-    text = said.decode(errors="replace").strip()
+    status, output = _run(program, registry.encode(), now() + TIMEOUT_SECONDS, now)
+    text = output.decode(errors="replace").strip()
     if status != 0:
         if _UNKNOWN in text:
             return "", ""
@@ -48,18 +48,18 @@ def ask_helper(name: str, registry: str, *, now: Callable[[], float] = time.mono
             remedy=f"Try it as the runtime runs it, as root: `echo {registry} | {program} get`.",
         )
     try:
-        answer = msgspec.json.decode(said, type=_Answer)
+        answer = msgspec.json.decode(output, type=_Credentials)
     except msgspec.DecodeError as error:
         raise FailedPrecondition(f"{program} gives what is no login for {registry}: {error}") from error
     return answer.username, answer.secret
 
 
-def _run(program: str, question: bytes, deadline: float, now: Callable[[], float]) -> tuple[int, bytes]:
+def _run(program: str, input_data: bytes, deadline: float, now: Callable[[], float]) -> tuple[int, bytes]:
     """Return (exit status, standard output) of `PROGRAM get`, which is killed when it takes too long."""
-    reading, asked = os.pipe2(os.O_CLOEXEC)
-    answered, writing = os.pipe2(os.O_CLOEXEC)
+    child_stdin, stdin = os.pipe2(os.O_CLOEXEC)
+    stdout, child_stdout = os.pipe2(os.O_CLOEXEC)
     try:
-        actions = [(os.POSIX_SPAWN_DUP2, reading, 0), (os.POSIX_SPAWN_DUP2, writing, 1)]
+        actions = [(os.POSIX_SPAWN_DUP2, child_stdin, 0), (os.POSIX_SPAWN_DUP2, child_stdout, 1)]
         try:
             child = os.posix_spawnp(
                 program, [program, "get"], os.environ, file_actions=actions, setsigmask=[], setsigdef=[signal.SIGPIPE]
@@ -68,30 +68,30 @@ def _run(program: str, question: bytes, deadline: float, now: Callable[[], float
             raise NotFound(
                 f"there is no program {program} on this node", remedy="Install it where the daemon's PATH leads."
             ) from error
-        os.close(writing)
-        writing = -1
+        os.close(child_stdout)
+        child_stdout = -1
         with suppress(BrokenPipeError):  # it ended without reading
-            os.write(asked, question)  # a pipe holds far more than an address
-        os.close(asked)
-        asked = -1
-        said = bytearray()
-        while chunk := _read(answered, deadline - now()):
-            said += chunk
-            if len(said) > _ANSWER_BYTES_MAX:
+            os.write(stdin, input_data)  # a pipe holds far more than an address
+        os.close(stdin)
+        stdin = -1
+        output = bytearray()
+        while chunk := _read(stdout, deadline - now()):
+            output += chunk
+            if len(output) > _OUTPUT_BYTES_MAX:
                 break
         if chunk is None or chunk:
             os.kill(child, signal.SIGKILL)
-        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), bytes(said)
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), bytes(output)
     finally:
-        for descriptor in (reading, asked, answered, writing):
+        for descriptor in (child_stdin, stdin, stdout, child_stdout):
             if descriptor >= 0:
                 os.close(descriptor)
 
 
 def _read(descriptor: int, seconds: float) -> bytes | None:
     """Return what comes next, b"" at the end, None when nothing comes in time."""
-    waiting = select.poll()  # not `select`, which is limited to about a thousand descriptors
-    waiting.register(descriptor, select.POLLIN)
-    if not waiting.poll(max(0.0, seconds) * 1000):
+    poller = select.poll()  # not `select`, which is limited to about a thousand descriptors
+    poller.register(descriptor, select.POLLIN)
+    if not poller.poll(max(0.0, seconds) * 1000):
         return None
     return os.read(descriptor, 1 << 16)

@@ -33,12 +33,12 @@ _HEADERS = (
 )
 
 
-class Watched(io.RawIOBase):
+class TeeReader(io.RawIOBase):
     """A stream that passes everything read from it to a callback."""
 
-    def __init__(self, source: IO[bytes], show: Callable[[bytes], None]) -> None:
+    def __init__(self, source: IO[bytes], on_data: Callable[[bytes], None]) -> None:
         self._source = source
-        self._show = show
+        self._on_data = on_data
         self._count = 0
 
     def readable(self) -> bool:
@@ -46,7 +46,7 @@ class Watched(io.RawIOBase):
 
     def read(self, size: int = -1) -> bytes:
         data = self._source.read(size)
-        self._show(data)
+        self._on_data(data)
         self._count += len(data)
         if self._count > STREAM_BYTES_MAX:
             raise BadLayer(f"the layer unpacks to more than {STREAM_BYTES_MAX >> 30} GiB")
@@ -58,30 +58,30 @@ class Watched(io.RawIOBase):
             pass
 
 
-class _Forward:
+class _ForwardOnlyFile:
     """A stream as a file that only seeks forward. tarfile's own stream copies its whole read-ahead buffer
     on each read.
     """
 
-    def __init__(self, source: IO[bytes] | Watched) -> None:
+    def __init__(self, source: IO[bytes] | TeeReader) -> None:
         self._source = source
         self._ahead = memoryview(b"")
         self._position = 0
 
-    def pieces(self, size: int) -> Iterator[memoryview]:
+    def chunks(self, size: int) -> Iterator[memoryview]:
         """Yield the next bytes, fewer where the stream ends."""
         while size > 0:
             if not self._ahead:
                 self._ahead = memoryview(self._source.read(_READ_BYTES))
                 if not self._ahead:
                     return
-            piece, self._ahead = self._ahead[:size], self._ahead[size:]
-            self._position += len(piece)
-            size -= len(piece)
-            yield piece
+            chunk, self._ahead = self._ahead[:size], self._ahead[size:]
+            self._position += len(chunk)
+            size -= len(chunk)
+            yield chunk
 
     def read(self, size: int) -> bytes:
-        return b"".join(self.pieces(size))
+        return b"".join(self.chunks(size))
 
     def tell(self) -> int:
         return self._position
@@ -89,15 +89,17 @@ class _Forward:
     def seek(self, position: int) -> None:
         if position < self._position:
             raise tarfile.StreamError("an entry lies before the one that names it")
-        for _ in self.pieces(position - self._position):
+        for _ in self.chunks(position - self._position):
             pass
 
 
 @contextmanager
-def opened_tar(stream: IO[bytes] | Watched) -> Iterator[tarfile.TarFile]:
+def opened_tar(stream: IO[bytes] | TeeReader) -> Iterator[tarfile.TarFile]:
     """Yield the archive for `entries`, which reads it once and from its beginning. Raises BadLayer."""
     try:
-        with tarfile.TarFile(fileobj=cast("IO[bytes]", _Forward(stream)), tarinfo=_Entry, encoding="utf-8") as tar:
+        with tarfile.TarFile(
+            fileobj=cast("IO[bytes]", _ForwardOnlyFile(stream)), tarinfo=_Entry, encoding="utf-8"
+        ) as tar:
             yield tar
     except (tarfile.TarError, EOFError, ValueError, OverflowError) as error:
         raise BadLayer(f"the archive is broken: {error}") from error
@@ -122,7 +124,10 @@ def _next(tar: tarfile.TarFile, last: tarfile.TarInfo | None) -> tarfile.TarInfo
     try:
         return tar.next()
     except tarfile.ReadError:
-        if last is not None and last.offset_data + last.size == cast("_Forward", tar.fileobj).tell() < tar.offset:
+        if (
+            last is not None
+            and last.offset_data + last.size == cast("_ForwardOnlyFile", tar.fileobj).tell() < tar.offset
+        ):
             return None
         raise
 
@@ -134,9 +139,9 @@ def content_of(tar: tarfile.TarFile, entry: tarfile.TarInfo) -> Iterator[bytes |
         assert source is not None, "a regular file has content"
         yield from iter(lambda: source.read(_READ_BYTES), b"")
         return
-    stream = cast("_Forward", tar.fileobj)
+    stream = cast("_ForwardOnlyFile", tar.fileobj)
     stream.seek(entry.offset_data)
-    yield from stream.pieces(entry.size)
+    yield from stream.chunks(entry.size)
     if stream.tell() != entry.offset_data + entry.size:
         raise tarfile.ReadError("unexpected end of data")
 
@@ -147,7 +152,7 @@ class _Entry(tarfile.TarInfo):
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
         try:
-            entry = cls._of_a_usual_file(buf, encoding, errors) or super().frombuf(buf, encoding, errors)
+            entry = cls._parse_regular_file(buf, encoding, errors) or super().frombuf(buf, encoding, errors)
         except (_InvalidHeader, _TruncatedHeader) as error:
             # In the middle of an archive tarfile takes such a header for the end.
             raise BadLayer(f"a header in the layer's archive is broken: {error}") from error
@@ -156,7 +161,7 @@ class _Entry(tarfile.TarInfo):
         return entry
 
     @classmethod
-    def _of_a_usual_file(cls, header: bytes | bytearray, encoding: str, errors: str) -> Self | None:
+    def _parse_regular_file(cls, header: bytes | bytearray, encoding: str, errors: str) -> Self | None:
         """Fast path for the header of a regular file, five times faster than tarfile's. It skips the user and group
         names.
         """

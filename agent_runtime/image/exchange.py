@@ -11,7 +11,7 @@ from pathlib import Path
 
 import zstandard
 
-from pyswarm.agent_runtime.image.arrivals import Arrivals, Documents, Growing
+from pyswarm.agent_runtime.image.arrivals import ActiveDownloads, ImageDocuments, PartialLayer
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.config import read_config
@@ -27,18 +27,18 @@ from pyswarm.agent_runtime.image.manifest import (
     read_json,
     read_manifest,
 )
-from pyswarm.agent_runtime.image.outgoing import gathered
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.image.outgoing import rechunked
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 SLACK_BYTES = 16 << 20
-_LOOSER_MAX = 16
+_SIZE_FACTOR_MAX = 16
 """A peer may send a layer in this many times its size in the manifest, plus SLACK_BYTES. The peer may send a plain or
 quickly compressed tar where the manifest's blob is xz.
 """
-_ASK_ANOTHER = "Nothing was kept: ask another node, or the registry."
+_TRY_ANOTHER_SOURCE = "Nothing was kept: ask another node, or the registry."
 _NO_RECIPE = "an earlier version has unpacked it, and kept no notes by which it could be put together again"
 
 
@@ -47,104 +47,108 @@ class Exchange:
         self,
         content: ContentStore,
         layers: LayerStore,
-        known: Catalogue,
-        arrivals: Arrivals,
-        uncollected: Callable[[], AbstractAsyncContextManager[None]],
+        catalogue: Catalogue,
+        downloads: ActiveDownloads,
+        gc_paused: Callable[[], AbstractAsyncContextManager[None]],
     ) -> None:
         self._content = content
         self._layers = layers
-        self._known = known
-        self._arrivals = arrivals
-        self._uncollected = uncollected
+        self._catalogue = catalogue
+        self._downloads = downloads
+        self._gc_paused = gc_paused
 
     # Sending
 
     async def offer(self, name: str) -> pb.ImageOffer:
         """Describe a tagged image as this node could serve it to the cluster. Raises NotFound."""
         reference = parse_reference(name)
-        digest, _ = self._known.find(self._known.pinned(str(reference)) or str(reference))
-        facts, origin = self._known.facts(digest), self._known.references.origins.of(digest)
-        is_named = self._known.references.get(str(reference)) is not None
+        digest, _ = self._catalogue.find(self._catalogue.pinned(str(reference)) or str(reference))
+        info, origin = self._catalogue.info(digest), self._catalogue.references.origins.of(digest)
+        is_named = self._catalogue.references.get(str(reference)) is not None
         offer = pb.ImageOffer(
             digest=digest,
-            size_bytes=facts.listed.size_bytes,
-            architecture=facts.listed.platform.architecture,
+            size_bytes=info.listed.size_bytes,
+            architecture=info.listed.platform.architecture,
             tagged_at=origin.tagged_at,
             is_own=is_named and not any(each.startswith(f"{reference.name}@") for each in origin.digests),
         )
-        if not self._known.has_recipes(digest):
+        if not self._catalogue.has_recipes(digest):
             offer.hindrance, offer.remedy = _NO_RECIPE, "Load or pull the image again: what is missing is added then."
         return offer
 
     async def documents(self, digest: str, wait_seconds: float) -> pb.ImageDocuments:
         """Return the documents of an image that is present or being downloaded. Raises NotFound."""
-        await self._arrivals.until(partial(self._found, digest), wait_seconds)
-        found = self._documents(digest)
-        stack = zip(found.diff_ids, chain_ids(found.diff_ids), strict=True)
-        whole = [diff_id for diff_id, chain in stack if self._is_whole(diff_id, chain)]
-        return pb.ImageDocuments(index=found.index, manifest=found.manifest, config=found.config, whole=whole)
+        await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
+        documents = self._documents(digest)
+        stack = zip(documents.diff_ids, chain_ids(documents.diff_ids), strict=True)
+        whole = [diff_id for diff_id, chain in stack if self._is_servable(diff_id, chain)]
+        return pb.ImageDocuments(
+            index=documents.index, manifest=documents.manifest, config=documents.config, whole=whole
+        )
 
     async def read_layer(self, digest: str, diff_id: str, wait_seconds: float) -> AsyncGenerator[pb.LayerPiece]:
         """Yield a layer of an image, even while it is being downloaded. Raises NotFound, or OutOfSequence if that
         fails.
         """
-        await self._arrivals.until(partial(self._found, digest), wait_seconds)
+        await self._downloads.wait_until(partial(self._find_documents, digest), wait_seconds)
         stack = self._documents(digest).diff_ids
         if diff_id not in stack:
             raise NotFound(f"image {digest} has no layer {diff_id[:80]}", remedy="Ask for one that its config names.")
         chain = chain_ids(stack)[stack.index(diff_id)]
-        await self._arrivals.until(lambda: self._layers.has(chain) or self._arrivals.growing(diff_id), wait_seconds)
-        if self._is_whole(diff_id, chain):
-            async with aclosing(self._put_together(diff_id, chain)) as pieces:
-                async for data in pieces:
+        await self._downloads.wait_until(
+            lambda: self._layers.has(chain) or self._downloads.partial_layer(diff_id), wait_seconds
+        )
+        if self._is_servable(diff_id, chain):
+            async with aclosing(self._reassemble(diff_id, chain)) as chunks:
+                async for data in chunks:
                     yield pb.LayerPiece(data=data)
-        elif (growing := self._arrivals.growing(diff_id)) is not None:
-            async with aclosing(growing.follow()) as following:
+        elif (partial_layer := self._downloads.partial_layer(diff_id)) is not None:
+            async with aclosing(partial_layer.follow()) as following:
                 async for data, is_waiting in following:
                     yield pb.LayerPiece(data=data, is_waiting=is_waiting)
         elif self._layers.has(chain):
-            raise FailedPrecondition(f"layer {diff_id} cannot be handed on: {_NO_RECIPE}", remedy=_ASK_ANOTHER)
+            raise FailedPrecondition(f"layer {diff_id} cannot be handed on: {_NO_RECIPE}", remedy=_TRY_ANOTHER_SOURCE)
         else:
-            raise NotFound(f"layer {diff_id} is not on this node", remedy=_ASK_ANOTHER)
+            raise NotFound(f"layer {diff_id} is not on this node", remedy=_TRY_ANOTHER_SOURCE)
         yield pb.LayerPiece(is_last=True)
 
-    async def _put_together(self, diff_id: str, chain: str) -> AsyncGenerator[bytes]:
+    async def _reassemble(self, diff_id: str, chain: str) -> AsyncGenerator[bytes]:
         # Garbage collection is not paused for a reader, which may be slow. If the layer is removed, it tries another
         # source.
-        pieces = _compressed(self._layers.archive(chain, diff_id))
+        chunks = _compressed(self._layers.archive(chain, diff_id))
         try:
-            while (data := await to_its_end(partial(next, pieces, None))) is not None:
+            while (data := await run_to_completion(partial(next, chunks, None))) is not None:
                 yield data
         except (WrongDigest, OSError) as error:
             if self._layers.has(chain):
                 raise
-            raise NotFound(f"layer {diff_id} was removed meanwhile", remedy=_ASK_ANOTHER) from error
+            raise NotFound(f"layer {diff_id} was removed meanwhile", remedy=_TRY_ANOTHER_SOURCE) from error
         finally:
-            pieces.close()
+            chunks.close()
 
-    def _is_whole(self, diff_id: str, chain: str) -> bool:
+    def _is_servable(self, diff_id: str, chain: str) -> bool:
         return self._layers.has(chain) and self._layers.recipes.has(diff_id)
 
-    def _documents(self, digest: str) -> Documents:
-        found = self._found(digest)
-        if found is None:
-            raise NotFound(f"image {digest} is not on this node", remedy=_ASK_ANOTHER)
-        return found
+    def _documents(self, digest: str) -> ImageDocuments:
+        documents = self._find_documents(digest)
+        if documents is None:
+            raise NotFound(f"image {digest} is not on this node", remedy=_TRY_ANOTHER_SOURCE)
+        return documents
 
-    def _found(self, digest: str) -> Documents | None:
-        if (coming := self._arrivals.documents(digest)) is not None:
-            return coming
+    def _find_documents(self, digest: str) -> ImageDocuments | None:
+        if (downloading := self._downloads.documents(digest)) is not None:
+            return downloading
         index = b""
-        if digest not in self._known.references.digests():
-            origins = self._known.references.origins
-            named = [each for each in self._known.references.digests() if digest in origins.of(each).indexes]
-            if not named or not self._content.is_whole(digest):
+        if digest not in self._catalogue.references.digests():
+            origins = self._catalogue.references.origins
+            named = [each for each in self._catalogue.references.digests() if digest in origins.of(each).indexes]
+            if not named or not self._content.is_intact(digest):
                 return None
             index, digest = self._content.read(digest), min(named)
-        if not self._known.is_complete(digest):
+        if not self._catalogue.is_complete(digest):
             return None
-        known = self._known
-        return Documents(index, known.manifest_of(digest), known.config_of(digest), known.facts(digest).diff_ids)
+        known = self._catalogue
+        return ImageDocuments(index, known.manifest_of(digest), known.config_of(digest), known.info(digest).diff_ids)
 
     # Receiving
 
@@ -154,102 +158,104 @@ class Exchange:
         Raises WrongDigest, or NotFound for the documents of another platform.
         """
         wanted = parse_reference(request.reference)
-        documents = _checked(request.documents, wanted.digest, str(wanted))
+        documents = _verified_documents(request.documents, wanted.digest, str(wanted))
         chains = chain_ids(documents.diff_ids)
-        async with self._uncollected():
-            with self._arrivals.image(wanted.digest, documents):
+        async with self._gc_paused():
+            with self._downloads.image(wanted.digest, documents):
                 missing = [
                     pb.MissingLayer(position=position, diff_id=diff_id)
                     for position, diff_id in enumerate(documents.diff_ids)
                     if not self._layers.has(chains[position])
                 ]
                 yield pb.ImageBegun(missing=missing)
-                await self._arrivals.until(lambda: all(map(self._layers.has, chains)))
+                await self._downloads.wait_until(lambda: all(map(self._layers.has, chains)))
                 for document in filter(None, (documents.config, documents.manifest, documents.index)):
-                    if not self._content.is_whole(digest_of(document)):
-                        await to_its_end(partial(self._content.put, document))
+                    if not self._content.is_intact(digest_of(document)):
+                        await run_to_completion(partial(self._content.put, document))
                 digest = digest_of(documents.manifest)
-                self._known.references.point([str(wanted)], digest, for_a_task=True)
+                self._catalogue.references.point([str(wanted)], digest, for_a_task=True)
                 if documents.index or not request.is_of_cluster:
-                    self._known.references.origins.add(digest, f"{wanted.name}@{wanted.digest}")
+                    self._catalogue.references.origins.add(digest, f"{wanted.name}@{wanted.digest}")
         yield pb.ImageBegun()
 
-    async def add_layer(self, pieces: AsyncIterator[pb.LayerPiece]) -> None:
+    async def add_layer(self, chunks: AsyncIterator[pb.LayerPiece]) -> None:
         """Receive a layer of an image started with `begin`. Raises WrongDigest, or Unavailable if the stream ends
         early, and stores nothing in that case.
         """
-        first = await anext(pieces, pb.LayerPiece())
-        documents = self._arrivals.documents(first.digest)
+        first = await anext(chunks, pb.LayerPiece())
+        documents = self._downloads.documents(first.digest)
         if documents is None or first.position not in range(len(documents.diff_ids)):
             raise InvalidArgument("no image with such a layer was begun", remedy="Call BeginImage first.")
         diff_id, chains = documents.diff_ids[first.position], chain_ids(documents.diff_ids[: first.position + 1])
         *below, chain = chains
         named = read_manifest(documents.manifest, first.digest).layers[first.position].size
-        most = STREAM_BYTES_MAX if named < 0 else min(STREAM_BYTES_MAX, _LOOSER_MAX * named + SLACK_BYTES)
+        max_bytes = STREAM_BYTES_MAX if named < 0 else min(STREAM_BYTES_MAX, _SIZE_FACTOR_MAX * named + SLACK_BYTES)
 
         async def bring() -> bool:
             if self._layers.has(chain):
                 return False
-            half, archive = self._layers.begin(), self._content.aside()
-            with self._arrivals.layer(diff_id) as growing:
+            staged, archive = self._layers.begin(), self._content.temporary_path()
+            with self._downloads.layer(diff_id) as partial_layer:
                 try:
-                    await _write(archive, pieces, growing, most)
-                    await to_its_end(partial(half.extract, archive, diff_id, checks_first=True), takes_long=True)
-                    await self._arrivals.until(lambda: all(map(self._layers.has, below)))
-                    await to_its_end(partial(half.settle, diff_id, chain, below), takes_long=True)
+                    await _write(archive, chunks, partial_layer, max_bytes)
+                    await run_to_completion(
+                        partial(staged.extract, archive, diff_id, checks_first=True), takes_long=True
+                    )
+                    await self._downloads.wait_until(lambda: all(map(self._layers.has, below)))
+                    await run_to_completion(partial(staged.settle, diff_id, chain, below), takes_long=True)
                 except BadLayer as error:
                     raise WrongDigest(f"layer {diff_id} is not what was sent: {error.message}") from error
                 finally:
                     archive.unlink(missing_ok=True)
-                    await to_its_end(half.erase, takes_long=True)
+                    await run_to_completion(staged.erase, takes_long=True)
             return True
 
-        async with self._uncollected():
-            await self._arrivals.bring(chain, bring)
+        async with self._gc_paused():
+            await self._downloads.race(chain, bring)
 
 
-def _checked(sent: pb.ImageDocuments, digest: str, what: str) -> Documents:
+def _verified_documents(sent: pb.ImageDocuments, digest: str, what: str) -> ImageDocuments:
     """Verify the chain of digests from `digest` through index, manifest and config, and return the documents."""
     if sent.index:
         _check(sent.index, digest, f"the index of {what}")
         index = read_json(sent.index, f"the index of {what}")
         digest = choose_platform(index, what).digest if is_index(index) else ""
         if digest_of(sent.manifest) != digest:
-            raise NotFound(f"it has {what} for another platform", remedy=_ASK_ANOTHER)
+            raise NotFound(f"it has {what} for another platform", remedy=_TRY_ANOTHER_SOURCE)
     _check(sent.manifest, digest, f"the manifest of {what}")
     manifest = read_manifest(sent.manifest, what)
     _check(sent.config, manifest.config.digest, f"the config of {what}")
     stack = diff_ids(read_config(sent.config, what), what)
     if len(stack) != len(manifest.layers):
         raise InvalidArgument(f"the config of {what} names {len(stack)} layers, its manifest {len(manifest.layers)}")
-    return Documents(sent.index, sent.manifest, sent.config, tuple(stack))
+    return ImageDocuments(sent.index, sent.manifest, sent.config, tuple(stack))
 
 
 def _check(data: bytes, digest: str, what: str) -> None:
     if digest_of(data) != digest:
-        raise WrongDigest(f"{what} should be {digest}, and is {digest_of(data)}", remedy=_ASK_ANOTHER)
+        raise WrongDigest(f"{what} should be {digest}, and is {digest_of(data)}", remedy=_TRY_ANOTHER_SOURCE)
 
 
-async def _write(path: Path, pieces: AsyncIterator[pb.LayerPiece], growing: Growing, most: int) -> None:
+async def _write(path: Path, chunks: AsyncIterator[pb.LayerPiece], partial_layer: PartialLayer, max_bytes: int) -> None:
     """Write an archive of at most `max_bytes`. It is only needed until it is unpacked, so it is not synced."""
     try:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
-            growing.lies_in(path)
-            async for piece in pieces:
-                if file.tell() + len(piece.data) > most:
-                    raise BadLayer(f"more than {most} bytes have come, far more than the manifest names")
-                file.write(piece.data)
+            partial_layer.attach_file(path)
+            async for chunk in chunks:
+                if file.tell() + len(chunk.data) > max_bytes:
+                    raise BadLayer(f"more than {max_bytes} bytes have come, far more than the manifest names")
+                file.write(chunk.data)
                 file.flush()
-                growing.has(file.tell(), is_whole=piece.is_last)
-                if piece.is_last:
+                partial_layer.set_size(file.tell(), is_whole=chunk.is_last)
+                if chunk.is_last:
                     return
     except OSError as error:
         raise disk_error(error, "a layer", path.parent) from error
-    raise Unavailable("the layer has not come to its end", remedy=_ASK_ANOTHER)
+    raise Unavailable("the layer has not come to its end", remedy=_TRY_ANOTHER_SOURCE)
 
 
 def _compressed(archive: Iterable[bytes]) -> Generator[bytes]:
     """Yield a possibly empty chunk for each megabyte. Level 1 keeps up with a gigabit link on one core."""
     compressor = zstandard.ZstdCompressor(level=1).compressobj()
-    yield from map(compressor.compress, gathered(archive))
+    yield from map(compressor.compress, rechunked(archive))
     yield compressor.flush()

@@ -24,9 +24,9 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
     async def ReadLayer(self, request: pb.AskForImage, context: Any) -> AsyncIterator[pb.LayerPiece]:
         async with aclosing(
             self._exchange().read_layer(request.digest, request.diff_id, request.wait_seconds)
-        ) as pieces:
-            async for piece in pieces:
-                yield piece
+        ) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def BeginImage(self, request: pb.BeginImageRequest, context: Any) -> AsyncIterator[pb.ImageBegun]:
         async with aclosing(self._exchange().begin(request)) as steps:

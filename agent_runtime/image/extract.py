@@ -16,8 +16,8 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import IO, NamedTuple, cast
 
-from pyswarm.agent_runtime.image.beneath import BadLayer, Folders, Place, parent_of, parts_of
-from pyswarm.agent_runtime.image.entries import Watched, content_of, entries, opened_tar
+from pyswarm.agent_runtime.image.beneath import BadLayer, DirectoryCursor, EntryLocation, parent_of, parts_of
+from pyswarm.agent_runtime.image.entries import TeeReader, content_of, entries, opened_tar
 from pyswarm.agent_runtime.image.in_directory import (
     change_mode,
     clear,
@@ -28,18 +28,26 @@ from pyswarm.agent_runtime.image.in_directory import (
     opened_directory,
     set_opaque,
 )
-from pyswarm.agent_runtime.image.recording import Recorder
+from pyswarm.agent_runtime.image.recording import RecipeWriter
 
 WHITEOUT = ".wh."
 OPAQUE = ".wh..wh..opq"
-AUFS_OWN = ".wh..wh."
+AUFS_METADATA = ".wh..wh."
 
 _PAX_XATTR = "SCHILY.xattr."
-_REFUSED_NAMES = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP, errno.EPERM, errno.EEXIST)
+_BAD_ENTRY_ERRNOS = (
+    errno.ENAMETOOLONG,
+    errno.ENOTDIR,
+    errno.EISDIR,
+    errno.EINVAL,
+    errno.ELOOP,
+    errno.EPERM,
+    errno.EEXIST,
+)
 """Errors with which a file system rejects entries that no file system could hold."""
 
 
-class Copying(NamedTuple):
+class CopyOptions(NamedTuple):
     """Options for extracting plain files rather than a layer. With `replaces_kinds`, directories and non-directories
     may replace each other. `owner` overrides the user and group in the archive.
     """
@@ -48,16 +56,16 @@ class Copying(NamedTuple):
     owner: tuple[int, int] | None = None
 
 
-_AS_THEY_ARE = Copying()
+_DEFAULT_COPY_OPTIONS = CopyOptions()
 
 
 def extract(
-    stream: IO[bytes] | Watched,
+    stream: IO[bytes] | TeeReader,
     directory: int,
     *,
     into: str | None = None,
-    recorder: Recorder | None = None,
-    copying: Copying = _AS_THEY_ARE,
+    recorder: RecipeWriter | None = None,
+    copying: CopyOptions = _DEFAULT_COPY_OPTIONS,
 ) -> set[tuple[str, ...]]:
     """Extract the tar in `stream` under the directory descriptor, which must be readable.
 
@@ -67,20 +75,20 @@ def extract(
 
     Raises BadLayer, and OSError when the disk fails. What was written so far is left in place.
     """
-    place = into.split("/") if into else []
+    prefix = into.split("/") if into else []
     try:
-        with opened_tar(stream) as tar, Folders(directory) as folders:
-            writing = (
-                _Layer(tar, directory, folders, [], recorder)
+        with opened_tar(stream) as tar, DirectoryCursor(directory) as folders:
+            writer = (
+                _LayerWriter(tar, directory, folders, [], recorder)
                 if into is None
-                else _Files(tar, directory, folders, place, copying)
+                else _FileWriter(tar, directory, folders, prefix, copying)
             )
             for entry in entries(tar):
-                writing.take(entry)
-            writing.finish()
+                writer.take(entry)
+            writer.finish()
             return folders.implied
     except OSError as error:
-        if error.errno not in _REFUSED_NAMES:
+        if error.errno not in _BAD_ENTRY_ERRNOS:
             raise
         raise BadLayer(f"the archive has an entry that cannot be made: {error}") from error
 
@@ -89,12 +97,17 @@ class _Writer:
     """Creates what entries describe, replacing whatever is there. `prefix` is their subdirectory."""
 
     def __init__(
-        self, tar: tarfile.TarFile, directory: int, folders: Folders, place: list[str], recorder: Recorder | None
+        self,
+        tar: tarfile.TarFile,
+        directory: int,
+        folders: DirectoryCursor,
+        prefix: list[str],
+        recorder: RecipeWriter | None,
     ) -> None:
         self._tar = tar
         self._directory = directory
         self._folders = folders
-        self._place = place
+        self._prefix = prefix
         self._recorder = recorder
         self._times: dict[tuple[str, ...], int] = {}
         """Modification times of directories, in nanoseconds. They are set last, since writing into a directory changes
@@ -102,28 +115,28 @@ class _Writer:
         """
 
     def finish(self) -> None:
-        self._folders.forget()
+        self._folders.reset()
         for path in reversed(self._times):
             # Later entries may have replaced some.
             with suppress(FileNotFoundError, BadLayer):
                 _set_time(self._directory, list(path), self._times[path])
 
-    def _write_directory(self, entry: tarfile.TarInfo, place: Place) -> None:
-        make_directory(place.parent, place.name)
-        with opened_directory(place.parent, place.name) as made:
-            _dress(entry, made)
-        self._folders.implied.discard(place.path)
+    def _write_directory(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
+        make_directory(location.parent, location.name)
+        with opened_directory(location.parent, location.name) as made:
+            _set_metadata(entry, made)
+        self._folders.implied.discard(location.path)
 
-    def _clear(self, place: Place) -> None:
-        if clear(place.parent, place.name):
-            self._folders.forget()
+    def _clear(self, location: EntryLocation) -> None:
+        if clear(location.parent, location.name):
+            self._folders.reset()
             if self._recorder is not None:
-                self._recorder.is_spoiled = True
+                self._recorder.is_stale = True
 
-    def _write_file(self, entry: tarfile.TarInfo, place: Place) -> None:
-        parent, name = place.parent, place.name
+    def _write_file(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
+        parent, name = location.parent, location.name
         if entry.isreg():
-            self._write_regular(entry, place)
+            self._write_regular(entry, location)
             return
         if entry.islnk():
             self._link(entry, parent, name)
@@ -143,17 +156,17 @@ class _Writer:
         _set_attributes(entry, f"/proc/self/fd/{parent}/{name}")
         os.utime(name, ns=_times(entry), dir_fd=parent, follow_symlinks=False)
 
-    def _write_regular(self, entry: tarfile.TarInfo, place: Place) -> None:
+    def _write_regular(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        file = os.open(place.name, flags, 0o600, dir_fd=place.parent)
+        file = os.open(location.name, flags, 0o600, dir_fd=location.parent)
         try:
             if self._recorder is not None:
-                _record(entry, place.path, self._recorder)
-            for piece in content_of(self._tar, entry):
+                _record(entry, location.path, self._recorder)
+            for chunk in content_of(self._tar, entry):
                 written = 0
-                while written < len(piece):
-                    written += os.write(file, piece[written:])
-            _dress(entry, file)
+                while written < len(chunk):
+                    written += os.write(file, chunk[written:])
+            _set_metadata(entry, file)
             os.utime(file, ns=_times(entry))
         finally:
             os.close(file)
@@ -163,13 +176,13 @@ class _Writer:
         if not target:
             raise BadLayer(f"{entry.name} is a hard link to nothing")
         try:
-            with parent_of(self._directory, [*self._place, *target], create=False) as (target_parent, target_name):
+            with parent_of(self._directory, [*self._prefix, *target], create=False) as (target_parent, target_name):
                 os.link(target_name, name, src_dir_fd=target_parent, dst_dir_fd=parent, follow_symlinks=False)
         except FileNotFoundError as error:
             raise BadLayer(f"{entry.name} is a hard link to {entry.linkname}, which is not in the layer") from error
 
 
-class _Layer(_Writer):
+class _LayerWriter(_Writer):
     """Writes an image layer: the last entry of a name wins, and whiteouts hide files of lower layers."""
 
     def take(self, entry: tarfile.TarInfo) -> None:
@@ -183,93 +196,93 @@ class _Layer(_Writer):
             self._times[tuple(parts)] = _nanoseconds(entry)
         if not parts:
             if entry.isdir():
-                _dress(entry, self._directory)
+                _set_metadata(entry, self._directory)
                 self._folders.implied.discard(())
             return
-        place = self._folders.place(parts)
-        if place.name == OPAQUE:
-            with opened_directory(place.parent, ".") as hiding:
+        location = self._folders.locate(parts)
+        if location.name == OPAQUE:
+            with opened_directory(location.parent, ".") as hiding:
                 set_opaque(hiding)
-        elif place.name.startswith(AUFS_OWN):
+        elif location.name.startswith(AUFS_METADATA):
             return
-        elif place.name.startswith(WHITEOUT):
-            self._white_out(place)
+        elif location.name.startswith(WHITEOUT):
+            self._white_out(location)
         elif entry.isdir():
-            if not is_directory(place.parent, place.name) and not is_whiteout(place.parent, place.name):
-                self._clear(place)
-                place = self._folders.place(parts)
-            self._write_directory(entry, place)
+            if not is_directory(location.parent, location.name) and not is_whiteout(location.parent, location.name):
+                self._clear(location)
+                location = self._folders.locate(parts)
+            self._write_directory(entry, location)
         else:
             try:
-                self._write_file(entry, place)
+                self._write_file(entry, location)
             except FileExistsError:
-                self._clear(place)
-                self._write_file(entry, self._folders.place(parts))
+                self._clear(location)
+                self._write_file(entry, self._folders.locate(parts))
 
     def finish(self) -> None:
         super().finish()
         # Metadata of the old AUFS storage driver. The files in it only served as hard link targets.
         for name in os.listdir(self._directory):
-            if name.startswith(AUFS_OWN):
-                self._clear(Place(self._directory, name, (name,)))
+            if name.startswith(AUFS_METADATA):
+                self._clear(EntryLocation(self._directory, name, (name,)))
 
-    def _white_out(self, place: Place) -> None:
+    def _white_out(self, location: EntryLocation) -> None:
         """Hide what lower layers have under a name; what this layer has there stays (OCI image-spec, layer.md)."""
-        name = place.name.removeprefix(WHITEOUT)
+        name = location.name.removeprefix(WHITEOUT)
         if name in ("", ".", ".."):
             raise BadLayer("a whiteout in the layer names nothing")
-        if is_directory(place.parent, name):
-            with opened_directory(place.parent, name) as hiding:
+        if is_directory(location.parent, name):
+            with opened_directory(location.parent, name) as hiding:
                 set_opaque(hiding)
-            self._folders.implied.discard((*place.path[:-1], name))
+            self._folders.implied.discard((*location.path[:-1], name))
             return
         with suppress(FileExistsError):
-            os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=place.parent)
+            os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=location.parent)
 
 
-class _Files(_Writer):
+class _FileWriter(_Writer):
     """Writes files into a container, which may be running and changing them concurrently."""
 
     def __init__(
-        self, tar: tarfile.TarFile, directory: int, folders: Folders, place: list[str], copying: Copying
+        self, tar: tarfile.TarFile, directory: int, folders: DirectoryCursor, prefix: list[str], copying: CopyOptions
     ) -> None:
-        super().__init__(tar, directory, folders, place, None)
+        super().__init__(tar, directory, folders, prefix, None)
         self._copying = copying
 
     def take(self, entry: tarfile.TarInfo) -> None:
         named = parts_of(entry.name)
         if not named:
             return  # the destination itself is left unchanged
-        parts = [*self._place, *named]
+        parts = [*self._prefix, *named]
         if entry.isdir():
             self._times[tuple(parts)] = _nanoseconds(entry)
-        self._folders.forget()
-        place = self._folders.place(parts)
+        self._folders.reset()
+        location = self._folders.locate(parts)
         if self._copying.owner is not None:
             entry.uid, entry.gid = self._copying.owner
-        if self._copying.replaces_kinds and entry.isdir() != is_directory(place.parent, place.name):
-            clear(place.parent, place.name)
+        if self._copying.replaces_kinds and entry.isdir() != is_directory(location.parent, location.name):
+            clear(location.parent, location.name)
         if entry.isdir():
-            if exists(place.parent, place.name) and not is_directory(place.parent, place.name):
-                raise BadLayer(f'cannot overwrite non-directory "{place.name}" with a directory')
-            self._write_directory(entry, place)
+            if exists(location.parent, location.name) and not is_directory(location.parent, location.name):
+                raise BadLayer(f'cannot overwrite non-directory "{location.name}" with a directory')
+            self._write_directory(entry, location)
             return
-        if is_directory(place.parent, place.name):
-            raise BadLayer(f'cannot overwrite directory "{place.name}" with a non-directory')
-        clear(place.parent, place.name)
-        self._write_file(entry, place)
+        if is_directory(location.parent, location.name):
+            raise BadLayer(f'cannot overwrite directory "{location.name}" with a non-directory')
+        clear(location.parent, location.name)
+        self._write_file(entry, location)
 
 
-def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: Recorder) -> None:
+def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: RecipeWriter) -> None:
     """Record where a file's content is in the archive. A sparse file has only its data extents there."""
     start = entry.offset_data
-    stretches = cast("Sequence[tuple[int, int]] | None", entry.sparse)
-    for offset, size in stretches or ((0, entry.size),):
-        recorder.stretch(start, size, path, offset)
+    extents = cast("Sequence[tuple[int, int]] | None", entry.sparse)
+    for offset, size in extents or ((0, entry.size),):
+        recorder.extent(start, size, path, offset)
         start += size
 
 
-def _dress(entry: tarfile.TarInfo, descriptor: int) -> None:
+def _set_metadata(entry: tarfile.TarInfo, descriptor: int) -> None:
     """Set a file's owner, mode and extended attributes, in this order: each would undo part of the next."""
     os.fchown(descriptor, entry.uid, entry.gid)
     os.fchmod(descriptor, entry.mode & 0o7777)
@@ -300,14 +313,14 @@ def _nanoseconds(entry: tarfile.TarInfo) -> int:
 
 
 def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
-    moment = _nanoseconds(entry)
-    return moment, moment
+    mtime_ns = _nanoseconds(entry)
+    return mtime_ns, mtime_ns
 
 
-def _set_time(directory: int, parts: list[str], moment: int) -> None:
+def _set_time(directory: int, parts: list[str], mtime_ns: int) -> None:
     if not parts:
-        os.utime(directory, ns=(moment, moment))
+        os.utime(directory, ns=(mtime_ns, mtime_ns))
         return
     with parent_of(directory, parts, create=False) as (parent, name):
         if is_directory(parent, name):
-            os.utime(name, ns=(moment, moment), dir_fd=parent, follow_symlinks=False)
+            os.utime(name, ns=(mtime_ns, mtime_ns), dir_fd=parent, follow_symlinks=False)

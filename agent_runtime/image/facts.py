@@ -14,7 +14,7 @@ log = get_logger(__name__)
 
 
 @dataclass(frozen=True)
-class Facts:
+class ImageInfo:
     """Immutable metadata of an image. A node that is never pruned has a few thousand, so it is read once and cached;
     later disk corruption then does not affect it.
     """
@@ -29,12 +29,12 @@ class Facts:
     exposed_ports: tuple[str, ...]
 
     @property
-    def is_packed(self) -> bool:
+    def is_compressed(self) -> bool:
         """Whether its layers came compressed, as registries keep them."""
         return self.blobs != self.diff_ids
 
 
-def read_facts(digest: str, manifest: Manifest, config: Mapping[str, Any]) -> Facts:
+def read_image_info(digest: str, manifest: Manifest, config: Mapping[str, Any]) -> ImageInfo:
     platform = types_pb2.Platform(architecture=str(config.get("architecture", "")), os=str(config.get("os", "")))
     listed = pb.Image(
         id=manifest.config.digest,
@@ -50,7 +50,7 @@ def read_facts(digest: str, manifest: Manifest, config: Mapping[str, Any]) -> Fa
     blobs = tuple(layer.digest for layer in manifest.layers)
     labels = {key: str(value or "") for key, value in (config["config"].get("Labels") or {}).items()}
     exposed = tuple(config["config"].get("ExposedPorts") or ())
-    return Facts(listed, tuple(chain_ids(stack)), tuple(stack), blobs, labels, exposed)
+    return ImageInfo(listed, tuple(chain_ids(stack)), tuple(stack), blobs, labels, exposed)
 
 
 def _created(config: Mapping[str, Any]) -> float:
@@ -68,18 +68,18 @@ def _exposed_tcp_ports(config: Mapping[str, Any]) -> list[int]:
 
 def _healthcheck(config: Mapping[str, Any]) -> types_pb2.HealthConfig | None:
     """Return the image's HEALTHCHECK, as Docker builds it into the config: times in nanoseconds."""
-    found = config["config"].get("Healthcheck")
-    if not isinstance(found, Mapping) or not isinstance(found.get("Test"), list):
+    healthcheck = config["config"].get("Healthcheck")
+    if not isinstance(healthcheck, Mapping) or not isinstance(healthcheck.get("Test"), list):
         return None
     try:
         return types_pb2.HealthConfig(
-            test=[str(word) for word in found["Test"]],
-            interval_seconds=(found.get("Interval") or 0) / 1e9,
-            timeout_seconds=(found.get("Timeout") or 0) / 1e9,
-            retries=found.get("Retries") or 0,
-            start_period_seconds=(found.get("StartPeriod") or 0) / 1e9,
-            start_interval_seconds=(found.get("StartInterval") or 0) / 1e9,
+            test=[str(word) for word in healthcheck["Test"]],
+            interval_seconds=(healthcheck.get("Interval") or 0) / 1e9,
+            timeout_seconds=(healthcheck.get("Timeout") or 0) / 1e9,
+            retries=healthcheck.get("Retries") or 0,
+            start_period_seconds=(healthcheck.get("StartPeriod") or 0) / 1e9,
+            start_interval_seconds=(healthcheck.get("StartInterval") or 0) / 1e9,
         )
     except (TypeError, ValueError):
-        log.warning("ignoring an image's malformed health check", healthcheck=str(found)[:200])
+        log.warning("ignoring an image's malformed health check", healthcheck=str(healthcheck)[:200])
         return None

@@ -17,7 +17,7 @@ Stack = tuple[str, ...]
 """Layers by their diff ids, the lowest first."""
 
 
-class Held(msgspec.Struct, frozen=True):
+class CachedStep(msgspec.Struct, frozen=True):
     """A cached build step. Its result is the last layer of `stack`."""
 
     stack: Stack
@@ -25,27 +25,27 @@ class Held(msgspec.Struct, frozen=True):
     created_at: float
 
 
-class Holds:
+class LayerHolds:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.passing: dict[object, set[Stack]] = {}
+        self.active: dict[object, set[Stack]] = {}
         """Stacks held by running operations, keyed by holder."""
 
-    def use(self, key: str) -> Held | None:
+    def use(self, key: str) -> CachedStep | None:
         """Return a step, and note that it was used."""
-        held = self._read(key)
-        if held is not None:
+        step = self._read(key)
+        if step is not None:
             with suppress(FileNotFoundError):
                 os.utime(self._directory / key)
-        return held
+        return step
 
-    def _read(self, key: str) -> Held | None:
+    def _read(self, key: str) -> CachedStep | None:
         try:
-            return msgspec.json.decode((self._directory / key).read_bytes(), type=Held)
+            return msgspec.json.decode((self._directory / key).read_bytes(), type=CachedStep)
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
-    def write(self, key: str, held: Held) -> None:
+    def write(self, key: str, held: CachedStep) -> None:
         """Raises ResourceExhausted."""
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
@@ -56,7 +56,7 @@ class Holds:
     def remove(self, key: str) -> None:
         (self._directory / key).unlink(missing_ok=True)
 
-    def all(self) -> Iterator[tuple[str, Held | None, float]]:
+    def all(self) -> Iterator[tuple[str, CachedStep | None, float]]:
         """Yield each step's key, its record (None if torn) and the time of its last use. Blocks."""
         for path in self._directory.glob("*"):
             with suppress(FileNotFoundError):

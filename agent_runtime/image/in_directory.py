@@ -69,10 +69,10 @@ def exists(parent: int, name: str) -> bool:
 def is_whiteout(parent: int, name: str) -> bool:
     """Return whether the file is an overlayfs whiteout."""
     try:
-        found = os.stat(name, dir_fd=parent, follow_symlinks=False)
+        status = os.stat(name, dir_fd=parent, follow_symlinks=False)
     except FileNotFoundError:
         return False
-    return stat.S_ISCHR(found.st_mode) and found.st_rdev == 0
+    return stat.S_ISCHR(status.st_mode) and status.st_rdev == 0
 
 
 def set_opaque(directory: int) -> None:

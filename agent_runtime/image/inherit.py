@@ -21,7 +21,7 @@ _OPAQUE = "trusted.overlay.opaque"
 Path = tuple[str, ...]
 
 
-class _Looks(NamedTuple):
+class _Metadata(NamedTuple):
     owner: int
     group: int
     mode: int
@@ -41,13 +41,13 @@ def inherit(layer: int, implied: Collection[Path], below: Sequence[str]) -> bool
             opened.callback(os.close, layers[-1])
         stack = _Stack(layer, layers)
         for path in sorted(implied):
-            changed |= _dress(layer, path, stack)
+            changed |= _inherit_one(layer, path, stack)
     return changed
 
 
-def _dress(layer: int, path: Path, stack: "_Stack") -> bool:
-    seen = stack.having(path)
-    if not seen:
+def _inherit_one(layer: int, path: Path, stack: "_Stack") -> bool:
+    visible = stack.visible_in(path)
+    if not visible:
         return False
     try:
         ours = _open(layer, path)
@@ -56,18 +56,18 @@ def _dress(layer: int, path: Path, stack: "_Stack") -> bool:
             raise
         return False  # a later entry has replaced it
     try:
-        theirs = _open(seen[0], path)
+        theirs = _open(visible[0], path)
         try:
-            wanted, moment = _looks(theirs), os.fstat(theirs).st_mtime_ns
+            wanted, mtime_ns = _read_metadata(theirs), os.fstat(theirs).st_mtime_ns
         finally:
             os.close(theirs)
-        differs = _looks(ours) != wanted
+        differs = _read_metadata(ours) != wanted
         if differs:
             os.fchown(ours, wanted.owner, wanted.group)
             os.fchmod(ours, wanted.mode)
             for name, value in wanted.attributes.items():
                 os.setxattr(ours, name, value)
-        os.utime(ours, ns=(moment, moment))
+        os.utime(ours, ns=(mtime_ns, mtime_ns))
         return differs
     finally:
         os.close(ours)
@@ -80,20 +80,20 @@ class _Stack:
         """`layers` are those below `layer`, the uppermost first."""
         self._layer = layer
         self._layers = layers
-        self._having: dict[Path, Sequence[int]] = {}
+        self._visible_in: dict[Path, Sequence[int]] = {}
 
-    def having(self, path: Path) -> Sequence[int]:
-        if path not in self._having:
-            self._having[path] = self._find(path)
-        return self._having[path]
+    def visible_in(self, path: Path) -> Sequence[int]:
+        if path not in self._visible_in:
+            self._visible_in[path] = self._find(path)
+        return self._visible_in[path]
 
     def _find(self, path: Path) -> Sequence[int]:
         if not path:
             return self._layers
-        candidates = self.having(path[:-1])
+        candidates = self.visible_in(path[:-1])
         if not candidates or _is_opaque(self._layer, path[:-1]):
             return ()
-        found = []
+        visible = []
         for layer in candidates:
             try:
                 directory = _open(layer, path)
@@ -104,12 +104,12 @@ class _Stack:
                     raise
                 break  # a whiteout, a link or a file: what lies below it is hidden
             try:
-                found.append(layer)
+                visible.append(layer)
                 if _OPAQUE in os.listxattr(directory):
                     break
             finally:
                 os.close(directory)
-        return found
+        return visible
 
 
 _NO_DIRECTORY = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -129,11 +129,11 @@ def _open(layer: int, path: Path) -> int:
     return openat2(layer, "/".join(path) or ".", _DIRECTORY, resolve=_BENEATH)
 
 
-def _looks(directory: int) -> _Looks:
-    found = os.fstat(directory)
+def _read_metadata(directory: int) -> _Metadata:
+    status = os.fstat(directory)
     attributes = {
         name: os.getxattr(directory, name)
         for name in os.listxattr(directory)
         if not name.startswith("trusted.overlay.")
     }
-    return _Looks(found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode), attributes)
+    return _Metadata(status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), attributes)

@@ -18,12 +18,12 @@ import zstandard
 
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.content import WrongDigest, disk_error, sync_directory
-from pyswarm.agent_runtime.image.entries import Watched
+from pyswarm.agent_runtime.image.entries import TeeReader
 from pyswarm.agent_runtime.image.extract import extract
 from pyswarm.agent_runtime.image.inherit import inherit
 from pyswarm.agent_runtime.image.manifest import check_digest
 from pyswarm.agent_runtime.image.recipe import RecipeStore, damaged
-from pyswarm.agent_runtime.image.recording import Recorder, record_anew
+from pyswarm.agent_runtime.image.recording import RecipeWriter, rebuild_recipe
 from pyswarm.agent_runtime.kernel.syscalls import syncfs
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 
@@ -38,7 +38,7 @@ class LayerStore:
         self.recipes = RecipeStore(directory.with_name("recipes"))
         # Left by interrupted pulls and removals.
         for path in directory.glob(".new-*"):
-            erase_half(path)
+            remove_partial(path)
 
     def path(self, chain_id: str) -> Path:
         return self._directory / check_digest(chain_id).removeprefix("sha256:")
@@ -46,9 +46,9 @@ class LayerStore:
     def has(self, chain_id: str) -> bool:
         return self.path(chain_id).is_dir()
 
-    def begin(self) -> "HalfLayer":
+    def begin(self) -> "StagedLayer":
         """Return a new staged layer. Call `extract`, then `commit`, and always `erase`."""
-        return HalfLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
+        return StagedLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
 
     def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
         """Unpack a layer's archive above the layers `below`, the lowest first. Blocks: call it in a thread.
@@ -57,12 +57,12 @@ class LayerStore:
         """
         if self.has(chain_id) and self.recipes.has(diff_id):
             return
-        half = self.begin()
+        staged = self.begin()
         try:
-            half.extract(blob, diff_id)
-            half.settle(diff_id, chain_id, below)
+            staged.extract(blob, diff_id)
+            staged.settle(diff_id, chain_id, below)
         finally:
-            half.erase()
+            staged.erase()
 
     def size(self, chain_id: str, diff_id: str) -> int:
         """Return the total size of a layer's files. Blocks: without a recipe it stats every file."""
@@ -81,64 +81,64 @@ class LayerStore:
         the last chunk, if data on disk is corrupt.
         """
         digest = hashlib.sha256()
-        for piece in self.recipes.archive(diff_id, self.path(chain_id)):
-            digest.update(piece)
-            yield piece
+        for chunk in self.recipes.archive(diff_id, self.path(chain_id)):
+            digest.update(chunk)
+            yield chunk
         if "sha256:" + digest.hexdigest() != diff_id:
             raise damaged(diff_id, "its files have changed")
 
     def remove(self, chain_id: str) -> None:
         """Delete a layer. Blocks: call it in a thread."""
-        aside = self._directory / f".new-{os.urandom(8).hex()}"
+        staging = self._directory / f".new-{os.urandom(8).hex()}"
         try:
             # Rename first: if the daemon is killed while deleting, a partial layer must not keep a valid name.
-            self.path(chain_id).rename(aside)
+            self.path(chain_id).rename(staging)
         except FileNotFoundError:
             return
         sync_directory(self._directory)
-        erase_half(aside)
+        remove_partial(staging)
 
     def chain_ids(self) -> set[str]:
         return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
 
 
-class HalfLayer:
+class StagedLayer:
     """A layer in a temporary directory. Its methods block: call them in threads.
 
     The layers of a stack are extracted concurrently and committed in order: see `inherit.py`.
     """
 
-    def __init__(self, store: LayerStore, aside: Path) -> None:
+    def __init__(self, store: LayerStore, staging: Path) -> None:
         self._store = store
-        self._aside = aside
+        self._staging = staging
         self._recipe = store.recipes.new()
         self._implied: Collection[tuple[str, ...]] = ()
 
     @property
     def directory(self) -> Path:
         """The directory for its files, which does not exist yet."""
-        return self._aside
+        return self._staging
 
-    def pack(self, pieces: Callable[[int], Iterable[tuple[bytes, str, int]]]) -> str:
+    def pack(self, chunks: Callable[[int], Iterable[tuple[bytes, str, int]]]) -> str:
         """Use instead of `extract` when the files are already in `directory`, and return the diff id.
 
         `chunks` yields their archive, as `pack_layer.packed` does. Call `sync` afterwards. Raises OSError.
         """
         digest, at = hashlib.sha256(), 0
-        with _opened(self._aside) as descriptor, self._recipe.open("wb") as out:
-            recorder = Recorder(out)
-            for data, file, size in pieces(descriptor):
+        with _opened(self._staging) as descriptor, self._recipe.open("wb") as out:
+            recorder = RecipeWriter(out)
+            for data, file, size in chunks(descriptor):
                 digest.update(data)
                 at += len(data)
                 recorder.feed(data)
-                recorder.stretch(at, size, (file,))
+                recorder.extent(at, size, (file,))
                 recorder.plain(at)
             recorder.finish()
         return "sha256:" + digest.hexdigest()
 
     def sync(self) -> None:
         """Raises OSError."""
-        with _opened(self._aside) as descriptor:
+        with _opened(self._staging) as descriptor:
             syncfs(descriptor)
 
     def extract(self, blob: Path, diff_id: str, *, checks_first: bool = False) -> None:
@@ -150,19 +150,19 @@ class HalfLayer:
         try:
             if checks_first:
                 _check(diff_id_of(blob), diff_id)
-            self._aside.mkdir()
-            self._aside.chmod(0o755)  # the container's root directory must not depend on the daemon's umask
-            with _opened(self._aside) as descriptor:
+            self._staging.mkdir()
+            self._staging.chmod(0o755)  # the container's root directory must not depend on the daemon's umask
+            with _opened(self._staging) as descriptor:
                 with blob.open("rb") as file, self._recipe.open("wb") as out:
-                    recorder = Recorder(out)
+                    recorder = RecipeWriter(out)
                     self._implied = _extract(file, descriptor, recorder, "" if checks_first else diff_id)
-                if recorder.is_spoiled:
+                if recorder.is_stale:
                     with blob.open("rb") as file, decompressed(file) as source, self._recipe.open("wb") as out:
-                        record_anew(source, descriptor, out)
+                        rebuild_recipe(source, descriptor, out)
                 # A layer under its final name is assumed complete, also after a power failure.
                 syncfs(descriptor)
         except OSError as error:
-            raise disk_error(error, "a layer", self._aside.parent) from error
+            raise disk_error(error, "a layer", self._staging.parent) from error
 
     def settle(self, diff_id: str, chain_id: str, below: Sequence[str]) -> None:
         """Rename the layer into place. The layers `below`, lowest first, must be committed. Raises ResourceExhausted.
@@ -172,27 +172,27 @@ class HalfLayer:
         """
         is_there = self._store.has(chain_id)
         try:
-            with _opened(self._store.path(chain_id) if is_there else self._aside) as descriptor:
+            with _opened(self._store.path(chain_id) if is_there else self._staging) as descriptor:
                 if inherit(descriptor, self._implied, [str(self._store.path(each)) for each in below]):
                     syncfs(descriptor)
             self._recipe.rename(self._store.recipes.path(diff_id))
             if not is_there:
-                self._name(chain_id)
+                self._rename_into_place(chain_id)
         except OSError as error:
-            raise disk_error(error, "a layer", self._aside.parent) from error
+            raise disk_error(error, "a layer", self._staging.parent) from error
 
-    def settle_twin(self, chains: Sequence[str]) -> None:
+    def commit_linked_copy(self, chains: Sequence[str]) -> None:
         """Commit `directory` under the last of `chains`. It holds the files of a stored layer that has a recipe and an
         entry for every directory but the root. Raises OSError.
         """
-        with _opened(self._aside) as descriptor:
+        with _opened(self._staging) as descriptor:
             inherit(descriptor, [()], [str(self._store.path(each)) for each in chains[:-1]])
             syncfs(descriptor)
-        self._name(chains[-1])
+        self._rename_into_place(chains[-1])
 
-    def _name(self, chain_id: str) -> None:
+    def _rename_into_place(self, chain_id: str) -> None:
         try:
-            self._aside.rename(self._store.path(chain_id))
+            self._staging.rename(self._store.path(chain_id))
         except OSError as error:
             # A load that runs concurrently with a pull may have stored it first.
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
@@ -201,7 +201,7 @@ class HalfLayer:
     def erase(self) -> None:
         """Remove whatever was not committed."""
         self._recipe.unlink(missing_ok=True)
-        erase_half(self._aside)
+        remove_partial(self._staging)
 
 
 @contextmanager
@@ -213,26 +213,26 @@ def _opened(directory: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def erase_half(half: Path) -> None:
+def remove_partial(path: Path) -> None:
     """Remove a temporary directory if it exists. On failure, the next daemon tries again."""
     with suppress(OSError):
-        remove_tree(str(half))
+        remove_tree(str(path))
 
 
 def diff_id_of(archive: Path) -> str:
     """Return the digest of what is inside an archive, compressed or not. Blocks. Raises BadLayer, OSError."""
     digest = hashlib.sha256()
     with archive.open("rb") as file, decompressed(file) as source:
-        Watched(source, digest.update).drain()
+        TeeReader(source, digest.update).drain()
     return f"sha256:{digest.hexdigest()}"
 
 
-def _check(found: str, diff_id: str) -> None:
-    if found != diff_id:
-        raise WrongDigest(f"a layer unpacks to {found} instead of {diff_id}")
+def _check(actual: str, diff_id: str) -> None:
+    if actual != diff_id:
+        raise WrongDigest(f"a layer unpacks to {actual} instead of {diff_id}")
 
 
-def _extract(file: IO[bytes], directory: int, recorder: Recorder, diff_id: str) -> Collection[tuple[str, ...]]:
+def _extract(file: IO[bytes], directory: int, recorder: RecipeWriter, diff_id: str) -> Collection[tuple[str, ...]]:
     """Extract an archive, compressed or not, and check it if a `diff_id` is given; return what `extract` returns."""
     digest = hashlib.sha256()
 
@@ -241,9 +241,9 @@ def _extract(file: IO[bytes], directory: int, recorder: Recorder, diff_id: str) 
         recorder.feed(data)
 
     with decompressed(file) as source:
-        watched = Watched(source, show if diff_id else recorder.feed)
-        implied = extract(watched, directory, recorder=recorder)
-        watched.drain()
+        reader = TeeReader(source, show if diff_id else recorder.feed)
+        implied = extract(reader, directory, recorder=recorder)
+        reader.drain()
     recorder.finish()
     if diff_id:
         _check("sha256:" + digest.hexdigest(), diff_id)
@@ -260,7 +260,7 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
     file.seek(0)
     try:
         if head.startswith(_GZIP):
-            yield io.BufferedReader(_Inflated(file), _CHUNK)
+            yield io.BufferedReader(_GzipReader(file), _CHUNK)
         elif head.startswith(_ZSTD):
             yield zstandard.ZstdDecompressor().stream_reader(file, read_across_frames=True)
         elif head.startswith(_BZIP2):
@@ -280,7 +280,7 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
         raise BadLayer(f"the archive's compression is broken: {error}") from error
 
 
-class _Inflated(io.RawIOBase):
+class _GzipReader(io.RawIOBase):
     """The content of a gzip file of any number of members. ISA-L takes half of zlib's time."""
 
     def __init__(self, file: IO[bytes]) -> None:

@@ -31,7 +31,7 @@ class Candidate(Struct, frozen=True):
     refusal: str = ""
 
 
-class Fullness(Struct, frozen=True):
+class DiskUsage(Struct, frozen=True):
     """Usage of a file system, as `df` counts it: blocks reserved for root are neither used nor free."""
 
     used_bytes: int
@@ -42,14 +42,14 @@ class Fullness(Struct, frozen=True):
         return max(0, self.used_bytes - (self.used_bytes + self.free_bytes) * percent // 100)
 
 
-class Turn(Struct, frozen=True):
+class Eviction(Struct, frozen=True):
     """`frees` is the number of bytes freed by removing the image, once those before it are removed."""
 
     image: Candidate
     frees: int
 
 
-def why_it_stays(image: Candidate, *, now: float) -> str:
+def retention_reason(image: Candidate, *, now: float) -> str:
     """Return why an image must stay, or "" if it may be removed."""
     if image.needed_by:
         return f"needed by {image.needed_by}"
@@ -63,37 +63,37 @@ def why_it_stays(image: Candidate, *, now: float) -> str:
     return "used within the last hour" if now - image.used_at < UNUSED_SECONDS else ""
 
 
-def in_turn(images: Sequence[Candidate], layer_bytes: Mapping[str, int], *, now: float) -> list[Turn]:
+def eviction_order(images: Sequence[Candidate], layer_bytes: Mapping[str, int], *, now: float) -> list[Eviction]:
     """Return the removable images, least recently used first.
 
     An image whose layers all belong to images that stay is left out, since removing it would free nothing.
     """
-    may_go, held = [], set[str]()
+    removable, held = [], set[str]()
     for image in images:
-        if why_it_stays(image, now=now):
+        if retention_reason(image, now=now):
             held.update(image.chains)
         else:
-            may_go.append(image)
-    users = Counter(chain for image in may_go for chain in image.chains)
-    turns = []
-    for image in sorted(may_go, key=lambda each: (each.used_at, each.id)):
-        if own := [chain for chain in image.chains if chain not in held]:
-            users.subtract(own)
-            turns.append(Turn(image, sum(layer_bytes.get(chain, 0) for chain in own if not users[chain])))
-    return turns
+            removable.append(image)
+    users = Counter(chain for image in removable for chain in image.chains)
+    evictions = []
+    for image in sorted(removable, key=lambda each: (each.used_at, each.id)):
+        if unheld := [chain for chain in image.chains if chain not in held]:
+            users.subtract(unheld)
+            evictions.append(Eviction(image, sum(layer_bytes.get(chain, 0) for chain in unheld if not users[chain])))
+    return evictions
 
 
-def bytes_to_free(disk: Fullness, mark_percent: int) -> int:
+def bytes_to_free(disk: DiskUsage, mark_percent: int) -> int:
     """Return how many bytes must be freed. A mark of 0 disables collection."""
     return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
 
 
-def leaving(turns: Sequence[Turn], wanted_bytes: int) -> list[Turn]:
+def select_evictions(evictions: Sequence[Eviction], wanted_bytes: int) -> list[Eviction]:
     """Return the shortest prefix that frees `wanted_bytes`, or all evictions if they do not suffice."""
-    going = []
-    for turn in turns:
+    selected = []
+    for eviction in evictions:
         if wanted_bytes <= 0:
             break
-        going.append(turn)
-        wanted_bytes -= turn.frees
-    return going
+        selected.append(eviction)
+        wanted_bytes -= eviction.frees
+    return selected

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import msgspec
 
-from pyswarm.agent_runtime.image.credential_helper import ask_helper
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.image.credential_helper import get_credentials
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import login_key
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.log import get_logger
@@ -33,10 +33,10 @@ class Login(msgspec.Struct, frozen=True):
         return "<Login>"  # credentials must never be logged
 
 
-NOBODY = Login()
+ANONYMOUS = Login()
 
 
-class _Kept(msgspec.Struct, frozen=True, rename="lower"):
+class _AuthEntry(msgspec.Struct, frozen=True, rename="lower"):
     auth: str = ""
     username: str = ""
     password: str = ""
@@ -44,8 +44,8 @@ class _Kept(msgspec.Struct, frozen=True, rename="lower"):
     registry_token: str = msgspec.field(default="", name="registrytoken")
 
 
-class _Logins(msgspec.Struct, frozen=True, rename="camel"):
-    auths: dict[str, _Kept] | None = None
+class _DockerConfig(msgspec.Struct, frozen=True, rename="camel"):
+    auths: dict[str, _AuthEntry] | None = None
     cred_helpers: dict[str, str] | None = None
     creds_store: str | None = None
 
@@ -53,7 +53,7 @@ class _Logins(msgspec.Struct, frozen=True, rename="camel"):
 def callers_login(given: pb.RegistryLogin | None) -> Login:
     """Return the login that a caller supplied, or ANONYMOUS. Raises InvalidArgument."""
     if given is None:
-        return NOBODY
+        return ANONYMOUS
     if not all(text.isascii() and text.isprintable() for text in (given.password, given.registry_token)):
         raise InvalidArgument("the login has characters that no registry can be shown", remedy="Log in again.")
     return Login(given.password, given.identity_token, given.registry_token)
@@ -65,11 +65,11 @@ async def login_at(registry: str, file: Path | None) -> Login:
     The file is read on every call, so that a new login applies to the next pull. Raises FailedPrecondition.
     """
     if file is None:
-        return NOBODY
+        return ANONYMOUS
     try:
-        logins = msgspec.json.decode(file.read_bytes(), type=_Logins)
+        logins = msgspec.json.decode(file.read_bytes(), type=_DockerConfig)
     except FileNotFoundError:
-        return NOBODY
+        return ANONYMOUS
     except (OSError, msgspec.DecodeError) as error:
         raise FailedPrecondition(
             f"cannot read the logins at registries in {file}: {error}", remedy="Correct or remove the file."
@@ -77,13 +77,13 @@ async def login_at(registry: str, file: Path | None) -> Login:
     key = login_key(registry)
     helper = (logins.cred_helpers or {}).get(registry)
     if helper is None:
-        kept = _kept(logins.auths or {}, key)
-        if kept != NOBODY:
-            return kept
+        stored = _stored_login(logins.auths or {}, key)
+        if stored != ANONYMOUS:
+            return stored
     if not (helper or logins.creds_store):
-        return NOBODY
+        return ANONYMOUS
     try:
-        name, secret = await to_its_end(lambda: ask_helper(helper or logins.creds_store or "", key))
+        name, secret = await run_to_completion(lambda: get_credentials(helper or logins.creds_store or "", key))
     except NotFound as error:
         if helper:
             raise
@@ -91,16 +91,16 @@ async def login_at(registry: str, file: Path | None) -> Login:
         log.warning(
             "credential store is unavailable; continuing without a login", registry=registry, reason=error.message
         )
-        return NOBODY
+        return ANONYMOUS
     if not secret:
-        return NOBODY
+        return ANONYMOUS
     return Login(identity_token=secret) if name == _TOKEN_NAME else Login(password=_encoded(name, secret))
 
 
-def _kept(auths: dict[str, _Kept], key: str) -> Login:
-    found = auths.get(key) or next((kept for name, kept in auths.items() if _host(name) == key), _Kept())
-    password = found.auth or (_encoded(found.username, found.password) if found.username else "")
-    return Login(password, found.identity_token, found.registry_token)
+def _stored_login(auths: dict[str, _AuthEntry], key: str) -> Login:
+    entry = auths.get(key) or next((candidate for name, candidate in auths.items() if _host(name) == key), _AuthEntry())
+    password = entry.auth or (_encoded(entry.username, entry.password) if entry.username else "")
+    return Login(password, entry.identity_token, entry.registry_token)
 
 
 def _host(name: str) -> str:

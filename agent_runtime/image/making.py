@@ -13,11 +13,11 @@ import msgspec
 
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
-from pyswarm.agent_runtime.image.holds import Holds, Stack
+from pyswarm.agent_runtime.image.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.layers import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, chain_ids, digest_of, read_manifest
 from pyswarm.agent_runtime.image.saving import LAYER_TYPE, manifest_of
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidReference
 
@@ -36,51 +36,51 @@ def image_name(text: str) -> str:
 
 
 @dataclass(frozen=True)
-class Making:
+class ImageWriter:
     """`gc_paused` waits for a running garbage collection and blocks new ones; `collect` runs one."""
 
     content: ContentStore
     layers: LayerStore
-    known: Catalogue
-    holds: Holds
-    uncollected: Callable[[], AbstractAsyncContextManager[None]]
+    catalogue: Catalogue
+    holds: LayerHolds
+    gc_paused: Callable[[], AbstractAsyncContextManager[None]]
     collect: Callable[[], Awaitable[None]]
-    lent: dict[str, LocalImage] = field(default_factory=dict)
+    temporary_images: dict[str, LocalImage] = field(default_factory=dict)
 
     @asynccontextmanager
-    async def holding(self) -> AsyncIterator[Hold]:
+    async def hold_layers(self) -> AsyncIterator[Hold]:
         stacks: set[Stack] = set()
 
         async def hold(stack: Stack) -> bool:
-            async with self.uncollected():
+            async with self.gc_paused():
                 stacks.add(stack)
             return all(map(self.layers.has, chain_ids(stack)))
 
-        self.holds.passing[hold] = stacks
+        self.holds.active[hold] = stacks
         try:
             yield hold
         finally:
-            del self.holds.passing[hold]
+            del self.holds.active[hold]
 
     def directories(self, stack: Stack) -> list[str]:
         """Return the directories of unpacked layers, lowest first, or one empty directory for an empty stack."""
-        return [str(self.layers.path(chain)) for chain in chain_ids(stack)] or [str(self.known.nothing)]
+        return [str(self.layers.path(chain)) for chain in chain_ids(stack)] or [str(self.catalogue.empty_layer)]
 
     @contextmanager
-    def lending(self, name: str, stack: Stack) -> Iterator[None]:
+    def temporary_image(self, name: str, stack: Stack) -> Iterator[None]:
         """Expose held layers under a name, as an image without a config, so that containers can be created
         from them.
         """
-        layers = tuple(map(self.layers.path, chain_ids(stack))) or (self.known.nothing,)
-        self.lent[name] = LocalImage(name, name, (), {"config": {}}, layers)
+        layers = tuple(map(self.layers.path, chain_ids(stack))) or (self.catalogue.empty_layer,)
+        self.temporary_images[name] = LocalImage(name, name, (), {"config": {}}, layers)
         try:
             yield
         finally:
-            del self.lent[name]
+            del self.temporary_images[name]
 
     def blobs_of(self, image: LocalImage) -> dict[str, Descriptor]:
         """Return the registry blobs of an image's layers, by diff id. A push of an image based on it may skip them."""
-        manifest = read_manifest(self.known.manifest_of(image.digest), image.digest)
+        manifest = read_manifest(self.catalogue.manifest_of(image.digest), image.digest)
         return dict(zip(image.config["rootfs"]["diff_ids"], manifest.layers, strict=True))
 
     async def add(self, config: Mapping[str, Any], names: Sequence[str], blobs: Mapping[str, Descriptor]) -> LocalImage:
@@ -88,17 +88,17 @@ class Making:
         data = msgspec.json.encode(config, order="sorted")
 
         def keep(document: bytes, digest: str) -> str:
-            return digest if self.content.is_whole(digest) else self.content.put(document)
+            return digest if self.content.is_intact(digest) else self.content.put(document)
 
         def write() -> str:
             layers = [self._blob(diff_id, blobs.get(diff_id)) for diff_id in config["rootfs"]["diff_ids"]]
             manifest = manifest_of(keep(data, digest_of(data)), len(data), layers)
             return keep(manifest, digest_of(manifest))
 
-        async with self.uncollected():
-            digest = await to_its_end(write)
-            self.known.references.point(names, digest)
-            return self.known.image(digest)
+        async with self.gc_paused():
+            digest = await run_to_completion(write)
+            self.catalogue.references.point(names, digest)
+            return self.catalogue.image(digest)
 
     def _blob(self, diff_id: str, known: Descriptor | None) -> tuple[str, int, str]:
         if known is None:

@@ -11,33 +11,33 @@ from threading import Thread
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-PATIENCE_SECONDS = 12.0
+TIMEOUT_SECONDS = 12.0
 """The C library retries each DNS server after 5 s, so one lost packet must not cause a timeout."""
-AT_ONCE = 64
+MAX_LOOKUPS = 64
 
 _Addresses = list[tuple[int, str]]
 
 
-class Names(AbstractResolver):
+class ThreadPerNameResolver(AbstractResolver):
     """One per daemon. Concurrent callers for the same name share one lookup."""
 
     def __init__(self) -> None:
-        self._asked: dict[str, asyncio.Future[_Addresses]] = {}
+        self._pending: dict[str, asyncio.Future[_Addresses]] = {}
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
         """Raises OSError that names the host, also when no answer comes in time."""
-        answer = self._asked.get(host)
-        if answer is None:
-            if len(self._asked) >= AT_ONCE:
-                raise socket.gaierror(socket.EAI_AGAIN, f"too many pending DNS lookups ({AT_ONCE})")
-            answer = self._asked[host] = asyncio.get_running_loop().create_future()
-            Thread(target=_look_up, args=(host, answer), name="registry-name", daemon=True).start()
-            answer.add_done_callback(lambda _: self._asked.pop(host))
+        lookup = self._pending.get(host)
+        if lookup is None:
+            if len(self._pending) >= MAX_LOOKUPS:
+                raise socket.gaierror(socket.EAI_AGAIN, f"too many pending DNS lookups ({MAX_LOOKUPS})")
+            lookup = self._pending[host] = asyncio.get_running_loop().create_future()
+            Thread(target=_look_up, args=(host, lookup), name="registry-name", daemon=True).start()
+            lookup.add_done_callback(lambda _: self._pending.pop(host))
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS):
-                found = await asyncio.shield(answer)
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                addresses = await asyncio.shield(lookup)
         except TimeoutError as error:
             raise socket.gaierror(socket.EAI_AGAIN, f"DNS lookup of {host} timed out") from error
         return [
@@ -49,7 +49,7 @@ class Names(AbstractResolver):
                 proto=socket.IPPROTO_TCP,
                 flags=socket.AI_NUMERICHOST,
             )
-            for kind, address in found
+            for kind, address in addresses
             if family in (socket.AF_UNSPEC, kind)
         ]
 
@@ -57,13 +57,13 @@ class Names(AbstractResolver):
         """Nothing to close: threads that still wait end with the look-up, or the daemon."""
 
 
-def _look_up(host: str, answer: asyncio.Future[_Addresses]) -> None:
-    found: _Addresses = []
+def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:
+    addresses: _Addresses = []
     failure: OSError | None = None
     try:
         for kind, _, _, _, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
             # A link-local address is only usable with its interface name.
-            found.append(
+            addresses.append(
                 (kind, socket.getnameinfo(address, _NUMBERS)[0] if kind == socket.AF_INET6 else str(address[0]))
             )
     except (OSError, UnicodeError) as error:
@@ -72,13 +72,13 @@ def _look_up(host: str, answer: asyncio.Future[_Addresses]) -> None:
 
     def tell() -> None:
         if failure is not None:
-            answer.set_exception(failure)
-            answer.exception()  # mark it as retrieved: the callers may have gone
+            lookup.set_exception(failure)
+            lookup.exception()  # mark it as retrieved: the callers may have gone
         else:
-            answer.set_result(found)
+            lookup.set_result(addresses)
 
     with suppress(RuntimeError):  # the loop has ended meanwhile
-        answer.get_loop().call_soon_threadsafe(tell)
+        lookup.get_loop().call_soon_threadsafe(tell)
 
 
 _NUMBERS = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV

@@ -16,7 +16,7 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 
-class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+class ImageOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
     """`digests` are REPOSITORY@DIGEST as registries have the image, the latest last: an index's, where there is one."""
 
     digests: tuple[str, ...] = ()
@@ -31,7 +31,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
         return {name.partition("@")[2] for name in self.digests}
 
 
-_UNKNOWN = Origin()
+_UNKNOWN = ImageOrigin()
 _USE_SECONDS = 3600.0
 """Granularity with which an image's last use is recorded."""
 
@@ -42,20 +42,20 @@ class Origins:
     def __init__(self, file: Path, images: Collection[str]) -> None:
         self._file = file
         try:
-            stored = msgspec.json.decode(file.read_bytes(), type=dict[str, Origin])
+            stored = msgspec.json.decode(file.read_bytes(), type=dict[str, ImageOrigin])
         except FileNotFoundError:
             stored = {}
         except (OSError, msgspec.DecodeError) as error:
             log.warning("failed to read image origins; starting without them", file=str(file), error=error)
             stored = {}
-        self._known = {image: origin for image, origin in stored.items() if image in images}
+        self._origins = {image: origin for image, origin in stored.items() if image in images}
 
-    def of(self, image: str) -> Origin:
-        return self._known.get(image, _UNKNOWN)
+    def of(self, image: str) -> ImageOrigin:
+        return self._origins.get(image, _UNKNOWN)
 
     def find(self, name: str) -> str | None:
         """Return the image that a registry has as REPOSITORY@DIGEST."""
-        return next((image for image, origin in self._known.items() if name in origin.digests), None)
+        return next((image for image, origin in self._origins.items() if name in origin.digests), None)
 
     def add(self, image: str, name: str) -> None:
         """Note that a registry has an image as REPOSITORY@DIGEST."""
@@ -68,31 +68,31 @@ class Origins:
     def tagged(self, image: str, now: float) -> None:
         self._set(image, replace(self.of(image), tagged_at=now))
 
-    def came(self, image: str, *, is_copy: bool) -> None:
+    def set_is_copy(self, image: str, *, is_copy: bool) -> None:
         self._set(image, replace(self.of(image), is_copy=is_copy))
 
     def used(self, images: Iterable[str], now: float) -> None:
         stale = [image for image in images if abs(now - self.of(image).used_at) >= _USE_SECONDS]
         if stale:
-            self._known |= {image: replace(self.of(image), used_at=now) for image in stale}
+            self._origins |= {image: replace(self.of(image), used_at=now) for image in stale}
             self._write()
 
     def forget(self, image: str) -> None:
         self._set(image, _UNKNOWN)
 
-    def _set(self, image: str, origin: Origin) -> None:
+    def _set(self, image: str, origin: ImageOrigin) -> None:
         if origin == self.of(image):
             return
         if origin == _UNKNOWN:
-            del self._known[image]
+            del self._origins[image]
         else:
-            self._known[image] = origin
+            self._origins[image] = origin
         self._write()
 
     def _write(self) -> None:
-        aside = self._file.with_suffix(".new")
+        temporary = self._file.with_suffix(".new")
         try:
-            aside.write_bytes(msgspec.json.encode(self._known))
-            aside.rename(self._file)
+            temporary.write_bytes(msgspec.json.encode(self._origins))
+            temporary.rename(self._file)
         except OSError as error:
             log.warning("failed to write image origins", error=error)

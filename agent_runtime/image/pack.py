@@ -32,25 +32,25 @@ def pack(item: int, name: str, *, empty: Collection[int] = ()) -> Iterator[bytes
 class _Packer:
     def __init__(self, empty: Collection[int]) -> None:
         self._empty = empty
-        self._seen: dict[tuple[int, int], str] = {}
+        self._first_names: dict[tuple[int, int], str] = {}
         """The first name of each file that has several hard links."""
 
     def pack(self, item: int, name: str, depth: int) -> Iterator[bytes]:
         if depth > DEPTH_MAX:
             raise FailedPrecondition(f"directories lie more than {DEPTH_MAX} deep", remedy="Copy them in parts.")
-        found = os.fstat(item)
-        if stat.S_ISSOCK(found.st_mode):
+        status = os.fstat(item)
+        if stat.S_ISSOCK(status.st_mode):
             return  # tar cannot hold sockets
-        entry = _entry(item, found, name)
-        if stat.S_ISREG(found.st_mode) and found.st_nlink > 1:
-            first = self._seen.setdefault((found.st_dev, found.st_ino), name)
+        entry = _entry(item, status, name)
+        if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
+            first = self._first_names.setdefault((status.st_dev, status.st_ino), name)
             if first != name:
                 entry.type, entry.linkname, entry.size = tarfile.LNKTYPE, first, 0
         if entry.type == tarfile.REGTYPE:
             yield from _regular(item, entry)
             return
         yield _header(entry)
-        if stat.S_ISDIR(found.st_mode) and found.st_dev not in self._empty:
+        if stat.S_ISDIR(status.st_mode) and status.st_dev not in self._empty:
             yield from self._content(item, name, depth)
 
     def _content(self, folder: int, name: str, depth: int) -> Iterator[bytes]:
@@ -73,17 +73,17 @@ def _names(folder: int) -> list[str]:
         os.close(readable)
 
 
-def _entry(item: int, found: os.stat_result, name: str) -> tarfile.TarInfo:
+def _entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
-    entry.type = _KINDS[stat.S_IFMT(found.st_mode)]
-    entry.mode, entry.uid, entry.gid = stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid
-    entry.mtime = int(found.st_mtime)
+    entry.type = _KINDS[stat.S_IFMT(status.st_mode)]
+    entry.mode, entry.uid, entry.gid = stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid
+    entry.mtime = int(status.st_mtime)
     if entry.type == tarfile.REGTYPE:
-        entry.size = found.st_size
+        entry.size = status.st_size
     elif entry.type == tarfile.SYMTYPE:
         entry.linkname = os.readlink("", dir_fd=item)
     elif entry.type in (tarfile.CHRTYPE, tarfile.BLKTYPE):
-        entry.devmajor, entry.devminor = os.major(found.st_rdev), os.minor(found.st_rdev)
+        entry.devmajor, entry.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
     return entry
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.image.extract import OPAQUE, WHITEOUT
-from pyswarm.agent_runtime.image.upper import OPAQUE_MARK, Change, Kind
+from pyswarm.agent_runtime.image.upper import OPAQUE_MARK, Change, ChangeKind
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import FailedPrecondition
@@ -23,7 +23,7 @@ _TYPES = {
 }  # fmt: skip
 
 
-class Piece(NamedTuple):
+class TarChunk(NamedTuple):
     """A chunk of an archive. A header that has `file` set is followed by `size` bytes of that file."""
 
     data: bytes
@@ -35,70 +35,72 @@ def is_kept_attribute(name: str) -> bool:
     return name.startswith("user.") or name == "security.capability"
 
 
-def packed(upper: int, found: Sequence[Change], *, latest: int | None = None, tidies: bool = False) -> Iterator[Piece]:
+def packed(
+    upper: int, changes: Sequence[Change], *, latest: int | None = None, tidies: bool = False
+) -> Iterator[TarChunk]:
     """Yield the tar archive of a directory's changes, with times clamped to `latest`.
 
     With `tidies`, the directory has no more writers and is modified to equal what the archive unpacks to. Raises
     OSError, FailedPrecondition.
     """
     if tidies:
-        _remove_nobodys(upper, found)
+        _remove_ignored(upper, changes)
         _drop_attributes(f"/proc/self/fd/{upper}", is_opaque=False)
     first_names: dict[tuple[int, int], str] = {}
-    for change in found:
+    for change in changes:
         folder, slash, name = change.path.rpartition("/")
-        if change.kind is Kind.DELETED:
-            yield _mark(f"{folder}{slash}{WHITEOUT}{name}")
-        elif change.kind in (Kind.ADDED, Kind.CHANGED):
+        if change.kind is ChangeKind.DELETED:
+            yield _whiteout_entry(f"{folder}{slash}{WHITEOUT}{name}")
+        elif change.kind in (ChangeKind.ADDED, ChangeKind.CHANGED):
             if name.startswith(WHITEOUT):
                 raise FailedPrecondition(
                     f"no layer can hold /{change.path}", remedy=f"Rename it: {WHITEOUT} marks what was deleted."
                 )
             yield from _item(upper, change, first_names, latest, tidies)
-    yield Piece(bytes(2 * tarfile.BLOCKSIZE))
+    yield TarChunk(bytes(2 * tarfile.BLOCKSIZE))
 
 
 def _item(
     upper: int, change: Change, first_names: dict[tuple[int, int], str], latest: int | None, tidies: bool
-) -> Iterator[Piece]:
+) -> Iterator[TarChunk]:
     flags = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
         item = openat2(upper, change.path, flags, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS)
     except FileNotFoundError:
         return  # its running container has removed it meanwhile
     try:
-        found, path = os.fstat(item), f"/proc/self/fd/{item}"
-        if stat.S_ISSOCK(found.st_mode):
+        status, path = os.fstat(item), f"/proc/self/fd/{item}"
+        if stat.S_ISSOCK(status.st_mode):
             return
-        entry = _entry(item, found, change.path, latest)
+        entry = _entry(item, status, change.path, latest)
         if tidies:
             _drop_attributes(path, is_opaque=change.is_opaque)
             os.utime(path, (entry.mtime, entry.mtime))
-        if entry.isreg() and found.st_nlink > 1:
-            first = first_names.setdefault((found.st_dev, found.st_ino), change.path)
+        if entry.isreg() and status.st_nlink > 1:
+            first = first_names.setdefault((status.st_dev, status.st_ino), change.path)
             if first != change.path:
                 entry.type, entry.linkname, entry.size = tarfile.LNKTYPE, first, 0
-        yield Piece(_header(entry), change.path, entry.size)
+        yield TarChunk(_header(entry), change.path, entry.size)
         if change.is_opaque:
-            yield _mark(f"{change.path}/{OPAQUE}")
+            yield _whiteout_entry(f"{change.path}/{OPAQUE}")
         if entry.size:
             yield from _content(path, entry)
     finally:
         os.close(item)
 
 
-def _entry(item: int, found: os.stat_result, name: str, latest: int | None) -> tarfile.TarInfo:
+def _entry(item: int, status: os.stat_result, name: str, latest: int | None) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
-    entry.type = _TYPES[stat.S_IFMT(found.st_mode)]
-    entry.mode, entry.uid, entry.gid = stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid
-    seconds = max(0, found.st_mtime_ns // 10**9)
+    entry.type = _TYPES[stat.S_IFMT(status.st_mode)]
+    entry.mode, entry.uid, entry.gid = stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid
+    seconds = max(0, status.st_mtime_ns // 10**9)
     entry.mtime = seconds if latest is None else min(seconds, latest)
     if entry.isreg():
-        entry.size = found.st_size
+        entry.size = status.st_size
     elif entry.issym():
         entry.linkname = os.readlink("", dir_fd=item)
     elif entry.ischr() or entry.isblk():
-        entry.devmajor, entry.devminor = os.major(found.st_rdev), os.minor(found.st_rdev)
+        entry.devmajor, entry.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
     path = f"/proc/self/fd/{item}"
     entry.pax_headers = {
         f"SCHILY.xattr.{attribute}": os.getxattr(path, attribute).decode("utf-8", "surrogateescape")
@@ -107,7 +109,7 @@ def _entry(item: int, found: os.stat_result, name: str, latest: int | None) -> t
     return entry
 
 
-def _content(path: str, entry: tarfile.TarInfo) -> Iterator[Piece]:
+def _content(path: str, entry: tarfile.TarInfo) -> Iterator[TarChunk]:
     with open(path, "rb", buffering=0) as file:
         left = entry.size
         while left:
@@ -115,23 +117,23 @@ def _content(path: str, entry: tarfile.TarInfo) -> Iterator[Piece]:
             if not data:
                 raise FailedPrecondition(f"/{entry.name} was cut short while it was read", remedy="Pause its writer.")
             left -= len(data)
-            yield Piece(data)
-    yield Piece(bytes(-entry.size % tarfile.BLOCKSIZE))
+            yield TarChunk(data)
+    yield TarChunk(bytes(-entry.size % tarfile.BLOCKSIZE))
 
 
-def _mark(name: str) -> Piece:
+def _whiteout_entry(name: str) -> TarChunk:
     entry = tarfile.TarInfo(name)
     entry.mode = 0
-    return Piece(_header(entry))
+    return TarChunk(_header(entry))
 
 
 def _header(entry: tarfile.TarInfo) -> bytes:
     return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
 
 
-def _remove_nobodys(upper: int, found: Sequence[Change]) -> None:
-    for change in reversed(found):
-        if change.kind is Kind.NOBODYS:
+def _remove_ignored(upper: int, changes: Sequence[Change]) -> None:
+    for change in reversed(changes):
+        if change.kind is ChangeKind.IGNORED:
             try:
                 os.unlink(change.path, dir_fd=upper)
             except IsADirectoryError:

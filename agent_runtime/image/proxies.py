@@ -11,20 +11,20 @@ def proxy_for(url: str, environment: Mapping[str, str]) -> str | None:
     variable = f"{target.scheme}_proxy"
     proxy = environment.get(variable.upper()) or environment.get(variable) or ""
     host, port = target.hostname or "", target.port or (443 if target.scheme == "https" else 80)
-    if not proxy or _is_this_machine(host):
+    if not proxy or _is_loopback(host):
         return None
     exceptions = environment.get("NO_PROXY") or environment.get("no_proxy") or ""
-    if any(_is_meant(host, port, each.strip().lower()) for each in exceptions.split(",")):
+    if any(_matches_no_proxy(host, port, each.strip().lower()) for each in exceptions.split(",")):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
 
-def _is_this_machine(host: str) -> bool:
+def _is_loopback(host: str) -> bool:
     address = _address(host)
     return host == "localhost" or (address is not None and address.is_loopback)
 
 
-def _is_meant(host: str, port: int, exception: str) -> bool:
+def _matches_no_proxy(host: str, port: int, exception: str) -> bool:
     """Return whether a NO_PROXY entry matches a host. An entry is `*`, an address, a network, a domain with its
     subdomains, or `.domain` for subdomains only. All but networks may have a port.
     """

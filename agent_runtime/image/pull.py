@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from functools import partial
 from weakref import WeakValueDictionary
 
-from pyswarm.agent_runtime.image.arrivals import Arrivals, Documents, Growing
+from pyswarm.agent_runtime.image.arrivals import ActiveDownloads, ImageDocuments, PartialLayer
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest
-from pyswarm.agent_runtime.image.layers import HalfLayer, LayerStore
+from pyswarm.agent_runtime.image.layers import LayerStore, StagedLayer
 from pyswarm.agent_runtime.image.manifest import (
     Descriptor,
     chain_ids,
@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.image.manifest import (
 )
 from pyswarm.agent_runtime.image.registry import Registry
 from pyswarm.agent_runtime.image.shared_progress import SharedProgress
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import ImageReference
 from pyswarm.proto.codec.pull_totals import PullTotals
 from pyswarm.proto.errors import InvalidArgument
@@ -54,14 +54,14 @@ class KeyedLocks:
 
 
 @dataclass(frozen=True)
-class _Coming:
+class _LayerDownload:
     """A layer being downloaded from a registry."""
 
     registry: str
     descriptor: Descriptor
     diff_id: str
-    half: HalfLayer
-    growing: Growing
+    staged: StagedLayer
+    partial_layer: PartialLayer
 
 
 class Puller:
@@ -84,7 +84,7 @@ class Puller:
         self._fetching = KeyedLocks()
         self._unpacking = KeyedLocks()
         self._layer_progress = SharedProgress()
-        self.arrivals = Arrivals()
+        self.downloads = ActiveDownloads()
 
     async def pull(
         self, registry: Registry, wanted: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
@@ -97,13 +97,13 @@ class Puller:
         named = await registry.manifest(wanted.digest or wanted.tag)
         digest, data = await self._find_manifest(registry, wanted, named, platform)
         index = b"" if named == data else named
-        if index and not self._content.is_whole(digest_of(index)):
+        if index and not self._content.is_intact(digest_of(index)):
             # Other nodes know the image by the index's digest, and need the index to verify that the manifest belongs
             # to it.
-            await to_its_end(partial(self._content.put, index))
+            await run_to_completion(partial(self._content.put, index))
         if not self._is_complete(digest) or (with_recipes and not self._has_recipes(digest)):
             documents = await self._fetch_documents(registry, wanted, index, data)
-            with self.arrivals.image(digest_of(named), documents):
+            with self.downloads.image(digest_of(named), documents):
                 await self._fetch(registry, wanted, documents, progress, with_recipes)
                 await asyncio.to_thread(self._content.put, data)
         return digest, digest_of(named)
@@ -128,13 +128,13 @@ class Puller:
 
     async def _fetch_documents(
         self, registry: Registry, wanted: ImageReference, index: bytes, data: bytes
-    ) -> Documents:
+    ) -> ImageDocuments:
         what = str(wanted)
         manifest = read_manifest(data, what)
         if not 0 <= manifest.config.size <= CONFIG_BYTES_MAX:
             raise InvalidArgument(f"the config of {what} has a size of {manifest.config.size} bytes")
         async with self._fetching[f"{wanted.registry} {manifest.config.digest}"]:
-            if not self._content.is_whole(manifest.config.digest):
+            if not self._content.is_intact(manifest.config.digest):
                 await self._content.write(manifest.config.digest, manifest.config.size, registry.blob(manifest.config))
         config = self._content.read(manifest.config.digest)
         stack = diff_ids(read_config(config, what), what)
@@ -142,15 +142,20 @@ class Puller:
             raise InvalidArgument(
                 f"the config of {what} names {len(stack)} layers, its manifest {len(manifest.layers)}"
             )
-        return Documents(index, data, config, tuple(stack))
+        return ImageDocuments(index, data, config, tuple(stack))
 
     async def _fetch(
-        self, registry: Registry, wanted: ImageReference, documents: Documents, progress: Progress, with_recipes: bool
+        self,
+        registry: Registry,
+        wanted: ImageReference,
+        documents: ImageDocuments,
+        progress: Progress,
+        with_recipes: bool,
     ) -> None:
         descriptors, stack = read_manifest(documents.manifest, str(wanted)).layers, documents.diff_ids
         chains = chain_ids(stack)
         slots = asyncio.Semaphore(LAYERS_AT_ONCE)
-        are_there = [asyncio.Event() for _ in chains]
+        committed = [asyncio.Event() for _ in chains]
         totals = PullTotals([descriptor.size for descriptor in descriptors])
 
         def report(position: int, step: pb.PullProgress) -> None:
@@ -161,28 +166,32 @@ class Puller:
             async with self._unpacking[f"{wanted.registry} {chain}"]:
                 if self._layers.has(chain) and (not with_recipes or self._layers.recipes.has(diff_id)):
                     return False
-                half = self._layers.begin()
+                staged = self._layers.begin()
                 with ExitStack() as readable:
                     try:
                         async with slots:
-                            growing = readable.enter_context(self.arrivals.layer(diff_id))
-                            coming = _Coming(wanted.registry, descriptors[position], diff_id, half, growing)
-                            await self._extract(registry, coming, publish)
+                            partial_layer = readable.enter_context(self.downloads.layer(diff_id))
+                            download = _LayerDownload(
+                                wanted.registry, descriptors[position], diff_id, staged, partial_layer
+                            )
+                            await self._extract(registry, download, publish)
                         if position:
-                            await are_there[position - 1].wait()
+                            await committed[position - 1].wait()
                         # On cancellation, the cleanup below removes what this leaves.
-                        await to_its_end(partial(half.settle, diff_id, chain, chains[:position]), takes_long=True)
+                        await run_to_completion(
+                            partial(staged.settle, diff_id, chain, chains[:position]), takes_long=True
+                        )
                     finally:
-                        await to_its_end(half.erase, takes_long=True)
+                        await run_to_completion(staged.erase, takes_long=True)
                 return True
 
         async def layer(position: int) -> None:
             key = f"{wanted.registry} {descriptors[position].digest}"
             with self._layer_progress.subscribe(key, partial(report, position)) as publish:
-                is_new = await self.arrivals.bring(chains[position], partial(bring, position, publish))
+                is_new = await self.downloads.race(chains[position], partial(bring, position, publish))
             status = "Pull complete" if is_new else "Already exists"
             report(position, pb.PullProgress(status=status, layer=_short(descriptors[position])))
-            are_there[position].set()
+            committed[position].set()
 
         try:
             async with asyncio.TaskGroup() as group:
@@ -190,10 +199,10 @@ class Puller:
                     group.create_task(layer(position), name=f"layer-{_short(descriptor)}")
         except BaseExceptionGroup as failures:
             # Callers expect one error, not a group. The first one is why the others were cancelled.
-            raise first_of(failures) from failures
+            raise first_error(failures) from failures
 
-    async def _extract(self, registry: Registry, coming: _Coming, progress: Progress) -> None:
-        descriptor, name = coming.descriptor, _short(coming.descriptor)
+    async def _extract(self, registry: Registry, download: _LayerDownload, progress: Progress) -> None:
+        descriptor, name = download.descriptor, _short(download.descriptor)
         blob = self._content.path(descriptor.digest)
 
         def report_bytes(count: int) -> None:
@@ -209,18 +218,20 @@ class Puller:
                 yield chunk
 
         # Identical layers of different stacks share one archive, which may also occur twice in one stack.
-        async with self._fetching[f"{coming.registry} {descriptor.digest}"]:
+        async with self._fetching[f"{download.registry} {descriptor.digest}"]:
             while True:
                 if not self._content.has(descriptor.digest):
-                    await self._content.write(descriptor.digest, descriptor.size, counted(), coming.growing)
+                    await self._content.write(descriptor.digest, descriptor.size, counted(), download.partial_layer)
                 async with self._unpacking[descriptor.digest]:
                     if not self._content.has(descriptor.digest):
                         continue  # a concurrent pull from another registry has consumed the blob
-                    coming.growing.lies_in(blob)
-                    coming.growing.has(blob.stat().st_size, is_whole=True)
+                    download.partial_layer.attach_file(blob)
+                    download.partial_layer.set_size(blob.stat().st_size, is_whole=True)
                     progress(pb.PullProgress(status="Extracting", layer=name))
                     try:
-                        await to_its_end(partial(coming.half.extract, blob, coming.diff_id), takes_long=True)
+                        await run_to_completion(
+                            partial(download.staged.extract, blob, download.diff_id), takes_long=True
+                        )
                     except (BadLayer, WrongDigest):
                         # The local disk may be at fault, so the next attempt downloads it again.
                         self._content.remove(descriptor.digest)
@@ -235,12 +246,12 @@ def _short(descriptor: Descriptor) -> str:
 
 
 def _check(data: bytes, digest: str, what: str) -> None:
-    found = digest_of(data)
-    if found != digest:
-        raise WrongDigest(f"the registry sent manifest {found} instead of {digest} for {what}")
+    actual = digest_of(data)
+    if actual != digest:
+        raise WrongDigest(f"the registry sent manifest {actual} instead of {digest} for {what}")
 
 
-def first_of(failures: BaseExceptionGroup[BaseException]) -> BaseException:
+def first_error(failures: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first error of a possibly nested group."""
     error: BaseException = failures
     while isinstance(error, BaseExceptionGroup):

@@ -20,12 +20,12 @@ from msgspec import Struct
 from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.layers import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, read_json, read_manifest
-from pyswarm.agent_runtime.image.outgoing import gathered
-from pyswarm.agent_runtime.image.pull import first_of
+from pyswarm.agent_runtime.image.outgoing import rechunked
+from pyswarm.agent_runtime.image.pull import first_error
 from pyswarm.agent_runtime.image.registry import Registry
 from pyswarm.agent_runtime.image.saving import LAYER_TYPE, MANIFEST_TYPE, manifest_of
 from pyswarm.agent_runtime.image.upload import Upload
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import ImageReference
 from pyswarm.proto.errors import NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -33,7 +33,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 LAYERS_AT_ONCE = 5
 REPOSITORIES_MAX = 5
 """Maximum number of other repositories to try for an image's blobs."""
-PACKINGS_MAX = 3
+ALTERNATIVE_BLOBS_MAX = 3
 """Maximum number of alternative blobs to try for a layer."""
 _GZIP_LEVEL = 2
 """On ISA-L's scale of 0 to 3. It must never change, or identical layers would get different digests."""
@@ -57,12 +57,12 @@ class Layer(Struct, frozen=True):
     others: tuple[Descriptor, ...]
 
     @property
-    def is_packed(self) -> bool:
+    def is_compressed(self) -> bool:
         return self.blob.digest != self.diff_id
 
     @property
-    def packings(self) -> tuple[Descriptor, ...]:
-        return (self.blob, *self.others) if self.is_packed else self.others
+    def candidate_blobs(self) -> tuple[Descriptor, ...]:
+        return (self.blob, *self.others) if self.is_compressed else self.others
 
     @property
     def is_foreign(self) -> bool:
@@ -80,8 +80,8 @@ class Pushed(Struct, frozen=True):
 
 
 class Pusher:
-    def __init__(self, known: Catalogue, layers: LayerStore, connect: Connect) -> None:
-        self._known = known
+    def __init__(self, catalogue: Catalogue, layers: LayerStore, connect: Connect) -> None:
+        self._catalogue = catalogue
         self._layers = layers
         self._connect = connect
 
@@ -90,27 +90,29 @@ class Pusher:
 
         Raises PermissionDenied, Unavailable; NotFound for a layer without a recipe that is not available elsewhere.
         """
-        data = self._known.manifest_of(image)
-        manifest, facts = read_manifest(data, str(target)), self._known.facts(image)
-        packings = self._known.packings(facts.diff_ids)
+        data = self._catalogue.manifest_of(image)
+        manifest, info = read_manifest(data, str(target)), self._catalogue.info(image)
+        blobs_by_diff_id = self._catalogue.compressed_blobs(info.diff_ids)
         stack = []
-        for blob, diff_id, chain in zip(manifest.layers, facts.diff_ids, facts.chains, strict=True):
-            fitting = [b for b in packings[diff_id] if b.digest != blob.digest and b.media_type.endswith(compression)]
-            stack.append(Layer(blob, diff_id, chain, tuple(fitting[:PACKINGS_MAX])))
-        wanted = {blob.digest for layer in stack for blob in layer.packings}
-        named = [each for each in self._known.repositories(wanted, by_any_name=True) if each.name != target.name]
-        beside = [each.repository for each in named if each.registry == target.registry][:REPOSITORIES_MAX]
-        if not self._known.has_recipes(image):
-            elsewhere = named[:REPOSITORIES_MAX]  # the version that pulled it did not record the origin
-        elif all(layer.is_packed for layer in stack):
-            known = self._known.repositories(facts.blobs, by_any_name=False)
-            elsewhere = [each for each in known if each.name != target.name][:REPOSITORIES_MAX]
+        for blob, diff_id, chain in zip(manifest.layers, info.diff_ids, info.chains, strict=True):
+            fitting = [
+                b for b in blobs_by_diff_id[diff_id] if b.digest != blob.digest and b.media_type.endswith(compression)
+            ]
+            stack.append(Layer(blob, diff_id, chain, tuple(fitting[:ALTERNATIVE_BLOBS_MAX])))
+        wanted = {blob.digest for layer in stack for blob in layer.candidate_blobs}
+        named = [each for each in self._catalogue.repositories(wanted, by_any_name=True) if each.name != target.name]
+        mount_sources = [each.repository for each in named if each.registry == target.registry][:REPOSITORIES_MAX]
+        if not self._catalogue.has_recipes(image):
+            relay_sources = named[:REPOSITORIES_MAX]  # the version that pulled it did not record the origin
+        elif all(layer.is_compressed for layer in stack):
+            origins = self._catalogue.repositories(info.blobs, by_any_name=False)
+            relay_sources = [each for each in origins if each.name != target.name][:REPOSITORIES_MAX]
         else:
-            elsewhere = []
-        async with await self._connect(target, reads=beside) as registry:
+            relay_sources = []
+        async with await self._connect(target, reads=mount_sources) as registry:
             upload = Upload(registry, target.repository)
-            blobs = await self._push_layers(upload, stack, elsewhere, beside, compression, report)
-            await upload.small_blob(self._known.config_of(image))
+            blobs = await self._push_layers(upload, stack, relay_sources, mount_sources, compression, report)
+            await upload.small_blob(self._catalogue.config_of(image))
             kind = str(read_json(data, str(target)).get("mediaType") or MANIFEST_TYPE)
             if blobs != list(manifest.layers):
                 layers = [(blob.digest, blob.size, blob.media_type) for blob in blobs]
@@ -122,27 +124,29 @@ class Pusher:
         self,
         upload: Upload,
         stack: list[Layer],
-        elsewhere: list[ImageReference],
-        beside: list[str],
+        relay_sources: list[ImageReference],
+        mount_sources: list[str],
         compression: str,
         report: Report,
     ) -> list[Descriptor]:
         slots = asyncio.Semaphore(LAYERS_AT_ONCE)
 
         async def push(layer: Layer) -> Descriptor:
-            def tell(status: str, sent: int = 0) -> None:
+            def on_status(status: str, sent: int = 0) -> None:
                 short = layer.diff_id.removeprefix("sha256:")[:12]
                 report(pb.PushProgress(status=status, layer=short, current_bytes=sent))
 
-            tell("Preparing")
+            on_status("Preparing")
             async with slots:
                 if layer.is_foreign:
-                    tell("Skipped foreign layer")
+                    on_status("Skipped foreign layer")
                     return layer.blob
-                for blob in layer.packings:
-                    if await self._is_had(upload, blob, elsewhere if blob is layer.blob else [], beside, tell):
+                for blob in layer.candidate_blobs:
+                    if await self._reuse_blob(
+                        upload, blob, relay_sources if blob is layer.blob else [], mount_sources, on_status
+                    ):
                         return blob
-                return await self._pack(upload, layer, compression, tell)
+                return await self._compress_and_upload(upload, layer, compression, on_status)
 
         try:
             async with asyncio.TaskGroup() as group:
@@ -150,83 +154,87 @@ class Pusher:
                 once = {layer.diff_id: layer for layer in stack}
                 pushing = {diff_id: group.create_task(push(layer)) for diff_id, layer in once.items()}
         except BaseExceptionGroup as failures:
-            raise first_of(failures) from failures
+            raise first_error(failures) from failures
         return [pushing[layer.diff_id].result() for layer in stack]
 
-    async def _is_had(
+    async def _reuse_blob(
         self,
         upload: Upload,
         blob: Descriptor,
-        elsewhere: list[ImageReference],
-        beside: list[str],
-        tell: Callable[..., None],
+        relay_sources: list[ImageReference],
+        mount_sources: list[str],
+        on_status: Callable[..., None],
     ) -> bool:
         """Find a blob in the registry, mount it or relay it. Return whether the registry now has it."""
         digest = blob.digest
         if await upload.has(digest):
-            tell("Layer already exists")
+            on_status("Layer already exists")
             return True
-        for repository in beside:
+        for repository in mount_sources:
             if await upload.mount(digest, repository):
-                tell(f"Mounted from {repository}")
+                on_status(f"Mounted from {repository}")
                 return True
-        for reference in tuple(elsewhere):
+        for reference in tuple(relay_sources):
             try:
                 async with await self._connect(reference) as origin:
-                    body = partial(_relayed, origin, blob, tell)
+                    body = partial(_relayed, origin, blob, on_status)
                     await upload.blob(body, lambda: digest, "a layer")
             except (NotFound, PermissionDenied):
                 continue
             except Unavailable:
                 # Skip this source for the other layers too: each would wait just as long.
-                if reference in elsewhere:
-                    elsewhere.remove(reference)
+                if reference in relay_sources:
+                    relay_sources.remove(reference)
                 continue
-            tell("Pushed")
+            on_status("Pushed")
             return True
         return False
 
-    async def _pack(self, upload: Upload, layer: Layer, compression: str, tell: Callable[..., None]) -> Descriptor:
+    async def _compress_and_upload(
+        self, upload: Upload, layer: Layer, compression: str, on_status: Callable[..., None]
+    ) -> Descriptor:
         # Fail before the upload starts if an earlier version stored no recipe.
         self._layers.recipes.sizes(layer.diff_id)
-        packed = _Packed()
+        packed = _HashingReader()
         archive = partial(self._layers.archive, layer.chain, layer.diff_id)
         await upload.blob(
-            lambda: _told(packed.read(_compressed(archive(), compression)), tell), lambda: packed.digest, "a layer"
+            lambda: _with_progress(packed.read(_compressed(archive(), compression)), on_status),
+            lambda: packed.digest,
+            "a layer",
         )
-        tell("Pushed")
+        on_status("Pushed")
         return Descriptor(packed.digest, packed.size, f"{LAYER_TYPE}+{compression}")
 
 
-class _Packed:
+class _HashingReader:
     """Computes a blob's digest and size while it is streamed."""
 
     digest = ""
     size = 0
 
-    async def read(self, pieces: Generator[bytes]) -> AsyncIterator[bytes]:
-        seen, self.size = hashlib.sha256(), 0
+    async def read(self, chunks: Generator[bytes]) -> AsyncIterator[bytes]:
+        hasher, self.size = hashlib.sha256(), 0
         try:
-            while piece := await to_its_end(partial(next, pieces, b""), takes_long=True):
-                seen.update(piece)
-                self.size += len(piece)
-                yield piece
+            while chunk := await run_to_completion(partial(next, chunks, b""), takes_long=True):
+                hasher.update(chunk)
+                self.size += len(chunk)
+                yield chunk
         finally:
-            pieces.close()
-        self.digest = "sha256:" + seen.hexdigest()
+            chunks.close()
+        self.digest = "sha256:" + hasher.hexdigest()
 
 
-def _relayed(origin: Registry, blob: Descriptor, tell: Callable[..., None]) -> AsyncIterator[bytes]:
+def _relayed(origin: Registry, blob: Descriptor, on_status: Callable[..., None]) -> AsyncIterator[bytes]:
     """Yield a blob from another registry. The receiving registry verifies its digest."""
-    return _told(origin.blob(blob), tell)
+    return _with_progress(origin.blob(blob), on_status)
 
 
-async def _told(pieces: AsyncIterator[bytes], tell: Callable[..., None]) -> AsyncIterator[bytes]:
+async def _with_progress(chunks: AsyncIterator[bytes], on_status: Callable[..., None]) -> AsyncIterator[bytes]:
     sent = 0
-    async for piece in pieces:
-        sent += len(piece)
-        tell("Pushing", sent)
-        yield piece
+    async for chunk in chunks:
+        sent += len(chunk)
+        on_status("Pushing", sent)
+        yield chunk
 
 
 def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
@@ -241,8 +249,8 @@ def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
 
     def parts() -> Generator[bytes]:
         # Each call releases the GIL and must reacquire it, which is too expensive for 512-byte headers.
-        for piece in gathered(archive):
-            yield packer.compress(piece)
+        for chunk in rechunked(archive):
+            yield packer.compress(chunk)
         yield packer.flush()
 
-    return gathered(parts())
+    return rechunked(parts())

@@ -32,8 +32,8 @@ have no file.
 """
 SIZES = struct.Struct("<IIQQ")
 """A skippable zstd frame: its magic number, its length, the archive's size, and the total size of the files."""
-SKIPPED = 0x184D2A50
-PIECE_BYTES = 1 << 20
+SKIPPABLE_MAGIC = 0x184D2A50
+CHUNK_BYTES = 1 << 20
 
 
 def damaged(diff_id: str, why: str) -> WrongDigest:
@@ -100,20 +100,20 @@ class RecipeStore:
 
 
 def _archive(file: IO[bytes], layer: int) -> Iterator[bytes]:
-    source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(file), PIECE_BYTES)
+    source = io.BufferedReader(zstandard.ZstdDecompressor().stream_reader(file), CHUNK_BYTES)
     while head := source.read(RECORD.size):
         plain, name, offset, size = RECORD.unpack(_exactly(head, RECORD.size))
         if plain:
             yield _exactly(source.read(plain), plain)
         if name:
-            yield from _stretch(layer, _exactly(source.read(name), name), offset, size)
+            yield from _read_extent(layer, _exactly(source.read(name), name), offset, size)
 
 
-def _stretch(layer: int, name: bytes, offset: int, size: int) -> Iterator[bytes]:
+def _read_extent(layer: int, name: bytes, offset: int, size: int) -> Iterator[bytes]:
     file = open_file(layer, os.fsdecode(name))
     try:
         while size:
-            data = os.pread(file, min(size, PIECE_BYTES), offset)
+            data = os.pread(file, min(size, CHUNK_BYTES), offset)
             if not data:
                 raise EOFError(f"{os.fsdecode(name)} has become shorter")
             yield data

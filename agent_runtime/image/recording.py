@@ -9,14 +9,14 @@ from typing import IO, NamedTuple
 import zstandard
 
 from pyswarm.agent_runtime.image.beneath import parts_of
-from pyswarm.agent_runtime.image.entries import Watched, entries, opened_tar
-from pyswarm.agent_runtime.image.recipe import PIECE_BYTES, RECORD, SIZES, SKIPPED, open_file
+from pyswarm.agent_runtime.image.entries import TeeReader, entries, opened_tar
+from pyswarm.agent_runtime.image.recipe import CHUNK_BYTES, RECORD, SIZES, SKIPPABLE_MAGIC, open_file
 
 _LEVEL = 3
 _PLAIN_BYTES_MAX = 1 << 20
 
 
-class _Stretch(NamedTuple):
+class _Extent(NamedTuple):
     """At position `start` the archive has `size` bytes of a layer's file, beginning at `offset` in that file."""
 
     start: int
@@ -25,20 +25,20 @@ class _Stretch(NamedTuple):
     offset: int
 
 
-class Recorder:
+class RecipeWriter:
     """Writes a recipe while the archive is read. `feed` receives its bytes in order, before it is known what they are;
     `extent` and `plain` classify them before the next entry.
     """
 
     def __init__(self, out: IO[bytes]) -> None:
-        self.is_spoiled = False
+        self.is_stale = False
         """Set when a file that the recipe refers to was replaced: see `rebuild_recipe`."""
         self._file = out
         self._out = zstandard.ZstdCompressor(level=_LEVEL).stream_writer(out, closefd=False)
-        self._waiting = bytearray()
+        self._pending = bytearray()
         """Bytes not classified yet. `_start` is their position in the archive."""
         self._start = 0
-        self._stretches: deque[_Stretch] = deque()
+        self._extents: deque[_Extent] = deque()
         self._left = 0
         """Remaining bytes of the extent being skipped."""
         self._plain = bytearray()
@@ -46,55 +46,55 @@ class Recorder:
         self._contents = 0
 
     def feed(self, data: bytes) -> None:
-        if self._left and not self._waiting:
+        if self._left and not self._pending:
             passed = min(len(data), self._left)
             self._start += passed
             self._left -= passed
             data = data[passed:]
         if data:
-            self._waiting += data
-            self._sort()
+            self._pending += data
+            self._flush_classified()
 
     def plain(self, until: int) -> None:
         """Mark everything before `until` that is not in an extent as literal bytes of the recipe."""
         self._plain_until = max(self._plain_until, until)
-        self._sort()
+        self._flush_classified()
 
-    def stretch(self, start: int, size: int, path: Sequence[str], offset: int = 0) -> None:
+    def extent(self, start: int, size: int, path: Sequence[str], offset: int = 0) -> None:
         if size:
-            self._stretches.append(_Stretch(start, size, os.fsencode("/".join(path)), offset))
+            self._extents.append(_Extent(start, size, os.fsencode("/".join(path)), offset))
             self._contents += size
             self.plain(start)
 
     def finish(self) -> None:
         """Record the rest of the archive and finish the recipe."""
-        self.plain(self._start + len(self._waiting))
+        self.plain(self._start + len(self._pending))
         self._write(b"", 0, 0)
         self._out.close()  # type: ignore[no-untyped-call]
-        self._file.write(SIZES.pack(SKIPPED, 16, self._start, self._contents))
+        self._file.write(SIZES.pack(SKIPPABLE_MAGIC, 16, self._start, self._contents))
 
-    def _sort(self) -> None:
+    def _flush_classified(self) -> None:
         """Process the pending bytes that have been classified."""
         while True:
             ends = self._plain_until
-            if self._stretches:
-                following = self._stretches[0]
+            if self._extents:
+                following = self._extents[0]
                 if self._start == following.start and not self._left:
-                    self._stretches.popleft()
+                    self._extents.popleft()
                     self._write(following.name, following.offset, following.size)
                     self._left = following.size
                     continue
                 ends = min(ends, following.start)
-            count = min(self._left or ends - self._start, len(self._waiting))
+            count = min(self._left or ends - self._start, len(self._pending))
             if count <= 0:
                 return
             if self._left:
                 self._left -= count
             else:
-                self._plain += self._waiting[:count]
+                self._plain += self._pending[:count]
                 if len(self._plain) > _PLAIN_BYTES_MAX:
                     self._write(b"", 0, 0)
-            del self._waiting[:count]
+            del self._pending[:count]
             self._start += count
 
     def _write(self, name: bytes, offset: int, size: int) -> None:
@@ -102,22 +102,22 @@ class Recorder:
         self._plain = bytearray()
 
 
-def record_anew(stream: IO[bytes], layer: int, out: IO[bytes]) -> None:
+def rebuild_recipe(stream: IO[bytes], layer: int, out: IO[bytes]) -> None:
     """Write the recipe of an archive in which later entries replaced earlier ones. Content that the layer does not have
     under the entry's name is stored in the recipe itself.
     """
-    recorder = Recorder(out)
-    watched = Watched(stream, recorder.feed)
-    with opened_tar(watched) as tar:
+    recorder = RecipeWriter(out)
+    reader = TeeReader(stream, recorder.feed)
+    with opened_tar(reader) as tar:
         for entry in entries(tar):
             if entry.isreg() and not entry.issparse():
                 _compare(tar, entry, layer, recorder)
             recorder.plain(tar.offset)
-    watched.drain()
+    reader.drain()
     recorder.finish()
 
 
-def _compare(tar: tarfile.TarFile, entry: tarfile.TarInfo, layer: int, recorder: Recorder) -> None:
+def _compare(tar: tarfile.TarFile, entry: tarfile.TarInfo, layer: int, recorder: RecipeWriter) -> None:
     path = parts_of(entry.name)
     try:
         file = open_file(layer, "/".join(path))
@@ -127,9 +127,9 @@ def _compare(tar: tarfile.TarFile, entry: tarfile.TarInfo, layer: int, recorder:
         source = tar.extractfile(entry)
         assert source is not None, "a regular file has content"
         offset = 0
-        while data := source.read(PIECE_BYTES):
+        while data := source.read(CHUNK_BYTES):
             if os.pread(file, len(data), offset) == data:
-                recorder.stretch(entry.offset_data + offset, len(data), path, offset)
+                recorder.extent(entry.offset_data + offset, len(data), path, offset)
             offset += len(data)
             recorder.plain(entry.offset_data + offset)
     finally:

@@ -40,11 +40,11 @@ class References:
 
     def by_digest(self) -> dict[str, list[str]]:
         """Return every image with its names, placeholders excluded."""
-        found: dict[str, list[str]] = {digest: [] for digest in self._digests.values()}
+        names: dict[str, list[str]] = {digest: [] for digest in self._digests.values()}
         for name, digest in self._digests.items():
             if not name.startswith(_NAMELESS):
-                found[digest].append(name)
-        return found
+                names[digest].append(name)
+        return names
 
     def names(self, digest: str) -> tuple[str, ...]:
         """Return an image's names, placeholders excluded."""
@@ -61,21 +61,23 @@ class References:
     def point(self, names: Iterable[str], digest: str, *, for_a_task: bool = False) -> None:
         """Point names at an image. The images that they pointed to before are kept, with or without a name."""
         is_copy = for_a_task and (digest not in self._digests.values() or self.origins.of(digest).is_copy)
-        self.origins.came(digest, is_copy=is_copy)
+        self.origins.set_is_copy(digest, is_copy=is_copy)
         given = dict.fromkeys(names, digest)
         wanted = self._digests | given | {_NAMELESS + digest: digest}
-        is_named_anew = any(self._digests.get(name) != digest for name in given)
+        is_retagged = any(self._digests.get(name) != digest for name in given)
         self._replace(_with_needed_nameless(wanted | {_NAMELESS + d: d for d in self.digests()}))
-        if is_named_anew:
+        if is_retagged:
             self.origins.tagged(digest, SYSTEM_CLOCK.now())
 
     def untag(self, names: Iterable[str]) -> None:
         """Remove names; an image that loses its last one is kept without a name. Its REPOSITORY@DIGEST is removed with
         its last name in that repository.
         """
-        gone = set(names)
-        images = {self._digests[name] for name in gone if name in self._digests}
-        wanted = {n: d for n, d in self._digests.items() if n not in gone} | {_NAMELESS + d: d for d in self.digests()}
+        removed = set(names)
+        images = {self._digests[name] for name in removed if name in self._digests}
+        wanted = {n: d for n, d in self._digests.items() if n not in removed} | {
+            _NAMELESS + d: d for d in self.digests()
+        }
         self._replace(_with_needed_nameless(wanted))
         for image in sorted(images):
             left = {parse_reference(name).name for name in self.names(image)}
@@ -87,9 +89,9 @@ class References:
         They are dropped from memory regardless. `write` persists that once there is space, and a daemon that starts
         without their content drops them too.
         """
-        gone = set(digests)
-        self._digests = {n: d for n, d in self._digests.items() if d not in gone}
-        for image in sorted(gone):
+        removed = set(digests)
+        self._digests = {n: d for n, d in self._digests.items() if d not in removed}
+        for image in sorted(removed):
             self.origins.forget(image)
         self.write()
 
@@ -103,16 +105,16 @@ class References:
             self._digests = wanted
 
     def _write(self, wanted: dict[str, str]) -> None:
-        aside = self._file.with_suffix(".new")
+        temporary = self._file.with_suffix(".new")
         try:
-            with aside.open("w") as file:
+            with temporary.open("w") as file:
                 json.dump(wanted, file, indent=1, sort_keys=True)
                 file.flush()
                 os.fsync(file.fileno())
-            aside.rename(self._file)
+            temporary.rename(self._file)
             sync_directory(self._file.parent)
         except OSError as error:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             raise disk_error(error, "the list of images", self._file.parent) from error
 
 

@@ -17,10 +17,10 @@ from yarl import URL
 
 from pyswarm.agent_runtime.image import web as web_module
 from pyswarm.agent_runtime.image.challenges import Challenge, read_challenges
-from pyswarm.agent_runtime.image.logins import NOBODY, Login
+from pyswarm.agent_runtime.image.logins import ANONYMOUS, Login
 from pyswarm.agent_runtime.image.manifest import INDEX_TYPES, MANIFEST_TYPES, Descriptor, read_json
-from pyswarm.agent_runtime.image.retries import Retries, Tell, seconds_until_welcome
-from pyswarm.agent_runtime.image.web import Body, NoAnswer, Web
+from pyswarm.agent_runtime.image.retries import Retries, StatusCallback, retry_after_seconds
+from pyswarm.agent_runtime.image.web import Body, HttpTransport, ResponseTimeout
 from pyswarm.proto.codec.image_reference import ImageReference
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 
@@ -29,14 +29,14 @@ MANIFEST_BYTES_MAX = 4 * 1024 * 1024
 TOKEN_BYTES_MAX = 64 * 1024
 REASON_BYTES_MAX = 16 * 1024
 CHUNK_BYTES = 256 * 1024
-_PASSING = {429, 500, 502, 503, 504}
-_BROKEN = (aiohttp.ClientError, TimeoutError)
+_TRANSIENT_STATUSES = {429, 500, 502, 503, 504}
+_CONNECTION_ERRORS = (aiohttp.ClientError, TimeoutError)
 _HUB = {"docker.io": "registry-1.docker.io"}
 _CLIENT = "pyswarm"
 """The client_id sent to token servers."""
 
 
-def _tell_nobody(_: str) -> None:
+def _ignore_status(_: str) -> None:
     """Default status callback, which does nothing."""
 
 
@@ -46,10 +46,10 @@ class Registry:
     def __init__(
         self,
         reference: ImageReference,
-        web: Web,
+        web: HttpTransport,
         *,
-        login: Login = NOBODY,
-        tell: Tell = _tell_nobody,
+        login: Login = ANONYMOUS,
+        on_status: StatusCallback = _ignore_status,
         reads: Sequence[str] = (),
     ) -> None:
         """`on_status` receives status lines while a request waits. `reads` are other repositories that tokens must also
@@ -58,11 +58,11 @@ class Registry:
         self._reference = reference
         self._web = web
         self._host = _HUB.get(reference.registry, reference.registry)
-        scheme = "http" if web.speaks_plain(self._host) else "https"
+        scheme = "http" if web.uses_plain_http(self._host) else "https"
         self._base = f"{scheme}://{self._host}/v2"
         self._name = reference.registry
         self._login = login
-        self._tell = tell
+        self._on_status = on_status
         self._reads = tuple(reads)
         self._authorization = f"Bearer {login.registry_token}" if login.registry_token else ""
         self._session: aiohttp.ClientSession | None = None
@@ -78,7 +78,7 @@ class Registry:
     async def check_login(self) -> None:
         """Raise PermissionDenied if the registry rejects the login; also NotFound, Unavailable."""
         try:
-            async with self.ask("GET", "", "its API", Retries()):
+            async with self.request("GET", "", "its API", Retries()):
                 return
         except PermissionDenied as error:
             raise PermissionDenied(
@@ -89,10 +89,10 @@ class Registry:
         """Return a manifest's bytes, unverified. Raises NotFound, PermissionDenied, Unavailable."""
         retries, path = Retries(), f"{self._reference.repository}/manifests/{tag_or_digest}"
         while True:
-            async with self.ask("GET", path, str(self._reference), retries, headers={"Accept": ACCEPT}) as answer:
+            async with self.request("GET", path, str(self._reference), retries, headers={"Accept": ACCEPT}) as response:
                 try:
-                    data = await _read(answer, MANIFEST_BYTES_MAX)
-                except _BROKEN as error:
+                    data = await _read(response, MANIFEST_BYTES_MAX)
+                except _CONNECTION_ERRORS as error:
                     await retries.wait_after(self._unreachable(error))
                     continue
             if len(data) > MANIFEST_BYTES_MAX:
@@ -102,20 +102,20 @@ class Registry:
                 )
             return data
 
-    async def look_for_manifest(self, digest: str) -> None:
+    async def check_manifest_exists(self, digest: str) -> None:
         """Raise NotFound, PermissionDenied or Unavailable unless it exists. Docker Hub does not count this
         as a pull.
         """
         path = f"{self._reference.repository}/manifests/{digest}"
-        async with self.ask("HEAD", path, str(self._reference), Retries(), headers={"Accept": ACCEPT}):
+        async with self.request("HEAD", path, str(self._reference), Retries(), headers={"Accept": ACCEPT}):
             return
 
     async def document(self, path: str, what: str) -> tuple[dict[str, Any], bool]:
         """Return JSON of the API, and whether a page follows. Raises NotFound, PermissionDenied, Unavailable."""
-        async with self.ask("GET", path, what, Retries()) as answer:
+        async with self.request("GET", path, what, Retries()) as response:
             try:
-                return read_json(await _read(answer, MANIFEST_BYTES_MAX), what), "Link" in answer.headers
-            except _BROKEN as error:
+                return read_json(await _read(response, MANIFEST_BYTES_MAX), what), "Link" in response.headers
+            except _CONNECTION_ERRORS as error:
                 raise self._unreachable(error) from error
 
     async def blob(self, descriptor: Descriptor) -> AsyncIterator[bytes]:
@@ -125,11 +125,11 @@ class Registry:
         what = f"blob {descriptor.digest[:19]}… of {self._reference}"
         while True:
             headers = {"Range": f"bytes={received}-"} if received else {}
-            async with self.ask("GET", path, what, retries, headers=headers) as answer:
+            async with self.request("GET", path, what, retries, headers=headers) as response:
                 # A registry without range support resends what was already received.
-                to_skip = received if answer.status != 206 else 0
+                to_skip = received if response.status != 206 else 0
                 try:
-                    async for chunk in _chunks(answer):
+                    async for chunk in _chunks(response):
                         fresh = chunk[to_skip:]
                         to_skip = max(0, to_skip - len(chunk))
                         if fresh:
@@ -139,12 +139,12 @@ class Registry:
                     if descriptor.size < 0 or received >= descriptor.size:
                         return
                     broken: Exception = aiohttp.ClientPayloadError(f"it ended {what} early")
-                except _BROKEN as error:
+                except _CONNECTION_ERRORS as error:
                     broken = error
             await retries.wait_after(self._unreachable(broken))
 
     @asynccontextmanager
-    async def ask(
+    async def request(
         self,
         method: str,
         place: str,
@@ -167,7 +167,7 @@ class Registry:
         headers = {"Accept": "*/*", "Accept-Encoding": "identity", **headers}  # digests cover the stored bytes
         while True:
             assert self._session is not None, "the registry is a context manager"
-            await self._web.silence.end(self._host, self._tell)
+            await self._web.rate_limits.wait(self._host, self._on_status)
             answered = False
             try:
                 async with self._web.ask(
@@ -184,7 +184,7 @@ class Registry:
                         yield response
                         return
                     # Tokens live for minutes, pulls may take longer: each request may fetch a new one.
-                    refused = await self._refused(response, what)
+                    refused = await self._error_for(response, what)
                     if response.status == 401 and not has_fresh_token:
                         challenges = read_challenges(response.headers.getall("WWW-Authenticate", ()))
                         try:
@@ -192,35 +192,35 @@ class Registry:
                             has_fresh_token = True
                             continue
                         except Unavailable as error:
-                            if isinstance(error.__cause__, NoAnswer):
+                            if isinstance(error.__cause__, ResponseTimeout):
                                 raise
                             refused = error  # token servers have transient failures too
-                    elif response.status not in _PASSING:
+                    elif response.status not in _TRANSIENT_STATUSES:
                         raise refused
-                    elif self._is_to_be_silent(response, retries):
+                    elif self._honor_retry_after(response, retries):
                         continue
-            except (aiohttp.ClientConnectorDNSError, NoAnswer) as error:
+            except (aiohttp.ClientConnectorDNSError, ResponseTimeout) as error:
                 raise self._unreachable(error) from error
             except aiohttp.ClientConnectorCertificateError as error:
                 raise Unavailable(
                     f"the certificate of registry {self._name} is not trusted: {error.certificate_error}",
                     remedy=f"Put that of its authority into /etc/pyswarm/certs.d/{self._name}/ca.crt on each node.",
                 ) from error
-            except _BROKEN as error:
+            except _CONNECTION_ERRORS as error:
                 if answered:
                     raise  # the error belongs to the caller that reads the response
                 refused = self._unreachable(error)
             await retries.wait_after(refused)
 
-    def _is_to_be_silent(self, response: aiohttp.ClientResponse, retries: Retries) -> bool:
+    def _honor_retry_after(self, response: aiohttp.ClientResponse, retries: Retries) -> bool:
         """Return whether the response has a Retry-After. If so, all requests from this node to the registry wait until
         then.
         """
-        seconds = seconds_until_welcome(response.headers)
+        seconds = retry_after_seconds(response.headers)
         if seconds is None:
             return False
-        retries.note_silence(self._name, seconds)
-        self._web.silence.keep(self._host, seconds)
+        retries.note_retry_after(self._name, seconds)
+        self._web.rate_limits.block(self._host, seconds)
         return True
 
     async def _authorize(self, challenges: Sequence[Challenge]) -> str:
@@ -237,7 +237,7 @@ class Registry:
                     raise
         if takes_password:
             return f"Basic {self._login.password}"
-        raise PermissionDenied(f"registry {self._name} wants a login", remedy=self._log_in)
+        raise PermissionDenied(f"registry {self._name} wants a login", remedy=self._login_remedy)
 
     async def _token(self, realm: str, challenge: Challenge) -> str:
         assert self._session is not None, "the registry is a context manager"
@@ -260,17 +260,19 @@ class Registry:
                 self._session, method, address, headers={}, authorization=authorization, data=form, is_metadata=True
             ) as response:
                 if response.status != 200:
-                    raise await self._refused(response, "a token")
-                answer = read_json(await _read(response, TOKEN_BYTES_MAX), f"the token of registry {self._name}")
-        except _BROKEN as error:
+                    raise await self._error_for(response, "a token")
+                document = read_json(await _read(response, TOKEN_BYTES_MAX), f"the token of registry {self._name}")
+        except _CONNECTION_ERRORS as error:
             raise self._unreachable(error) from error
-        return str(answer.get("token") or answer.get("access_token") or "")
+        return str(document.get("token") or document.get("access_token") or "")
 
     @property
-    def _log_in(self) -> str:
+    def _login_remedy(self) -> str:
         return f"Log in on each node that needs its images: `pyswarm login {self._name}`."
 
-    async def _refused(self, response: aiohttp.ClientResponse, what: str) -> NotFound | PermissionDenied | Unavailable:
+    async def _error_for(
+        self, response: aiohttp.ClientResponse, what: str
+    ) -> NotFound | PermissionDenied | Unavailable:
         if response.status == 404:
             return NotFound(
                 f"{what} was not found in registry {self._name}",
@@ -278,10 +280,10 @@ class Registry:
             )
         reason = await _reason(response)
         if response.status in (401, 403):
-            fault = "not good for it" if self._login != NOBODY else "missing"
+            fault = "not good for it" if self._login != ANONYMOUS else "missing"
             return PermissionDenied(
                 f"registry {self._name} refuses {what}{reason}",
-                remedy=f"The image may not exist, or the login is {fault}. {self._log_in}",
+                remedy=f"The image may not exist, or the login is {fault}. {self._login_remedy}",
             )
         return Unavailable(
             f"registry {self._name} answers with status {response.status} for {what}{reason}", remedy="Try again later."
@@ -291,7 +293,7 @@ class Registry:
         reason = str(error) or ("its answer has stalled" if isinstance(error, TimeoutError) else type(error).__name__)
         if isinstance(error, aiohttp.ClientConnectorDNSError):
             reason = error.os_error.strerror or reason
-        if isinstance(error, NoAnswer):
+        if isinstance(error, ResponseTimeout):
             return Unavailable(
                 f"cannot reach registry {self._name}: {reason}",
                 remedy="It accepts connections: check the registry itself, and any proxy in front of it.",
@@ -302,19 +304,19 @@ class Registry:
         )
 
 
-async def _chunks(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+async def _chunks(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
     """Yield a body in chunks. Raises TimeoutError if it stalls or only trickles."""
     now = asyncio.get_running_loop().time
     waited_seconds, received = 0.0, 0
     while True:
         # Only the time spent waiting for the registry counts, not the time that the caller takes.
         started_at = now()
-        async with asyncio.timeout(web_module.SILENCE_SECONDS - waited_seconds):
-            chunk = await answer.content.read(CHUNK_BYTES)
+        async with asyncio.timeout(web_module.STALL_SECONDS - waited_seconds):
+            chunk = await response.content.read(CHUNK_BYTES)
         if not chunk:
             return
         waited_seconds, received = waited_seconds + now() - started_at, received + len(chunk)
-        if received >= web_module.SILENCE_BYTES:
+        if received >= web_module.STALL_BYTES:
             waited_seconds, received = 0.0, 0
         yield chunk
 
@@ -332,8 +334,8 @@ async def _read(answer: aiohttp.ClientResponse, limit: int) -> bytes:
 
 async def _reason(answer: aiohttp.ClientResponse) -> str:
     """Return the message in a registry's error response, or "" if it has none in the protocol's format."""
-    with suppress(*_BROKEN, InvalidArgument, AttributeError, IndexError, KeyError, TypeError):
+    with suppress(*_CONNECTION_ERRORS, InvalidArgument, AttributeError, IndexError, KeyError, TypeError):
         first = read_json(await _read(answer, REASON_BYTES_MAX), "a refusal")["errors"][0]
-        said = str(first.get("message") or first.get("code") or "")
-        return f": {said[:300]}" if said else ""
+        message = str(first.get("message") or first.get("code") or "")
+        return f": {message[:300]}" if message else ""
     return ""

@@ -21,7 +21,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 TAGS_MAX = 10_000
 
 
-async def described(registry: Registry, wanted: ImageReference) -> pb.RemoteImage:
+async def describe_image(registry: Registry, wanted: ImageReference) -> pb.RemoteImage:
     """Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
     data = await registry.manifest(wanted.digest or wanted.tag)
     document = read_json(data, f"the manifest of {wanted}")
@@ -32,12 +32,12 @@ async def described(registry: Registry, wanted: ImageReference) -> pb.RemoteImag
         )
     else:
         config = read_manifest(data, str(wanted)).config
-        pieces = bytearray()
-        async for piece in registry.blob(config):
-            pieces += piece
-            if len(pieces) > CONFIG_BYTES_MAX:
+        config_data = bytearray()
+        async for chunk in registry.blob(config):
+            config_data += chunk
+            if len(config_data) > CONFIG_BYTES_MAX:
                 raise InvalidArgument(f"the config of {wanted} has more than {CONFIG_BYTES_MAX} bytes")
-        platforms = [read_json(bytes(pieces), f"the config of {wanted}")]
+        platforms = [read_json(bytes(config_data), f"the config of {wanted}")]
     return pb.RemoteImage(
         digest=digest_of(data),
         media_type=str(document.get("mediaType") or (INDEX_TYPES if is_index(document) else MANIFEST_TYPES)[0]),
@@ -46,21 +46,21 @@ async def described(registry: Registry, wanted: ImageReference) -> pb.RemoteImag
     )
 
 
-def _platform(said: Mapping[str, Any]) -> str:
-    return "/".join(str(said.get(part) or "") for part in ("os", "architecture", "variant")).removesuffix("/")
+def _platform(platform: Mapping[str, Any]) -> str:
+    return "/".join(str(platform.get(part) or "") for part in ("os", "architecture", "variant")).removesuffix("/")
 
 
 async def tags(registry: Registry, wanted: ImageReference) -> list[str]:
     """Return a repository's tags. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
-    found: dict[str, None] = {}
+    all_tags: dict[str, None] = {}
     after = ""
     while True:
         page, has_more = await registry.document(f"{wanted.repository}/tags/list{after}", f"the tags of {wanted.name}")
         listed = page.get("tags")
-        fresh = [tag for tag in listed if isinstance(tag, str) and tag not in found] if type(listed) is list else []
-        found |= dict.fromkeys(fresh)
-        if len(found) > TAGS_MAX:
+        fresh = [tag for tag in listed if isinstance(tag, str) and tag not in all_tags] if type(listed) is list else []
+        all_tags |= dict.fromkeys(fresh)
+        if len(all_tags) > TAGS_MAX:
             raise InvalidArgument(f"{wanted.name} has more than {TAGS_MAX} tags", remedy="Pull those that you need.")
         if not (has_more and fresh):
-            return list(found)
+            return list(all_tags)
         after = f"?last={quote(fresh[-1], safe='')}"

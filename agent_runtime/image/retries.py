@@ -18,27 +18,27 @@ AMPLE_BYTES = 8 * 1024 * 1024
 BUSY_SECONDS_MAX = 300.0
 """Total time that a request waits for a registry that sends Retry-After."""
 
-Tell = Callable[[str], None]
+StatusCallback = Callable[[str], None]
 
 
-def seconds_until_welcome(headers: Mapping[str, str]) -> float | None:
+def retry_after_seconds(headers: Mapping[str, str]) -> float | None:
     """Parse `Retry-After`, given in seconds or as a date on the registry's clock. Return None if it is missing or
     invalid.
     """
-    said = headers.get("Retry-After", "").strip()
-    if said.isdecimal() and len(said) < 10:
-        return float(said)
+    value = headers.get("Retry-After", "").strip()
+    if value.isdecimal() and len(value) < 10:
+        return float(value)
     try:
-        return max(0.0, (_moment(said) - _moment(headers.get("Date", ""))).total_seconds())
+        return max(0.0, (_parse_http_date(value) - _parse_http_date(headers.get("Date", ""))).total_seconds())
     except (TypeError, ValueError):
         return None
 
 
-def _moment(text: str) -> datetime:
+def _parse_http_date(text: str) -> datetime:
     return parsedate_to_datetime(text)
 
 
-class Silence:
+class RateLimits:
     """The time until which this node must not contact each registry. An earlier request could prolong the
     rate limit.
     """
@@ -46,13 +46,13 @@ class Silence:
     def __init__(self) -> None:
         self._until: dict[str, float] = {}
 
-    def keep(self, host: str, seconds: float) -> None:
+    def block(self, host: str, seconds: float) -> None:
         self._until[host] = max(self._until.get(host, 0.0), asyncio.get_running_loop().time() + seconds)
 
-    async def end(self, host: str, tell: Tell) -> None:
+    async def wait(self, host: str, on_status: StatusCallback) -> None:
         """Wait until a registry may be asked again."""
         while (left := self._until.get(host, 0.0) - asyncio.get_running_loop().time()) > 0:
-            tell(f"Waiting {left:.0f} s: {host} has too many requests")
+            on_status(f"Waiting {left:.0f} s: {host} has too many requests")
             await asyncio.sleep(left)
         self._until.pop(host, None)
 
@@ -62,22 +62,22 @@ class Retries:
 
     def __init__(self) -> None:
         self._attempt = 0
-        self._brought = 0
+        self._received_bytes = 0
         self._deadline: float | None = None
-        self._kept_silent = 0.0
+        self._rate_limited_seconds = 0.0
 
     def note_progress(self, count: int) -> None:
         """Reset the deadline. Reset the attempts only after ample data: a registry could send one byte per attempt."""
         self._deadline = None
-        self._brought += count
-        if self._brought >= AMPLE_BYTES:
-            self._attempt = self._brought = 0
+        self._received_bytes += count
+        if self._received_bytes >= AMPLE_BYTES:
+            self._attempt = self._received_bytes = 0
 
-    def note_silence(self, host: str, seconds: float) -> None:
+    def note_retry_after(self, host: str, seconds: float) -> None:
         """Account for a Retry-After wait. Raises Unavailable if the total is too long."""
-        self._kept_silent += seconds
+        self._rate_limited_seconds += seconds
         self._deadline = None
-        if self._kept_silent > BUSY_SECONDS_MAX:
+        if self._rate_limited_seconds > BUSY_SECONDS_MAX:
             raise Unavailable(
                 f"{host} has too many requests, and wants to be asked again in {seconds:.0f} s",
                 remedy="Try again then. With a login many registries allow more: `pyswarm login`.",

@@ -19,7 +19,7 @@ _OCI_TYPES = {"application/vnd.docker.image.rootfs.diff.tar.gzip": f"{LAYER_TYPE
 _FOLDER = "blobs/sha256/"
 
 
-class Saved(Struct, frozen=True):
+class ImageToSave(Struct, frozen=True):
     """An image to save: `names` go with it, `diff_ids` are its layers, the lowest first."""
 
     config: bytes
@@ -27,7 +27,7 @@ class Saved(Struct, frozen=True):
     names: tuple[str, ...]
 
 
-class File(Struct, frozen=True):
+class ArchiveFile(Struct, frozen=True):
     """A file of the archive: `content`, or the archive of the layer `diff_id`."""
 
     name: str
@@ -36,18 +36,18 @@ class File(Struct, frozen=True):
     diff_id: str = ""
 
 
-def files_of(images: Sequence[Saved], sizes: Mapping[str, int]) -> Iterator[File]:
+def files_of(images: Sequence[ImageToSave], sizes: Mapping[str, int]) -> Iterator[ArchiveFile]:
     """Yield what is in the archive, in its order. `sizes` are those of the layers' archives, by diff id."""
-    blobs: dict[str, File] = {}
+    blobs: dict[str, ArchiveFile] = {}
     listed, entries = [], []
     for image in images:
         layers = [(diff_id, sizes[diff_id]) for diff_id in image.diff_ids]
         config = digest_of(image.config)
         manifest = manifest_of(config, len(image.config), [(digest, size, LAYER_TYPE) for digest, size in layers])
         for data in (image.config, manifest):
-            blobs[digest_of(data)] = File(_path(digest_of(data)), len(data), data)
+            blobs[digest_of(data)] = ArchiveFile(_path(digest_of(data)), len(data), data)
         for diff_id, size in layers:
-            blobs[diff_id] = File(_path(diff_id), size, diff_id=diff_id)
+            blobs[diff_id] = ArchiveFile(_path(diff_id), size, diff_id=diff_id)
         references = [parse_reference(name) for name in image.names]
         listed.append(
             {
@@ -85,23 +85,23 @@ def manifest_of(config: str, config_size: int, layers: Sequence[tuple[str, int, 
     )
 
 
-def head_of(file: File) -> bytes:
+def header_of(file: ArchiveFile) -> bytes:
     """Return a file's tar header. It has no timestamp, so identical images give identical archives."""
     entry = tarfile.TarInfo(file.name)
     entry.size, entry.mode = file.size, 0o644
     return entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
 
 
-def padding_of(file: File) -> bytes:
+def padding_of(file: ArchiveFile) -> bytes:
     return bytes(-file.size % tarfile.BLOCKSIZE)
 
 
 END = bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _document(name: str, content: object) -> File:
+def _document(name: str, content: object) -> ArchiveFile:
     data = json.encode(content)
-    return File(name, len(data), data)
+    return ArchiveFile(name, len(data), data)
 
 
 def _path(digest: str) -> str:

@@ -18,19 +18,19 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.image import archive, remote
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
-from pyswarm.agent_runtime.image.holds import Holds, Stack
+from pyswarm.agent_runtime.image.holds import LayerHolds, Stack
 from pyswarm.agent_runtime.image.layers import LayerStore
-from pyswarm.agent_runtime.image.logins import NOBODY, Login, callers_login, login_at
-from pyswarm.agent_runtime.image.making import Making, image_name
+from pyswarm.agent_runtime.image.logins import ANONYMOUS, Login, callers_login, login_at
+from pyswarm.agent_runtime.image.making import ImageWriter, image_name
 from pyswarm.agent_runtime.image.manifest import chain_ids, digest_of
-from pyswarm.agent_runtime.image.outgoing import gathered, saved
+from pyswarm.agent_runtime.image.outgoing import rechunked, save_images
 from pyswarm.agent_runtime.image.pull import KeyedLocks, Progress, Puller
 from pyswarm.agent_runtime.image.push import Pushed, Pusher, Report
 from pyswarm.agent_runtime.image.registry import Registry
-from pyswarm.agent_runtime.image.retries import Tell
+from pyswarm.agent_runtime.image.retries import StatusCallback
 from pyswarm.agent_runtime.image.shared_progress import SharedProgress
-from pyswarm.agent_runtime.image.web import Web
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.image.web import HttpTransport
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidReference, NotFound, ResourceExhausted
 from pyswarm.proto.log import get_logger
@@ -45,18 +45,18 @@ log = get_logger(__name__)
 class ImageStore:
     """One per daemon. Its methods may run concurrently."""
 
-    def __init__(self, directory: Path, *, web: Web | None = None, logins: Path | None = None) -> None:
+    def __init__(self, directory: Path, *, web: HttpTransport | None = None, logins: Path | None = None) -> None:
         """`logins`: the file with the node's logins at registries."""
-        self._web = web or Web()
+        self._web = web or HttpTransport()
         self._logins = logins
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         archive.clear_leftovers(directory)
         self._content = ContentStore(directory / "content")
         self._layers = LayerStore(directory / "layers")
-        self._known = Catalogue(directory, self._content, self._layers)
-        self._references = self._known.references
-        self._puller = Puller(self._content, self._layers, self._known.is_complete, self._known.has_recipes)
+        self._catalogue = Catalogue(directory, self._content, self._layers)
+        self._references = self._catalogue.references
+        self._puller = Puller(self._content, self._layers, self._catalogue.is_complete, self._catalogue.has_recipes)
         # One pull of a reference at a time: the second finds the first one's work done.
         self._pulling = KeyedLocks()
         self._pull_progress = SharedProgress()
@@ -64,11 +64,13 @@ class ImageStore:
         self._collecting = asyncio.Lock()
         self._has_garbage = False
         self._in_use: Callable[[], Iterable[str]] = list
-        holds = Holds(directory / "steps")
-        self.making = Making(self._content, self._layers, self._known, holds, self._uncollected, self._collect_now)
+        holds = LayerHolds(directory / "steps")
+        self.writer = ImageWriter(
+            self._content, self._layers, self._catalogue, holds, self._gc_paused, self._collect_now
+        )
 
     @property
-    def web(self) -> Web:
+    def web(self) -> HttpTransport:
         return self._web
 
     @cached_property
@@ -76,42 +78,42 @@ class ImageStore:
         """Peer-to-peer transfer of images to and from other nodes."""
         from pyswarm.agent_runtime.image.exchange import Exchange
 
-        return Exchange(self._content, self._layers, self._known, self._puller.arrivals, self._uncollected)
+        return Exchange(self._content, self._layers, self._catalogue, self._puller.downloads, self._gc_paused)
 
     # Reading
 
     async def resolve(self, reference_or_id: str) -> LocalImage:
         """Return an image that is here. Raises NotFound."""
-        if reference_or_id in self.making.lent:
-            return self.making.lent[reference_or_id]
-        digest, _ = self._known.find(reference_or_id)
-        return self._known.image(digest)
+        if reference_or_id in self.writer.temporary_images:
+            return self.writer.temporary_images[reference_or_id]
+        digest, _ = self._catalogue.find(reference_or_id)
+        return self._catalogue.image(digest)
 
     async def images(self) -> list[pb.Image]:
         """Return every image, by id."""
-        return self._known.images()
+        return self._catalogue.images()
 
     async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
         """Return every image, or the one that is `wanted`, with its details. Raises NotFound."""
-        return await self._known.detailed(wanted, with_sizes=with_sizes)
+        return await self._catalogue.detailed(wanted, with_sizes=with_sizes)
 
     async def layer_sizes(self, reference_or_id: str) -> list[int]:
         """Return how much is in the files of each layer of an image, the lowest first. Raises NotFound."""
-        facts = self._known.facts(self._known.find(reference_or_id)[0])
-        return await to_its_end(lambda: list(map(self._layers.size, facts.chains, facts.diff_ids)))
+        info = self._catalogue.info(self._catalogue.find(reference_or_id)[0])
+        return await run_to_completion(lambda: list(map(self._layers.size, info.chains, info.diff_ids)))
 
     async def save(self, wanted: Sequence[str]) -> AsyncGenerator[bytes]:
         """Yield an archive of images: by name with that name, of a repository with all its tags, by id without.
 
         Raises NotFound, also for a layer that an earlier version has unpacked; WrongDigest for one that is damaged.
         """
-        async with self._uncollected():
-            pieces = gathered(saved(self._known, self._layers, wanted))
+        async with self._gc_paused():
+            chunks = rechunked(save_images(self._catalogue, self._layers, wanted))
             try:
-                while piece := await to_its_end(partial(next, pieces, b"")):
-                    yield piece
+                while chunk := await run_to_completion(partial(next, chunks, b"")):
+                    yield chunk
             finally:
-                pieces.close()
+                chunks.close()
 
     # Adding
 
@@ -146,9 +148,9 @@ class ImageStore:
         for_a_task = bool(wanted.digest) and not with_recipes
         async with self._addition(), self._pulling[str(wanted)]:
             digest = self._references.get(str(wanted)) if wanted.digest and not platform else None
-            if digest is not None and not self._is_here(digest, with_recipes):
+            if digest is not None and not self._is_present(digest, with_recipes):
                 digest = None
-            if digest is None and wanted.digest and self._is_here(wanted.digest, with_recipes):
+            if digest is None and wanted.digest and self._is_present(wanted.digest, with_recipes):
                 digest = wanted.digest  # it is here by another name
                 self._references.point([str(wanted)], digest, for_a_task=for_a_task)
             if digest is None:
@@ -163,7 +165,7 @@ class ImageStore:
                     )
                 self._references.point([str(wanted)], digest, for_a_task=for_a_task)
                 self._references.origins.add(digest, f"{wanted.name}@{named}")
-            return self._known.image(digest)
+            return self._catalogue.image(digest)
 
     async def fetch(self, reference: str, progress: Progress, login: pb.RegistryLogin, platform: str) -> LocalImage:
         """Pull an image without naming it, so that the name stays with the image that this node can run. The image
@@ -172,12 +174,12 @@ class ImageStore:
         wanted = parse_reference(reference)
         async with self._addition(), await self._registry(wanted, login=login) as registry:
             digest, _ = await self._puller.pull(registry, wanted, progress, with_recipes=True, platform=platform)
-            return self._known.image(digest)
+            return self._catalogue.image(digest)
 
-    def _is_here(self, digest: str, with_recipes: bool) -> bool:
-        return self._known.is_complete(digest) and (not with_recipes or self._known.has_recipes(digest))
+    def _is_present(self, digest: str, with_recipes: bool) -> bool:
+        return self._catalogue.is_complete(digest) and (not with_recipes or self._catalogue.has_recipes(digest))
 
-    async def ask_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
+    async def resolve_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
         """Return the digest that a reference stands for in its registry now; nothing is pulled.
 
         Raises InvalidReference, NotFound, PermissionDenied, Unavailable.
@@ -189,13 +191,13 @@ class ImageStore:
             return digest_of(await registry.manifest(wanted.tag))
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage:
-        """Return what a registry has by this name. Raises as `ask_digest` does."""
+        """Return what a registry has by this name. Raises as `resolve_digest` does."""
         wanted = parse_reference(reference)
         async with await self._registry(wanted, login=login) as registry:
-            return await remote.described(registry, wanted)
+            return await remote.describe_image(registry, wanted)
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]:
-        """Return the tags of a reference's repository. Raises as `ask_digest` does."""
+        """Return the tags of a reference's repository. Raises as `resolve_digest` does."""
         wanted = parse_reference(reference)
         async with await self._registry(wanted, login=login) as registry:
             return await remote.tags(registry, wanted)
@@ -204,25 +206,25 @@ class ImageStore:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""
         wanted = parse_reference(reference)
         async with await self._registry(wanted) as registry:
-            await registry.look_for_manifest(wanted.digest)
+            await registry.check_manifest_exists(wanted.digest)
 
     async def check_login(self, registry: str, login: str) -> None:
         """Raise PermissionDenied if a registry does not take a login (`user:password` in base64); also Unavailable."""
-        async with Registry(ImageReference(registry, ""), self._web, login=Login(login)) as asked:
-            await asked.check_login()
+        async with Registry(ImageReference(registry, ""), self._web, login=Login(login)) as client:
+            await client.check_login()
 
     async def _registry(
         self,
         wanted: ImageReference,
-        tell: Tell = log.info,
+        on_status: StatusCallback = log.info,
         *,
         reads: Iterable[str] = (),
         login: pb.RegistryLogin | None = None,
     ) -> Registry:
-        shown = callers_login(login)
-        if shown == NOBODY:
-            shown = await login_at(wanted.registry, self._logins)
-        return Registry(wanted, self._web, login=shown, tell=tell, reads=tuple(reads))
+        credentials = callers_login(login)
+        if credentials == ANONYMOUS:
+            credentials = await login_at(wanted.registry, self._logins)
+        return Registry(wanted, self._web, login=credentials, on_status=on_status, reads=tuple(reads))
 
     async def load(self, chunks: AsyncIterator[bytes]) -> list[LocalImage]:
         """Take the images of a `docker save` or OCI layout archive.
@@ -231,11 +233,13 @@ class ImageStore:
         """
         loaded = []
         async with self._addition(), archive.unpacked(chunks, self._directory) as folder:
-            for saved in await to_its_end(partial(archive.images, folder)):
-                digest = await to_its_end(partial(archive.adopt, saved, self._content, self._layers))
+            for saved in await run_to_completion(partial(archive.images, folder)):
+                digest = await run_to_completion(
+                    partial(archive.import_saved_image, saved, self._content, self._layers)
+                )
                 names = tuple(str(parse_reference(name)) for name in saved.references)
                 self._references.point(names, digest)
-                loaded.append(replace(self._known.image(digest), lone_tag=saved.lone_tag, loaded_as=names))
+                loaded.append(replace(self._catalogue.image(digest), bare_tag=saved.bare_tag, loaded_as=names))
         if not loaded:
             raise InvalidArgument("the archive holds no image", remedy="Give what `docker save` or an OCI tool wrote.")
         return loaded
@@ -260,12 +264,12 @@ class ImageStore:
         if compression not in ("gzip", "zstd"):
             raise InvalidArgument(f"layers cannot be compressed with {compression}", remedy="Use gzip or zstd.")
         names = self._references.tagged(reference.name) if all_tags else (str(reference),)
-        async with self._uncollected():
+        async with self._gc_paused():
             return [await self._push(name, compression, report, login) for name in names or (str(reference),)]
 
     async def _push(self, name: str, compression: str, report: Report, login: pb.RegistryLogin | None) -> Pushed:
         target = parse_reference(name)
-        before = self._references.get(self._known.pinned(name) or name)
+        before = self._references.get(self._catalogue.pinned(name) or name)
         if before is None:
             raise NotFound(
                 f"no such image on this node: {target.familiar}",
@@ -278,10 +282,10 @@ class ImageStore:
                 wanted, reads=reads, login=login if wanted.registry == target.registry else None
             )
 
-        manifest = await Pusher(self._known, self._layers, connect).push(target, before, compression, report)
+        manifest = await Pusher(self._catalogue, self._layers, connect).push(target, before, compression, report)
         digest = digest_of(manifest)
         if digest != before:
-            await to_its_end(partial(self._content.put, manifest))
+            await run_to_completion(partial(self._content.put, manifest))
             self._references.point([name], digest)
         self._references.origins.add(digest, f"{target.name}@{digest}")
         return Pushed(target.tag, digest, len(manifest), before)
@@ -292,13 +296,13 @@ class ImageStore:
         Raises NotFound, InvalidReference, ResourceExhausted.
         """
         name = image_name(target)
-        digest, _ = self._known.find(self._known.pinned(source) or source)
+        digest, _ = self._catalogue.find(self._catalogue.pinned(source) or source)
         self._references.point([name], digest)
 
     @asynccontextmanager
     async def _addition(self) -> AsyncIterator[None]:
         """Protect content that has no name yet from garbage collection."""
-        async with self._uncollected():
+        async with self._gc_paused():
             try:
                 yield
             except (ResourceExhausted, asyncio.CancelledError):
@@ -308,7 +312,7 @@ class ImageStore:
                 raise
 
     @asynccontextmanager
-    async def _uncollected(self) -> AsyncIterator[None]:
+    async def _gc_paused(self) -> AsyncIterator[None]:
         """Pause garbage collection. The last holder to exit runs any collection that was postponed."""
         async with self._collecting:
             self._adding += 1
@@ -320,7 +324,7 @@ class ImageStore:
 
     # Removing
 
-    def spare(self, in_use: Callable[[], Iterable[str]]) -> None:
+    def protect_layers(self, in_use: Callable[[], Iterable[str]]) -> None:
         """Never delete the layer directories that `in_use` returns, whatever happens to their images: a damaged image
         is dropped, but a container may still be running from it.
         """
@@ -334,12 +338,12 @@ class ImageStore:
         Raises NotFound; and FailedPrecondition unless `force` for an id with several names and for an image that a
         container uses (`in_use` is asked by id), which even then only loses its names.
         """
-        digest, named = self._known.find(self._known.pinned(reference) or reference)
-        image = self._known.facts(digest).listed
+        digest, named = self._catalogue.find(self._catalogue.pinned(reference) or reference)
+        image = self._catalogue.info(digest).listed
         # One image may have two manifests, for example one from a registry and one from an archive.
-        wrappings = [each for each in self._references.digests() if self._known.facts(each).listed.id == image.id]
-        names = sorted(name for each in wrappings for name in self._references.names(each))
-        if names and not named and (pulled := self._known.pulled_as(reference)):
+        manifests = [each for each in self._references.digests() if self._catalogue.info(each).listed.id == image.id]
+        names = sorted(name for each in manifests for name in self._references.names(each))
+        if names and not named and (pulled := self._catalogue.pulled_as(reference)):
             origins = self._references.origins
             origins.keep_only(digest, (name for name in origins.of(digest).digests if name != pulled[1]))
             return [pulled[1]], []
@@ -362,12 +366,12 @@ class ImageStore:
                 )
             self._references.untag(names)
             return names, []
-        await self._forget(wrappings)
+        await self._forget(manifests)
         return names, [image.id]
 
     async def remove_all(self, ids: Collection[str]) -> None:
         """Delete images that no container uses, with all their names. Raises ResourceExhausted."""
-        await self._forget([each for each in self._references.digests() if self._known.facts(each).listed.id in ids])
+        await self._forget([each for each in self._references.digests() if self._catalogue.info(each).listed.id in ids])
 
     @property
     def has_garbage(self) -> bool:
@@ -397,22 +401,22 @@ class ImageStore:
             if self._adding or not self._has_garbage:
                 return
             self._has_garbage = False
-            await to_its_end(partial(self._delete_all_but, *self._needed()), takes_long=True)
+            await run_to_completion(partial(self._delete_all_but, *self._needed()), takes_long=True)
 
     def _needed(self) -> tuple[set[str], set[str], set[str]]:
         """Return the blobs, layers and recipes that images and containers need."""
         blobs: set[str] = set()
         recipes: set[str] = set()
         chains = {f"sha256:{os.path.basename(layer)}" for layer in self._in_use()}
-        for digest, facts in self._known.needed().items():
-            blobs |= {digest, facts.listed.id, *self._references.origins.of(digest).indexes}
-            chains.update(facts.chains)
-            recipes.update(facts.diff_ids)
-        _add_stacks((stack for held in self.making.holds.passing.values() for stack in held), chains, recipes)
+        for digest, info in self._catalogue.needed().items():
+            blobs |= {digest, info.listed.id, *self._references.origins.of(digest).indexes}
+            chains.update(info.chains)
+            recipes.update(info.diff_ids)
+        _add_stacks((stack for held in self.writer.holds.active.values() for stack in held), chains, recipes)
         return blobs, chains, recipes
 
     def _delete_all_but(self, blobs: set[str], chains: set[str], recipes: set[str]) -> None:
-        _add_stacks((held.stack for _, held, _ in self.making.holds.all() if held), chains, recipes)
+        _add_stacks((held.stack for _, held, _ in self.writer.holds.all() if held), chains, recipes)
         for digest in self._content.digests() - blobs:
             self._content.remove(digest)
         for chain in self._layers.chain_ids() - chains:

@@ -20,7 +20,7 @@ class Upload:
         """Whether the repository has a blob. Raises PermissionDenied, Unavailable."""
         try:
             # Registries that store blobs elsewhere redirect there, which implies that the blob exists.
-            async with self._registry.ask(
+            async with self._registry.request(
                 "HEAD", f"{self._repository}/blobs/{digest}", _named(digest), Retries(), good=(200, 302, 303, 307, 308)
             ):
                 return True
@@ -31,11 +31,11 @@ class Upload:
         """Mount a blob from another repository of the registry. Return False if it is missing there or the registry
         declines.
         """
-        place = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
-        async with self._registry.ask("POST", place, _named(digest), Retries(), good=(201, 202)) as answer:
-            mounted, begun = answer.status == 201, answer.headers.get("Location", "")
+        location = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
+        async with self._registry.request("POST", location, _named(digest), Retries(), good=(201, 202)) as response:
+            mounted, begun = response.status == 201, response.headers.get("Location", "")
         if not mounted and begun:
-            await self._give_up(begun)
+            await self._cancel(begun)
         return mounted
 
     async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], what: str) -> None:
@@ -48,24 +48,24 @@ class Upload:
         async def watched() -> AsyncIterator[bytes]:
             # The HTTP client would only report that the body ended early.
             try:
-                async for piece in body():
-                    yield piece
+                async for chunk in body():
+                    yield chunk
             except SwarmError as error:
                 failures.append(error)
                 raise
 
         while True:
             begin = f"{self._repository}/blobs/uploads/"
-            async with self._registry.ask("POST", begin, what, retries, good=(202,)) as answer:
-                place = answer.headers["Location"]
+            async with self._registry.request("POST", begin, what, retries, good=(202,)) as response:
+                location = response.headers["Location"]
             # It is unknown how much of a failed part arrived, so `request` must not resend it to the same location.
             try:
-                async with self._registry.ask(
-                    "PATCH", place, what, Once(), headers=_BYTES, body=watched, good=(202, 204)
-                ) as answer:
-                    place = answer.headers.get("Location", place)
-                end = f"{place}{'&' if '?' in place else '?'}digest={quote(digest())}"
-                async with self._registry.ask("PUT", end, what, Once(), headers=_BYTES, good=(201, 204)):
+                async with self._registry.request(
+                    "PATCH", location, what, NoRetries(), headers=_BYTES, body=watched, good=(202, 204)
+                ) as response:
+                    location = response.headers.get("Location", location)
+                end = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
+                async with self._registry.request("PUT", end, what, NoRetries(), headers=_BYTES, good=(201, 204)):
                     return
             except (NotFound, Unavailable) as error:  # an upload that is not known any more may have been carried out
                 if failures:
@@ -84,23 +84,25 @@ class Upload:
 
     async def manifest(self, data: bytes, media_type: str, tag: str) -> None:
         """Give the repository a manifest under a tag. All that it names must be there."""
-        place, headers = f"{self._repository}/manifests/{tag}", {"Content-Type": media_type}
-        async with self._registry.ask(
-            "PUT", place, f"the manifest of {self._repository}:{tag}", Retries(), headers=headers, body=lambda: data,
+        location, headers = f"{self._repository}/manifests/{tag}", {"Content-Type": media_type}
+        async with self._registry.request(
+            "PUT", location, f"the manifest of {self._repository}:{tag}", Retries(), headers=headers, body=lambda: data,
             good=(200, 201, 202),
         ):  # fmt: skip
             return
 
-    async def _give_up(self, place: str) -> None:
+    async def _cancel(self, location: str) -> None:
         """Cancel an upload that is not needed. Registries would otherwise keep it for days."""
         try:
-            async with self._registry.ask("DELETE", place, "the end of an upload", Once(), good=(200, 202, 204)):
+            async with self._registry.request(
+                "DELETE", location, "the end of an upload", NoRetries(), good=(200, 202, 204)
+            ):
                 return
         except (NotFound, Unavailable):
             return
 
 
-class Once(Retries):
+class NoRetries(Retries):
     """For requests that must not be sent twice to the same location."""
 
     async def wait_after(self, error: Exception) -> None:

@@ -17,10 +17,10 @@ from pyswarm.agent_runtime.image.in_directory import opened_directory
 from pyswarm.proto.errors import FailedPrecondition
 
 OPAQUE_MARK = "trusted.overlay.opaque"
-_OWN_FILES = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
+_RUNTIME_FILES = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
 
 
-class Kind(enum.IntEnum):
+class ChangeKind(enum.IntEnum):
     """The first three have Docker's numbers."""
 
     CHANGED = 0
@@ -28,7 +28,7 @@ class Kind(enum.IntEnum):
     DELETED = 2
     HIDDEN = 3
     """Deleted without a whiteout of its own: a directory above it is opaque."""
-    NOBODYS = 4
+    IGNORED = 4
     """In the upper directory but never in an image: files that the runtime created, and sockets."""
 
 
@@ -36,7 +36,7 @@ class Change(NamedTuple):
     """`path` has no leading slash."""
 
     path: str
-    kind: Kind
+    kind: ChangeKind
     is_opaque: bool = False
 
 
@@ -49,58 +49,62 @@ def changes(upper: int, below: Sequence[str] = (), points: Collection[str] | Non
     walk = _Walk(points)
     with opened_directory(upper, ".") as top:
         walk.content(top, "", below[::-1], is_hiding=False)
-    return walk.found
+    return walk.changes
 
 
 class _Walk:
     def __init__(self, points: Collection[str] | None) -> None:
-        self.found: list[Change] = []
+        self.changes: list[Change] = []
         self._links = {f"etc/{name}": target for name, target in LINKS.items()} if points is not None else {}
-        self._own = {point.strip("/") for point in (*points, *_OWN_FILES)} if points is not None else set()
-        self._on_the_way = {"/".join(path.split("/")[:n]) for path in self._own for n in range(1, path.count("/") + 2)}
+        self._runtime_paths = (
+            {point.strip("/") for point in (*points, *_RUNTIME_FILES)} if points is not None else set()
+        )
+        self._runtime_ancestors = {
+            "/".join(path.split("/")[:n]) for path in self._runtime_paths for n in range(1, path.count("/") + 2)
+        }
 
     def content(self, folder: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
         """`below` is the same directory in each lower layer where it is visible, uppermost first."""
         if path.count("/") >= DEPTH_MAX:
             raise FailedPrecondition(f"directories lie more than {DEPTH_MAX} deep", remedy="No layer can hold them.")
         names = set(os.listdir(folder))
-        hidden = {*_shown(below)} - names if is_hiding else set()
+        hidden = {*_visible_names(below)} - names if is_hiding else set()
         for name in sorted(names | hidden, key=os.fsencode):
             if name in hidden:
-                self.found.append(Change(path + name, Kind.HIDDEN))
+                self.changes.append(Change(path + name, ChangeKind.HIDDEN))
                 continue
             # A container that runs may have removed or replaced it meanwhile.
             with suppress(FileNotFoundError, NotADirectoryError):
                 self._take(folder, name, path + name, below, is_hiding)
 
     def _take(self, folder: int, name: str, path: str, below: Sequence[str], is_hiding: bool) -> None:
-        found = os.stat(name, dir_fd=folder, follow_symlinks=False)
+        status = os.stat(name, dir_fd=folder, follow_symlinks=False)
         former, directories = _lookup(below, name)
-        kind = Kind.ADDED if former is None else Kind.CHANGED
-        if not stat.S_ISDIR(found.st_mode):
-            is_own_link = kind is Kind.ADDED and stat.S_ISLNK(found.st_mode) and path in self._links
-            if _is_whiteout(found):
-                kind = Kind.NOBODYS if former is None else Kind.DELETED
+        kind = ChangeKind.ADDED if former is None else ChangeKind.CHANGED
+        if not stat.S_ISDIR(status.st_mode):
+            is_runtime_link = kind is ChangeKind.ADDED and stat.S_ISLNK(status.st_mode) and path in self._links
+            if _is_whiteout(status):
+                kind = ChangeKind.IGNORED if former is None else ChangeKind.DELETED
             elif (
-                stat.S_ISSOCK(found.st_mode)
-                or path in self._own
-                or (is_own_link and os.readlink(name, dir_fd=folder) == self._links[path])
+                stat.S_ISSOCK(status.st_mode)
+                or path in self._runtime_paths
+                or (is_runtime_link and os.readlink(name, dir_fd=folder) == self._links[path])
             ):
-                kind = Kind.NOBODYS
-            self.found.append(Change(path, kind))
+                kind = ChangeKind.IGNORED
+            self.changes.append(Change(path, kind))
             return
-        at = len(self.found)
+        at = len(self.changes)
         with opened_directory(folder, name) as inner:
             # Some kernels mark every new directory opaque. Ignore that where it hides nothing, or identical files would
             # give different layers.
             is_opaque = bool(directories) and not is_hiding and _is_opaque(inner)
-            self.found.append(Change(path, kind, is_opaque))
+            self.changes.append(Change(path, kind, is_opaque))
             self.content(inner, f"{path}/", directories, is_hiding=is_hiding or is_opaque)
-        if path in self._on_the_way and not is_opaque and not (is_hiding and former):
-            untouched = (0, 0, stat.S_IFDIR | 0o755) if former is None else _looks(former)
-            is_as_made = _looks(found) == untouched or (former is None and path in self._own)
-            if is_as_made and all(each.kind is Kind.NOBODYS for each in self.found[at + 1 :]):
-                self.found[at] = Change(path, Kind.NOBODYS)
+        if path in self._runtime_ancestors and not is_opaque and not (is_hiding and former):
+            untouched = (0, 0, stat.S_IFDIR | 0o755) if former is None else _owner_and_mode(former)
+            is_as_made = _owner_and_mode(status) == untouched or (former is None and path in self._runtime_paths)
+            if is_as_made and all(each.kind is ChangeKind.IGNORED for each in self.changes[at + 1 :]):
+                self.changes[at] = Change(path, ChangeKind.IGNORED)
 
 
 def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, list[str]]:
@@ -109,12 +113,12 @@ def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, lis
     for folder in below:
         path = f"{folder}/{name}"
         try:
-            found = os.lstat(path)
+            status = os.lstat(path)
         except FileNotFoundError:
             continue
-        if first is None and not _is_whiteout(found):
-            first = found
-        if not stat.S_ISDIR(found.st_mode):
+        if first is None and not _is_whiteout(status):
+            first = status
+        if not stat.S_ISDIR(status.st_mode):
             break
         directories.append(path)
         if _is_opaque(path):
@@ -122,17 +126,17 @@ def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, lis
     return first, directories
 
 
-def _shown(below: Sequence[str]) -> Iterator[str]:
+def _visible_names(below: Sequence[str]) -> Iterator[str]:
     return (name for name in {n for folder in below for n in os.listdir(folder)} if _lookup(below, name)[0])
 
 
-def _is_whiteout(found: os.stat_result) -> bool:
-    return stat.S_ISCHR(found.st_mode) and found.st_rdev == 0
+def _is_whiteout(status: os.stat_result) -> bool:
+    return stat.S_ISCHR(status.st_mode) and status.st_rdev == 0
 
 
 def _is_opaque(directory: int | str) -> bool:
     return OPAQUE_MARK in os.listxattr(directory) and os.getxattr(directory, OPAQUE_MARK) == b"y"
 
 
-def _looks(found: os.stat_result) -> tuple[int, int, int]:
-    return found.st_uid, found.st_gid, found.st_mode
+def _owner_and_mode(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_uid, status.st_gid, status.st_mode

@@ -17,18 +17,18 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
-from pyswarm.agent_runtime.image.names import Names
+from pyswarm.agent_runtime.image.names import ThreadPerNameResolver
 from pyswarm.agent_runtime.image.proxies import proxy_for
-from pyswarm.agent_runtime.image.retries import Silence
+from pyswarm.agent_runtime.image.retries import RateLimits
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
 CONNECT_SECONDS = 5.0
-ANSWER_SECONDS = 300.0
+RESPONSE_SECONDS = 300.0
 """Timeout until a response begins. A pull-through cache may first have to fetch a whole layer from upstream."""
 METADATA_SECONDS = 30.0
 """Timeout until a response with a manifest or a token begins, and again until it is complete."""
-SILENCE_SECONDS = 30.0
-SILENCE_BYTES = 16 * 1024
+STALL_SECONDS = 30.0
+STALL_BYTES = 16 * 1024
 """A body of which fewer bytes arrive in that time counts as stalled."""
 REDIRECTS_MAX = 10
 _REDIRECTS = {301, 302, 303, 307, 308}
@@ -43,11 +43,11 @@ Body = AsyncIterator[bytes] | bytes | dict[str, str] | None
 """A request body: a stream of unknown length, bytes, or a form."""
 
 
-class NoAnswer(TimeoutError):
+class ResponseTimeout(TimeoutError):
     """A server accepted the connection and did not begin to answer in time."""
 
 
-class Web:
+class HttpTransport:
     """One per daemon."""
 
     def __init__(
@@ -63,15 +63,15 @@ class Web:
         self._insecure = tuple(insecure)
         self._certificates = tuple(certificates)
         self._environment = environment
-        self._names = Names()
-        self.silence = Silence()
+        self._resolver = ThreadPerNameResolver()
+        self.rate_limits = RateLimits()
 
-    def speaks_plain(self, host: str) -> bool:
-        return speaks_plain(host, self._insecure)
+    def uses_plain_http(self, host: str) -> bool:
+        return uses_plain_http(host, self._insecure)
 
     def session(self) -> aiohttp.ClientSession:
         """Return a session for `request`. The caller must close it."""
-        connector = aiohttp.TCPConnector(resolver=self._names, socket_factory=_watched_socket)
+        connector = aiohttp.TCPConnector(resolver=self._resolver, socket_factory=_keepalive_socket)
         # Stalls of the body are timed by its reader. `connect` would also count time spent waiting for other
         # connections.
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
@@ -98,13 +98,13 @@ class Web:
         url = start = URL(address, encoded=True)
         for _ in range(REDIRECTS_MAX):
             self.check_transport(start, url)
-            shown = {"Authorization": authorization} if authorization and url.origin() == start.origin() else {}
-            async with _answer_timeout(METADATA_SECONDS if is_metadata else ANSWER_SECONDS) as limit:
+            auth_header = {"Authorization": authorization} if authorization and url.origin() == start.origin() else {}
+            async with _response_timeout(METADATA_SECONDS if is_metadata else RESPONSE_SECONDS) as limit:
                 response = await session.request(
                     method,
                     url,
-                    headers={**headers, **shown},
-                    data=_going_on(data, limit) if isinstance(data, AsyncIterator) else data,
+                    headers={**headers, **auth_header},
+                    data=_extending_deadline(data, limit) if isinstance(data, AsyncIterator) else data,
                     allow_redirects=False,
                     proxy=proxy_for(str(url), self._environment),
                     ssl=self._tls(url),
@@ -118,7 +118,7 @@ class Web:
 
     def check_transport(self, start: URL, url: URL) -> None:
         """Reject a redirect from TLS to plain HTTP. Raises PermissionDenied."""
-        if start.scheme == "https" and url.scheme != "https" and not self.speaks_plain(url.host or ""):
+        if start.scheme == "https" and url.scheme != "https" and not self.uses_plain_http(url.host or ""):
             raise PermissionDenied(
                 f"registry {start.host} leads to {url.host} without TLS",
                 remedy="List that host under insecure-registries in config.toml if it is to be trusted.",
@@ -135,13 +135,13 @@ class Web:
 
 
 @asynccontextmanager
-async def _answer_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
+async def _response_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
     try:
         async with asyncio.timeout(seconds) as limit:
             yield limit
     except TimeoutError as error:
         if limit.expired():
-            raise NoAnswer(f"no answer within {seconds:g} s") from error
+            raise ResponseTimeout(f"no answer within {seconds:g} s") from error
         raise
 
 
@@ -164,21 +164,21 @@ def _context(folder: Path) -> ssl.SSLContext:
     return context
 
 
-async def _going_on(body: AsyncIterator[bytes], limit: asyncio.Timeout) -> AsyncIterator[bytes]:
+async def _extending_deadline(body: AsyncIterator[bytes], limit: asyncio.Timeout) -> AsyncIterator[bytes]:
     """Restart the response timeout with each chunk that is sent."""
-    async for piece in body:
-        limit.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
-        yield piece
+    async for chunk in body:
+        limit.reschedule(asyncio.get_running_loop().time() + RESPONSE_SECONDS)
+        yield chunk
 
 
-def _watched_socket(address: Any) -> socket.socket:
-    made = socket.socket(*address[:3])
+def _keepalive_socket(address: Any) -> socket.socket:
+    sock = socket.socket(*address[:3])
     for option in _KEEPALIVE:
-        made.setsockopt(*option)
-    return made
+        sock.setsockopt(*option)
+    return sock
 
 
-def speaks_plain(host: str, insecure: Sequence[str]) -> bool:
+def uses_plain_http(host: str, insecure: Sequence[str]) -> bool:
     """Return whether a registry uses plain HTTP: it is loopback, or the administrator allowed it."""
     name = re.sub(r":\d+$", "", host)
     if name == "localhost" or host in insecure or name in insecure:

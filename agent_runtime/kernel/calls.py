@@ -27,7 +27,7 @@ _OPENING = frozenset(n.SYS[name] for name in ("openat", "openat2", "open_tree", 
 _OPENAT, _WRITE, _CLOSE = n.SYS["openat"], n.SYS["write"], n.SYS["close"]
 
 
-class Calls:
+class SyscallBatch:
     """A batch of system calls. Each method returns a reference to its result, usable as an argument of later calls."""
 
     # A container's lifecycle adds about ninety calls, so details needed only for errors are computed on failure.
@@ -59,7 +59,7 @@ class Calls:
             calls.append((_WRITE, len(word), unopened, file, word, len(word)))
         calls.append((_CLOSE, 0, unopened, file))
 
-    def make(self, *, native: bool = HAS_NATIVE) -> "Results":
+    def make(self, *, native: bool = HAS_NATIVE) -> "BatchResults":
         """Make all calls. Raises OSError naming the first that fails; nothing that was opened is left open then."""
         results = make_calls(self._calls) if native else make_in_python(self._calls)
         last = len(results) - 1
@@ -69,7 +69,7 @@ class Calls:
             number = -results[last]
             name = next(name for name, value in n.SYS.items() if value == self._calls[last][0])
             raise OSError(number, f"{name}: {os.strerror(number)}", *self._path_of(last))
-        return Results(results)
+        return BatchResults(results)
 
     def _left_open(self, results: list[int]) -> list[int]:
         """Return what the calls that were made have opened and not closed."""
@@ -89,7 +89,7 @@ class Calls:
         return [os.fsdecode(each) for each in arguments if isinstance(each, bytes)][:1]
 
 
-class Results:
+class BatchResults:
     """The results of a batch, indexed by the references that its methods returned."""
 
     def __init__(self, results: list[int]) -> None:
@@ -101,7 +101,7 @@ class Results:
 
 def close_all(descriptors: Iterable[int]) -> None:
     """Close descriptors of our own, each once."""
-    calls = Calls()
+    calls = SyscallBatch()
     for descriptor in dict.fromkeys(descriptors):
         calls.close(descriptor)
     calls.make()
@@ -117,11 +117,11 @@ def make_in_python(calls: list[Call]) -> list[int]:
     """Do the same by ctypes."""
     results: list[int] = []
     for number, least, tolerated, *arguments in calls:
-        known = [
+        resolved = [
             results[value - _FIRST_RESULT] if isinstance(value, int) and value >= _FIRST_RESULT else value
             for value in arguments
         ]
-        result = raw_syscall(int(number), *known)
+        result = raw_syscall(int(number), *resolved)
         results.append(-errno.ENOSPC if 0 <= result < int(least) else result)
         if results[-1] < 0 and -results[-1] != tolerated:
             break

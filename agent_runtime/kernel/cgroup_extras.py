@@ -27,31 +27,31 @@ def parent_for(cgroups: Cgroups, wanted: str) -> str:
     if wanted.endswith(".slice") and "/" not in wanted:
         words = wanted.removesuffix(".slice").split("-")
         return "/".join(f"{'-'.join(words[: at + 1])}.slice" for at in range(len(words)))
-    parent = wanted.strip("/") if wanted.startswith("/") else f"{cgroups.apart}/{wanted}".rstrip("/")
+    parent = wanted.strip("/") if wanted.startswith("/") else f"{cgroups.separate_parent}/{wanted}".rstrip("/")
     if parent.startswith(f"{cgroups.parent}/"):
         raise InvalidArgument(f"cgroup parent {wanted} is among the containers' own", remedy="Name another one.")
-    return cgroups.apart if parent == cgroups.parent else parent
+    return cgroups.separate_parent if parent == cgroups.parent else parent
 
 
-def create_apart(cgroups: Cgroups, name: str, parent: str, limits: Limits, devices: Sequence[str] | None) -> None:
+def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, devices: Sequence[str] | None) -> None:
     """Create a container's cgroup below `parent`. It may use the default devices plus `devices` (rules in the syntax of
     the devices cgroup), or all if that is None. Raises OSError.
     """
-    with cgroups.places.changing:
-        cgroups.places.put(name, f"{parent}/{name}")
-        for top in cgroups.layout.joined:
-            (top / parent).mkdir(parents=True, exist_ok=True)
+    with cgroups.paths.lock:
+        cgroups.paths.put(name, f"{parent}/{name}")
+        for root in cgroups.layout.joined:
+            (root / parent).mkdir(parents=True, exist_ok=True)
         if cgroups.layout.unified:
-            cgroups.hand_down_controllers(parent)
+            cgroups.enable_controllers(parent)
         cgroups.create(name, limits)
         _make_optional(cgroups, name)
     if "devices" in cgroups.layout.v1:
         folder = cgroups.layout.v1["devices"] / parent / name
         allowed = [Setting("devices", "devices.allow", rule) for rule in (("a",) if devices is None else devices)]
         for setting in allowed if devices is None else (*DEVICES_ALLOWED_ONLY, *allowed):
-            small_files.tell(folder / setting.file, setting.value.encode())
+            small_files.write_kernel_file(folder / setting.file, setting.value.encode())
     elif devices is not None and cgroups.layout.unified and not in_user_namespace():
-        rules = (*device_filter.DEFAULT_RULES, *map(device_filter.allowance, devices))
+        rules = (*device_filter.DEFAULT_RULES, *map(device_filter.parse_allow_rule, devices))
         device_filter.attach(cgroups.layout.unified / parent / name, rules)
 
 
@@ -62,10 +62,10 @@ def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Settin
     if cgroups.layout.unified:
         elsewhere = {*tops, *(["io"] if "blkio" in tops else ())}
         settings += [(cgroups.layout.unified, each) for each in v2 if each.controller not in elsewhere]
-    for top, setting in settings:
+    for root, setting in settings:
         try:
-            _make_ready(cgroups, name, top, setting)
-            small_files.tell(top / cgroups.place(name) / setting.file, setting.value.encode())
+            _make_ready(cgroups, name, root, setting)
+            small_files.write_kernel_file(root / cgroups.path_of(name) / setting.file, setting.value.encode())
         except OSError as error:
             raise FailedPrecondition(
                 f"the kernel refuses {setting.value!r} for {setting.file} of the container: {error.strerror}",
@@ -73,36 +73,36 @@ def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Settin
             ) from error
 
 
-def _make_ready(cgroups: Cgroups, name: str, top: Path, setting: Setting) -> None:
-    folder = top / cgroups.place(name)
+def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> None:
+    folder = root / cgroups.path_of(name)
     if setting.file == "cpu.rt_runtime_us":
-        _grant_real_time(cgroups, top, folder, int(setting.value))
-    elif setting.controller == "cpuset" and top == cgroups.layout.unified:
-        cgroups.hand_down_controllers(str(folder.parent.relative_to(top)), ("cpuset",))
-    elif top in cgroups.optional.values() and name not in cgroups.places.known:
+        _grant_real_time(cgroups, root, folder, int(setting.value))
+    elif setting.controller == "cpuset" and root == cgroups.layout.unified:
+        cgroups.enable_controllers(str(folder.parent.relative_to(root)), ("cpuset",))
+    elif root in cgroups.optional.values() and name not in cgroups.paths.known:
         # A running container that has not needed these hierarchies so far.
-        with cgroups.places.changing:
-            cgroups.places.put(name, cgroups.place(name))
+        with cgroups.paths.lock:
+            cgroups.paths.put(name, cgroups.path_of(name))
             _make_optional(cgroups, name)
         moved: set[int] = set()
         while left := cgroups.processes(name) - moved:  # they may fork meanwhile
             for pid in left:
                 for each in cgroups.optional.values():
                     with suppress(ProcessLookupError):
-                        small_files.tell(each / cgroups.place(name) / "cgroup.procs", str(pid).encode())
+                        small_files.write_kernel_file(each / cgroups.path_of(name) / "cgroup.procs", str(pid).encode())
             moved |= left
 
 
 def _make_optional(cgroups: Cgroups, name: str) -> None:
-    place = Path(cgroups.place(name))
-    for controller, top in cgroups.optional.items():
+    place = Path(cgroups.path_of(name))
+    for controller, root in cgroups.optional.items():
         for folder in reversed((place, *place.parents[:-1])):
-            (top / folder).mkdir(exist_ok=True)
+            (root / folder).mkdir(exist_ok=True)
             if controller == "cpuset":
-                inherit_cpus(top / folder)
+                inherit_cpus(root / folder)
 
 
-def _grant_real_time(cgroups: Cgroups, top: Path, folder: Path, runtime_us: int) -> None:
+def _grant_real_time(cgroups: Cgroups, root: Path, folder: Path, runtime_us: int) -> None:
     """A cgroup's real-time budget cannot exceed its parent's, so raise our parent's as needed. A foreign parent is left
     alone.
     """
@@ -111,27 +111,27 @@ def _grant_real_time(cgroups: Cgroups, top: Path, folder: Path, runtime_us: int)
         return int((of / f"cpu.rt_{what}_us").read_text())
 
     parent = folder.parent
-    if parent not in (top / cgroups.apart, top / cgroups.parent):
+    if parent not in (root / cgroups.separate_parent, root / cgroups.parent):
         return
-    with cgroups.places.changing:
+    with cgroups.paths.lock:
         share = runtime_us / number(folder, "period")
         for other in parent.iterdir():
             with suppress(FileNotFoundError):  # it has ended
                 if other.is_dir() and other != folder:
                     share += number(other, "runtime") / number(other, "period")
         needed = max(math.ceil(share * number(parent, "period")), number(parent, "runtime"))
-        small_files.tell(parent / "cpu.rt_runtime_us", str(needed).encode())
+        small_files.write_kernel_file(parent / "cpu.rt_runtime_us", str(needed).encode())
 
 
-def lacks_of(cgroups: Cgroups) -> frozenset[str]:
+def missing_features(cgroups: Cgroups) -> frozenset[str]:
     """Return the features that this kernel lacks, as named in `proto/codec/kernel_lacks.py`."""
     tops, unified = cgroups.layout.v1 | cgroups.optional, cgroups.layout.unified
     own = None if unified is None else unified / cgroups.parent
 
     def has(controller: str, v1_file: str, v2_file: str = "") -> bool:
         if controller in tops:
-            top = tops[controller]  # which may lack a file that all below it have
-            return (top / v1_file).exists() or any(top.glob(f"*/{v1_file}"))
+            root = tops[controller]  # which may lack a file that all below it have
+            return (root / v1_file).exists() or any(root.glob(f"*/{v1_file}"))
         return own is not None and bool(v2_file) and (own / v2_file).exists()
 
     above = "" if unified is None else (unified / cgroups.given / "cgroup.controllers").read_text()

@@ -68,7 +68,7 @@ def parse_mountinfo(
                 if controller in options.split(","):
                     v1.setdefault(controller, point)
     in_v2 = set(v2_controllers) if unified else set()
-    seen = v1.pop("cpuset", None) if "cpuset" not in v1_controllers else None
+    cpuset = v1.pop("cpuset", None) if "cpuset" not in v1_controllers else None
     blkio = v1.pop("blkio", None) if "blkio" not in v1_controllers else None
     v1 = {name: point for name, point in v1.items() if name not in in_v2 and not (name == "freezer" and unified)}
     if unified and not set(v1) - {"freezer"}:
@@ -79,7 +79,7 @@ def parse_mountinfo(
             f"this machine has no cgroup controller {', '.join(missing)}",
             remedy="Mount the cgroup hierarchies (cgroup v2 on /sys/fs/cgroup), or enable the controllers at boot.",
         )
-    return Layout(v1, unified, seen if v1 else None, blkio if v1 else None)
+    return Layout(v1, unified, cpuset if v1 else None, blkio if v1 else None)
 
 
 def detect(v1_controllers: Iterable[str] = V1_CONTROLLERS) -> Layout:

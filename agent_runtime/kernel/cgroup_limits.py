@@ -63,7 +63,7 @@ DEVICES_ALLOWED_ONLY = (
     Setting("devices", "devices.deny", "a"),
     *(Setting("devices", "devices.allow", rule) for rule in DEVICES_ALLOWED),
 )
-AS_MADE = frozenset((Setting("cpu", "cpu.cfs_period_us", str(PERIOD_MICROSECONDS)),))
+KERNEL_DEFAULTS = frozenset((Setting("cpu", "cpu.cfs_period_us", str(PERIOD_MICROSECONDS)),))
 """Settings that a new cgroup has anyway. Writing them is expensive, as the kernel then visits all cgroups."""
 
 

@@ -9,13 +9,13 @@ import threading
 from pathlib import Path
 
 
-class Places:
+class CgroupPaths:
     """Paths relative to a hierarchy's root, by container. Without a `folder` they are only held in memory."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self._folder = folder
         self.known: dict[str, str] = {}
-        self.changing = threading.Lock()
+        self.lock = threading.Lock()
         """Held while shared parent directories are created or removed."""
         if folder is not None and folder.is_dir():
             self.known.update({link.name: os.readlink(link) for link in folder.iterdir()})

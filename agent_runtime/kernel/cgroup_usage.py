@@ -121,8 +121,8 @@ def read_pressures(files: UsageFiles, names: Sequence[str]) -> list[dict[str, Pr
 
 
 def _read_texts(files: Mapping[str, str], names: Sequence[str]) -> list[Texts]:
-    found = iter(read_files([f"{parent}{name}/{file}" for name in names for file, parent in files.items()]))
-    return [{file: text for file in files if (text := next(found)) is not None} for _ in names]
+    contents = iter(read_files([f"{parent}{name}/{file}" for name in names for file, parent in files.items()]))
+    return [{file: text for file in files if (text := next(contents)) is not None} for _ in names]
 
 
 def parse_usage(texts: Texts, block_io: tuple[int, int]) -> Usage:

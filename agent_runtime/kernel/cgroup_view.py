@@ -22,18 +22,18 @@ class CgroupView:
     cgroups, and `shared` the cgroups that are the same for all containers.
     """
 
-    places: Path
+    mount_points: Path
     folders: Mapping[str, Path]
     shared: Mapping[str, Path]
 
     def source(self, place: str, container_id: str) -> str:
         """Return the directory that a container sees at the mount point `name`; "" is the directory of mount points."""
         if not place:
-            return str(self.places)
+            return str(self.mount_points)
         return str(self.shared[place] if place in self.shared else self.folders[place] / container_id)
 
 
-def make_view(layout: Layout, parent: str, places: Path) -> CgroupView | None:
+def make_view(layout: Layout, parent: str, mount_points: Path) -> CgroupView | None:
     """Create the directory of mount points; return None on a host with only cgroup v2."""
     if not layout.v1:
         return None
@@ -43,11 +43,11 @@ def make_view(layout: Layout, parent: str, places: Path) -> CgroupView | None:
         tops["unified"] = layout.unified  # which has the limits that are missing there
     folders = {top.name: top / parent for top in tops.values()}
     for name in (*folders, *shared):
-        (places / name).mkdir(parents=True, exist_ok=True)
+        (mount_points / name).mkdir(parents=True, exist_ok=True)
     for controller, top in tops.items():
-        if controller != top.name and not (places / controller).is_symlink():
-            (places / controller).symlink_to(top.name)  # cpu -> cpu,cpuacct
-    return CgroupView(places, folders, shared)
+        if controller != top.name and not (mount_points / controller).is_symlink():
+            (mount_points / controller).symlink_to(top.name)  # cpu -> cpu,cpuacct
+    return CgroupView(mount_points, folders, shared)
 
 
 def inherit_cpus(folder: Path) -> None:

@@ -17,12 +17,12 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import device_filter, small_files
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.cgroup_layout import V2_CONTROLLERS, V2_OBSERVED, Layout
 from pyswarm.agent_runtime.kernel.cgroup_limits import (
-    AS_MADE,
     DEVICES_ALLOWED,
     DEVICES_ALLOWED_ONLY,
+    KERNEL_DEFAULTS,
     Limits,
     Setting,
     counter,
@@ -31,7 +31,7 @@ from pyswarm.agent_runtime.kernel.cgroup_limits import (
     v2_changes,
     v2_settings,
 )
-from pyswarm.agent_runtime.kernel.cgroup_places import Places
+from pyswarm.agent_runtime.kernel.cgroup_places import CgroupPaths
 from pyswarm.agent_runtime.kernel.cgroup_view import inherit_cpus
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition
@@ -40,7 +40,7 @@ _REMOVE_SECONDS = 5.0
 _FREEZE_SECONDS = 10.0
 _FIRST_PAUSE_SECONDS = 0.0005
 
-_Words = tuple[bytes, bytes, tuple[bytes, ...], bool]
+_FileWrite = tuple[bytes, bytes, tuple[bytes, ...], bool]
 """The parent's directory in a hierarchy, a file in a container's cgroup, the values to write, and whether the file may
 be missing.
 """
@@ -55,10 +55,10 @@ class Cgroups:
     layout: Layout
     parent: str
     given: str = ""
-    places: Places = field(default_factory=Places, compare=False)
+    paths: CgroupPaths = field(default_factory=CgroupPaths, compare=False)
 
     @property
-    def apart(self) -> str:
+    def separate_parent(self) -> str:
         """The parent of containers that need devices which the common parent denies. It exists only while they do."""
         return f"{self.parent}.apart"
 
@@ -74,18 +74,18 @@ class Cgroups:
         return {controller: top for controller, top in tops.items() if top is not None}
 
     @cached_property
-    def shown_to_the_privileged(self) -> dict[str, Path]:
+    def privileged_view(self) -> dict[str, Path]:
         """Every hierarchy under each name that programs look for; empty on a host with only v2."""
         tops = self.layout.v1 | self.optional
         return tops | {top.name: top for top in (*tops.values(), self.layout.unified) if top is not None and tops}
 
-    def place(self, name: str) -> str:
+    def path_of(self, name: str) -> str:
         """Return a container's cgroup, relative to a hierarchy's root."""
-        return self.places.known.get(name) or f"{self.parent}/{name}"
+        return self.paths.known.get(name) or f"{self.parent}/{name}"
 
     def from_parent(self, name: str) -> str:
         """Return a container's cgroup relative to the parent, which for nearly all is just its name."""
-        place = self.places.known.get(name)
+        place = self.paths.known.get(name)
         return name if place is None else os.path.relpath(place, self.parent)
 
     def prepare(self) -> None:
@@ -101,7 +101,7 @@ class Cgroups:
             for folder in reversed((Path(self.parent), *Path(self.parent).parents[:-1])):
                 inherit_cpus(self.layout.cpuset / folder)
         if self.layout.unified:
-            self.hand_down_controllers(self.parent)
+            self.enable_controllers(self.parent)
         if "devices" in self.layout.v1:
             self._restrict_devices(self.layout.v1["devices"] / self.parent)
         elif self.layout.unified and not in_user_namespace():  # no device can be created in a user namespace
@@ -113,7 +113,7 @@ class Cgroups:
         """
         try:
             for setting in DEVICES_ALLOWED_ONLY:
-                small_files.tell(folder / setting.file, setting.value.encode())
+                small_files.write_kernel_file(folder / setting.file, setting.value.encode())
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
@@ -132,7 +132,7 @@ class Cgroups:
         """The parent's directory in every hierarchy that containers join, with a slash at its end."""
         return tuple(os.fsencode(f"{top / self.parent}/") for top in self.layout.joined)
 
-    def hand_down_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
+    def enable_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
         """Enable v2 controllers on `parent` and all its ancestors; children have only those that their
         parent enables.
         """
@@ -148,47 +148,47 @@ class Cgroups:
             enabled = control.read_text().split()
             for name in wanted:
                 if name not in enabled:
-                    _hand_down(folder, name, is_top=folder == top)
+                    _enable_controller(folder, name, is_top=folder == top)
             if part is not None:
                 folder /= part
 
     def create(self, name: str, limits: Limits) -> None:
         """Make the container's cgroup with its limits, replacing an empty one left behind. Raises OSError."""
-        folders, encoded = Calls(), self.from_parent(name).encode()
+        folders, encoded = SyscallBatch(), self.from_parent(name).encode()
         made = [
             folders.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
             for parent in self._parents
         ]
         results = folders.make()
         are_new = not any(results[each] for each in made)
-        files = Calls()
+        files = SyscallBatch()
         for parent, file, words, is_optional in self._files_of(limits, are_new):
             files.write_file(n.AT_FDCWD, b"%b%b/%b" % (parent, encoded, file), *words, optional=is_optional)
         files.make()
 
     @cached_property
-    def _files_of(self) -> Callable[[Limits, bool], tuple[_Words, ...]]:
+    def _files_of(self) -> Callable[[Limits, bool], tuple[_FileWrite, ...]]:
         """Cached: the writes for given limits, for new or reused cgroups. The containers of a service have the same
         ones.
         """
         return lru_cache(maxsize=64)(self._decide_files)
 
-    def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_Words, ...]:
+    def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_FileWrite, ...]:
         settings = v1_settings(limits) if self.layout.v1 else []
         if self.layout.unified:
             settings += [s for s in v2_settings(limits) if s.controller not in self.layout.v1]
         if are_new:
-            settings = [s for s in settings if s not in AS_MADE]
+            settings = [s for s in settings if s not in KERNEL_DEFAULTS]
             if self._inherits_devices:
                 settings = [s for s in settings if s.controller != "devices"]
-        found: list[_Words] = []
+        writes: list[_FileWrite] = []
         for _, same_file in groupby(settings, lambda each: (each.controller, each.file)):
             first, *more = same_file
             if (top := self._top_of(first)) is not None:
                 words = tuple(each.value.encode() for each in (first, *more))
                 parent = os.fsencode(f"{top / self.parent}/")
-                found.append((parent, first.file.encode(), words, first.optional))
-        return tuple(found)
+                writes.append((parent, first.file.encode(), words, first.optional))
+        return tuple(writes)
 
     def update(self, name: str, old: Limits, new: Limits) -> None:
         """Change the limits of a container's cgroup. Raises OSError."""
@@ -204,7 +204,7 @@ class Cgroups:
         if top is None:
             return
         try:
-            small_files.tell(top / self.place(name) / setting.file, setting.value.encode())
+            small_files.write_kernel_file(top / self.path_of(name) / setting.file, setting.value.encode())
         except FileNotFoundError:
             if not setting.optional:
                 raise
@@ -219,17 +219,17 @@ class Cgroups:
         return setting in v1_settings(Limits()) and setting.controller not in V2_CONTROLLERS
 
     def _folders(self, name: str) -> list[Path]:
-        return [top / self.place(name) for top in self._tops_of(name)]
+        return [top / self.path_of(name) for top in self._tops_of(name)]
 
     def _tops_of(self, name: str) -> tuple[Path, ...]:
-        more = self.optional.values() if name in self.places.known else ()
+        more = self.optional.values() if name in self.paths.known else ()
         return tuple(dict.fromkeys((*self.layout.hierarchies, *more)))
 
     def attach_files(self, name: str) -> list[str]:
         """Return the files a process with one thread writes `0` to in order to join the container's v1 cgroups."""
         # Not cgroup.procs, whose global lock has to wait for all CPUs.
-        if name in self.places.known:
-            return [f"{top / self.place(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
+        if name in self.paths.known:
+            return [f"{top / self.path_of(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
         return [*(f"{parent}{name}/tasks" for parent in self._v1_parents), *self._shared_tasks]
 
     @cached_property
@@ -241,20 +241,20 @@ class Cgroups:
     def _v1_parents(self) -> tuple[str, ...]:
         return tuple(f"{top / self.parent}/" for top in dict.fromkeys(self.layout.v1.values()))
 
-    def birthplace(self, name: str) -> Path | None:
+    def clone_target(self, name: str) -> Path | None:
         """Return the cgroup v2 directory that the container's first process is to be cloned into, if there is one."""
-        return self.layout.unified / self.place(name) if self.layout.unified else None
+        return self.layout.unified / self.path_of(name) if self.layout.unified else None
 
     def processes(self, name: str) -> set[int]:
         """Return the pids in the container's cgroup, as our pid namespace sees them."""
-        found: set[int] = set()
+        pids: set[int] = set()
         for folder in self._folders(name):
             try:
-                found.update(int(line) for line in small_files.read(folder / "cgroup.procs").split())
+                pids.update(int(line) for line in small_files.read(folder / "cgroup.procs").split())
             except OSError as error:
                 if error.errno not in (errno.ENOENT, errno.ENODEV):
                     raise
-        return found - {0}
+        return pids - {0}
 
     def oom_file(self, name: str) -> Path:
         """Return the file that counts the container's processes killed for its memory limit."""
@@ -298,7 +298,7 @@ class Cgroups:
         if self.layout.unified:
             try:
                 with _removed_is_not_found():
-                    small_files.tell(self.layout.unified / self.place(name) / "cgroup.kill", b"1")
+                    small_files.write_kernel_file(self.layout.unified / self.path_of(name) / "cgroup.kill", b"1")
                     return  # every process in the v1 cgroups was cloned into this one
             except FileNotFoundError:
                 pass  # Linux before 5.14: one by one, below
@@ -315,16 +315,16 @@ class Cgroups:
         """
         with _removed_is_not_found():
             if self.layout.unified:
-                _freeze_v2(self.layout.unified / self.place(name), frozen=frozen)
+                _freeze_v2(self.layout.unified / self.path_of(name), frozen=frozen)
             else:
-                _freeze_v1(self.layout.v1["freezer"] / self.place(name), frozen=frozen)
+                _freeze_v1(self.layout.v1["freezer"] / self.path_of(name), frozen=frozen)
 
     def is_frozen(self, name: str) -> bool:
         """Return whether the container's cgroup is set to frozen; False if it is gone."""
         if self.layout.unified:
-            path = self.layout.unified / self.place(name) / "cgroup.freeze"
+            path = self.layout.unified / self.path_of(name) / "cgroup.freeze"
         else:
-            path = self.layout.v1["freezer"] / self.place(name) / "freezer.self_freezing"
+            path = self.layout.v1["freezer"] / self.path_of(name) / "freezer.self_freezing"
         try:
             return path.read_text().strip() == "1"
         except OSError as error:
@@ -339,13 +339,15 @@ class Cgroups:
         """
         for folder in self._folders(name):
             _remove_folder(folder, time.monotonic() + _REMOVE_SECONDS)
-        if name in self.places.known:
-            self._leave_place(name)
+        if name in self.paths.known:
+            self._remove_separate_parents(name)
 
-    def _leave_place(self, name: str) -> None:
+    def _remove_separate_parents(self, name: str) -> None:
         """Remove our parent directories that existed only for this container. A parent given by absolute path stays."""
-        with self.places.changing:
-            ours = [folder for folder in Path(self.place(name)).parents if folder.is_relative_to(self.apart)]
+        with self.paths.lock:
+            ours = [
+                folder for folder in Path(self.path_of(name)).parents if folder.is_relative_to(self.separate_parent)
+            ]
             empty = [top / folder for top in self._tops_of(name) for folder in ours]
             if self.layout.blkio is not None:
                 empty.append(self.layout.blkio / self.parent)
@@ -355,14 +357,14 @@ class Cgroups:
                 except OSError as error:
                     if error.errno not in (errno.ENOENT, errno.EBUSY, errno.ENOTEMPTY):
                         raise
-            self.places.forget(name)
+            self.paths.forget(name)
 
     def try_remove(self, name: str) -> bool:
         """Remove the container's cgroup; return whether it is gone, which it is not if a process is in it. Does not
         wait; raises OSError."""
-        if name in self.places.known:
+        if name in self.paths.known:
             return False
-        folders, encoded = Calls(), name.encode()
+        folders, encoded = SyscallBatch(), name.encode()
         for parent in self._parents:
             folders.call("unlinkat", n.AT_FDCWD, parent + encoded, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
         try:
@@ -375,14 +377,14 @@ class Cgroups:
 
     def names(self) -> set[str]:
         """Return the containers that have a cgroup in any hierarchy."""
-        found = set(self.places.known)
+        names = set(self.paths.known)
         for top in self.layout.hierarchies:
             with os.scandir(top / self.parent) as entries:
-                found.update(entry.name for entry in entries if entry.is_dir())
-        return found
+                names.update(entry.name for entry in entries if entry.is_dir())
+        return names
 
 
-def _hand_down(folder: Path, controller: str, *, is_top: bool) -> None:
+def _enable_controller(folder: Path, controller: str, *, is_top: bool) -> None:
     """Enable a controller for the children of a v2 cgroup. Raises OSError."""
     try:
         (folder / "cgroup.subtree_control").write_text(f"+{controller}")
@@ -391,11 +393,11 @@ def _hand_down(folder: Path, controller: str, *, is_top: bool) -> None:
             raise
         # Our root cgroup is that of a container that we run in, and a cgroup with processes cannot enable controllers.
         # Move the processes to a leaf, as Docker-in-Docker images do.
-        aside = folder / "init"
-        aside.mkdir(exist_ok=True)
+        leaf = folder / "init"
+        leaf.mkdir(exist_ok=True)
         for pid in (folder / "cgroup.procs").read_text().split():
             with suppress(ProcessLookupError):
-                (aside / "cgroup.procs").write_text(pid)
+                (leaf / "cgroup.procs").write_text(pid)
         (folder / "cgroup.subtree_control").write_text(f"+{controller}")
 
 

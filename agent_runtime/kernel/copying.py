@@ -11,11 +11,11 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
-_PIECE_BYTES = 1024 * 1024
+_CHUNK_BYTES = 1024 * 1024
 _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 
-def copy_place(rootfs: int, path: str, tree: int, *, keep_own: bool = False) -> bool:
+def copy_directory(rootfs: int, path: str, tree: int, *, keep_own: bool = False) -> bool:
     """Copy the content and attributes of the directory `path` of a rootfs into the directory `tree`.
 
     `keep_own`: leave the attributes of `tree` itself unchanged. Returns whether `path` exists. Raises OSError.
@@ -44,17 +44,17 @@ def _copy_content(source: int, into: int) -> None:
 
 
 def _copy(source: int, into: int, name: str) -> None:
-    found = os.stat(name, dir_fd=source, follow_symlinks=False)
-    if stat.S_ISLNK(found.st_mode):
+    status = os.stat(name, dir_fd=source, follow_symlinks=False)
+    if stat.S_ISLNK(status.st_mode):
         os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=into)
-        os.chown(name, found.st_uid, found.st_gid, dir_fd=into, follow_symlinks=False)
+        os.chown(name, status.st_uid, status.st_gid, dir_fd=into, follow_symlinks=False)
         return
-    if not stat.S_ISDIR(found.st_mode) and not stat.S_ISREG(found.st_mode):
-        os.mknod(name, found.st_mode, found.st_rdev, dir_fd=into)
-        os.chown(name, found.st_uid, found.st_gid, dir_fd=into, follow_symlinks=False)
-        os.chmod(name, stat.S_IMODE(found.st_mode), dir_fd=into)
+    if not stat.S_ISDIR(status.st_mode) and not stat.S_ISREG(status.st_mode):
+        os.mknod(name, status.st_mode, status.st_rdev, dir_fd=into)
+        os.chown(name, status.st_uid, status.st_gid, dir_fd=into, follow_symlinks=False)
+        os.chmod(name, stat.S_IMODE(status.st_mode), dir_fd=into)
         return
-    is_directory = stat.S_ISDIR(found.st_mode)
+    is_directory = stat.S_ISDIR(status.st_mode)
     old = os.open(name, _OPEN | (os.O_DIRECTORY if is_directory else 0), dir_fd=source)
     try:
         if is_directory:
@@ -64,7 +64,7 @@ def _copy(source: int, into: int, name: str) -> None:
             if is_directory:
                 _copy_content(old, new)
             else:
-                while os.sendfile(new, old, None, _PIECE_BYTES):
+                while os.sendfile(new, old, None, _CHUNK_BYTES):
                     pass
             copy_attributes(old, new)
         finally:
@@ -79,13 +79,13 @@ def _new_file(name: str, into: int) -> int:
 
 def copy_attributes(old: int, new: int) -> None:
     """Give an open file or directory the owner, mode, extended attributes and times of another. Raises OSError."""
-    found = os.fstat(old)
-    os.fchown(new, found.st_uid, found.st_gid)
-    os.fchmod(new, stat.S_IMODE(found.st_mode))
+    status = os.fstat(old)
+    os.fchown(new, status.st_uid, status.st_gid)
+    os.fchmod(new, stat.S_IMODE(status.st_mode))
     for name in os.listxattr(old):
         try:
             os.setxattr(new, name, os.getxattr(old, name))
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:  # a tmpfs keeps no attributes of users before Linux 6.6
                 raise
-    os.utime(new, ns=(found.st_atime_ns, found.st_mtime_ns))
+    os.utime(new, ns=(status.st_atime_ns, status.st_mtime_ns))

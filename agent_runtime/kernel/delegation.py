@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 
 
 @dataclass(frozen=True)
-class Place:
+class CgroupParent:
     """`parent` holds the containers' cgroups. `given` is the prefix of it that another manager created; we must not
     write to anything above that.
     """
@@ -22,26 +22,26 @@ class Place:
     given: str = ""
 
 
-def place_of_containers(configured: str, layout: Layout, told: Path) -> Place:
+def find_parent(configured: str, layout: Layout, delegation_file: Path) -> CgroupParent:
     """Return the parent cgroup of this node's containers. `delegation_file` is written by the unit, if it runs."""
-    given = _handed_over(told.read_text()) if told.exists() else ""
+    given = _delegated_cgroup(delegation_file.read_text()) if delegation_file.exists() else ""
     if layout.unified and not (layout.unified / given).is_dir():
         given = ""
-    before = [top / configured for top in layout.hierarchies if (top / configured).is_dir()]
-    occupied = any(entry.is_dir() for folder in before for entry in folder.iterdir())
-    return choose_place(configured, given, is_occupied=occupied)
+    existing = [top / configured for top in layout.hierarchies if (top / configured).is_dir()]
+    occupied = any(entry.is_dir() for folder in existing for entry in folder.iterdir())
+    return choose_parent(configured, given, is_occupied=occupied)
 
 
-def choose_place(configured: str, given: str, *, is_occupied: bool) -> Place:
+def choose_parent(configured: str, given: str, *, is_occupied: bool) -> CgroupParent:
     """Choose the parent (pure). All containers share one: while containers from before the unit exist, new ones join
     their parent. An explicitly configured parent is always used.
     """
-    if not given or is_occupied or configured != USUAL.cgroup_parent:
-        return Place(configured)
-    return Place(f"{given}/{configured}", given)
+    if not given or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
+        return CgroupParent(configured)
+    return CgroupParent(f"{given}/{configured}", given)
 
 
-def _handed_over(text: str) -> str:
+def _delegated_cgroup(text: str) -> str:
     """Return the cgroup in a copy of /proc/self/cgroup, relative: that of v2, or of systemd's own hierarchy."""
     for line in text.splitlines():
         _, kind, path = line.split(":", 2)

@@ -25,7 +25,7 @@ _ACCESSES = {"m": 1, "r": 2, "w": 4}
 _PROG_LOAD, _PROG_ATTACH, _PROG_GET_FD_BY_ID, _PROG_QUERY = 5, 8, 13, 16
 _CGROUP_DEVICE_PROGRAM, _CGROUP_DEVICE = 15, 6
 _ALLOW_MULTI, _REPLACE = 2, 4
-_MOST_PROGRAMS = 64
+_MAX_PROGRAMS = 64
 
 
 @dataclass(frozen=True)
@@ -39,14 +39,14 @@ class Rule:
     access: str = "rwm"
 
 
-def allowance(text: str) -> Rule:
+def parse_allow_rule(text: str) -> Rule:
     """Parse an allow rule in v1 syntax, such as `c 136:* rwm`."""
     kind, numbers, access = text.split()
     major, minor = (None if part == "*" else int(part) for part in numbers.split(":"))
     return Rule(True, kind, major, minor, access)
 
 
-DEFAULT_RULES = tuple(map(allowance, DEVICES_ALLOWED))
+DEFAULT_RULES = tuple(map(parse_allow_rule, DEVICES_ALLOWED))
 """What every container may use."""
 
 
@@ -64,12 +64,12 @@ def assemble(rules: Sequence[Rule]) -> bytes:
         code += _rule(rule)
         if rule.type == "a" and rule.major is None and rule.minor is None and set(rule.access) == set("rwm"):
             return b"".join(code)  # nothing before it can be reached
-    return b"".join([*code, *_answer(allow=False)])
+    return b"".join([*code, *_verdict(allow=False)])
 
 
 def _rule(rule: Rule) -> list[bytes]:
     """Return instructions that return the verdict if the rule matches, and otherwise fall through."""
-    answer = _answer(allow=rule.allow)
+    verdict = _verdict(allow=rule.allow)
     tests: list[tuple[int, int, int]] = []  # (jump, register, value): go on with the next rule
     if rule.type != "a":
         tests.append((_JUMP_IF_OTHER, _TYPE, _TYPES[rule.type]))
@@ -85,17 +85,17 @@ def _rule(rule: Rule) -> list[bytes]:
         by_access = [
             _INSTRUCTION.pack(_MOVE_REGISTER, _ACCESS << 4 | _SCRATCH, 0, 0),
             _INSTRUCTION.pack(_AND, _SCRATCH, 0, mask),
-            _INSTRUCTION.pack(jump, _SCRATCH, len(answer), 0),
+            _INSTRUCTION.pack(jump, _SCRATCH, len(verdict), 0),
         ]
-    rest = len(by_access) + len(answer)
+    rest = len(by_access) + len(verdict)
     compared = [
         _INSTRUCTION.pack(jump, register, len(tests) - 1 - at + rest, value)
         for at, (jump, register, value) in enumerate(tests)
     ]
-    return [*compared, *by_access, *answer]
+    return [*compared, *by_access, *verdict]
 
 
-def _answer(*, allow: bool) -> list[bytes]:
+def _verdict(*, allow: bool) -> list[bytes]:
     return [_INSTRUCTION.pack(_MOVE, 0, 0, int(allow)), _INSTRUCTION.pack(_EXIT, 0, 0, 0)]
 
 
@@ -130,9 +130,9 @@ def _load(code: bytes) -> int:
 
 def _attached(folder: int) -> list[int]:
     """Return the ids of the device programs of a cgroup itself."""
-    ids = ctypes.create_string_buffer(4 * _MOST_PROGRAMS)
+    ids = ctypes.create_string_buffer(4 * _MAX_PROGRAMS)
     query = ctypes.create_string_buffer(
-        struct.pack("=IIIIQII", folder, _CGROUP_DEVICE, 0, 0, ctypes.addressof(ids), _MOST_PROGRAMS, 0)
+        struct.pack("=IIIIQII", folder, _CGROUP_DEVICE, 0, 0, ctypes.addressof(ids), _MAX_PROGRAMS, 0)
     )
     syscall("bpf", _PROG_QUERY, ctypes.addressof(query), 32)
     (count,) = struct.unpack_from("=I", query, 24)

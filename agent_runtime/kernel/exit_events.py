@@ -40,14 +40,14 @@ class ExitEvents:
             filter_ = struct.pack("HP", len(_ONLY_EXITS), program.buffer_info()[0])
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, filter_)
             self._socket.bind((0, _PROCESSES))
-            self._ask(_LISTEN)
+            self._send_control(_LISTEN)
         except BaseException:
             self._socket.close()
             raise
 
-    def _ask(self, wish: int) -> None:
-        told = _CONNECTOR_HEADER.pack(_PROCESSES, _PROCESSES, 0, 0, 4, 0) + struct.pack("=I", wish)
-        self._socket.send(_NETLINK_HEADER.pack(_NETLINK_HEADER.size + len(told), _DONE, 0, 0, os.getpid()) + told)
+    def _send_control(self, operation: int) -> None:
+        payload = _CONNECTOR_HEADER.pack(_PROCESSES, _PROCESSES, 0, 0, 4, 0) + struct.pack("=I", operation)
+        self._socket.send(_NETLINK_HEADER.pack(_NETLINK_HEADER.size + len(payload), _DONE, 0, 0, os.getpid()) + payload)
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -70,4 +70,4 @@ class ExitEvents:
     def close(self) -> None:
         """Raises OSError."""
         with self._socket:
-            self._ask(_IGNORE)
+            self._send_control(_IGNORE)

@@ -24,11 +24,11 @@ _MISSING = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP, errno.ESRCH)
 def read_files(paths: Sequence[str], *, native: bool = HAS_NATIVE) -> list[bytes | None]:
     """Return the content of each file, None for one that is missing. Raises OSError for any that cannot be read."""
     encoded = list(map(os.fsencode, paths))
-    found = _unlocked.read_files(encoded) if native else [_read(path) for path in encoded]
-    for path, content in zip(paths, found, strict=True):
+    contents = _unlocked.read_files(encoded) if native else [_read(path) for path in encoded]
+    for path, content in zip(paths, contents, strict=True):
         if isinstance(content, int) and content not in _MISSING:
             raise OSError(content, os.strerror(content), path)
-    return [None if isinstance(content, int) else content for content in found]
+    return [None if isinstance(content, int) else content for content in contents]
 
 
 def _read(path: bytes) -> bytes | int:

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unmount
 
-_WHOLE_UPPER = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
+_SELF_CONTAINED_UPPER = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
 """With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
 cannot be used as a layer.
 """
@@ -40,15 +40,15 @@ def overlay(
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.ENOSYS):
                 raise
-    return _overlay_picked_up(lower, upper, work, Path(at), lasts=lasts)
+    return _overlay_legacy(lower, upper, work, Path(at), lasts=lasts)
 
 
 def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path | str, *, lasts: bool = False) -> int:
-    calls = Calls()
-    _forget_last_mount(calls, work)
+    calls = SyscallBatch()
+    _clear_volatile_mark(calls, work)
     context = calls.call("fsopen", b"overlay\0", n.FSOPEN_CLOEXEC)
     settings = [*((b"lowerdir+", layer) for layer in reversed(lower)), (b"upperdir", upper), (b"workdir", work)]
-    for key, value in (*settings, *_WHOLE_UPPER):
+    for key, value in (*settings, *_SELF_CONTAINED_UPPER):
         calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
     if not lasts:
         calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, b"volatile", 0, 0)
@@ -58,7 +58,7 @@ def _overlay_detached(lower: Sequence[Path | str], upper: Path | str, work: Path
     return calls.make()[mount]
 
 
-def _forget_last_mount(calls: Calls, work: Path | str) -> None:
+def _clear_volatile_mark(calls: SyscallBatch, work: Path | str) -> None:
     """Remove the mark by which the kernel refuses to mount a volatile overlay twice."""
     mark = os.fsencode(f"{work}/work/incompat/volatile")
     calls.call("unlinkat", n.AT_FDCWD, mark + b"/dirty", 0, tolerated=errno.ENOENT)
@@ -85,11 +85,11 @@ def new(kind: str, options: Sequence[str], attributes: int) -> int:
         os.close(context)
 
 
-def _overlay_picked_up(
+def _overlay_legacy(
     lower: Sequence[Path | str], upper: Path | str, work: Path | str, at: Path, *, lasts: bool = False
 ) -> int:
-    calls = Calls()
-    _forget_last_mount(calls, work)
+    calls = SyscallBatch()
+    _clear_volatile_mark(calls, work)
     calls.make()
     # Short names through our own descriptors: the options of mount(2) must fit one page.
     descriptors = [os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) for path in (*reversed(lower), upper, work)]
@@ -97,7 +97,7 @@ def _overlay_picked_up(
         at.mkdir(exist_ok=True)
         names = [f"/proc/self/fd/{descriptor}" for descriptor in descriptors]
         options = f"lowerdir={':'.join(names[:-2])},upperdir={names[-2]},workdir={names[-1]}"
-        options += "".join(f",{key.decode()}={value}" for key, value in _WHOLE_UPPER)
+        options += "".join(f",{key.decode()}={value}" for key, value in _SELF_CONTAINED_UPPER)
         mount("overlay", at, "overlay", 0, options if lasts else f"{options},volatile")
     finally:
         for descriptor in descriptors:
@@ -121,14 +121,14 @@ def clone_beneath(folder: str, path: str, *, recursive: bool = True) -> int:
     """Return `clone_tree` of a path in a folder. Raises OSError: EXDEV if a link, whenever it was made, leads out."""
     top = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        found = openat2(top, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
+        target = openat2(top, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
     finally:
         os.close(top)
     try:
         flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
-        return syscall("open_tree", found, b"", flags)
+        return syscall("open_tree", target, b"", flags)
     finally:
-        os.close(found)
+        os.close(target)
 
 
 def set_attributes(tree: int, attributes: int, *, propagation: int = n.MS_PRIVATE) -> None:

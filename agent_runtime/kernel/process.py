@@ -59,7 +59,7 @@ def pid_of(pidfd: int) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("Pid:"))
 
 
-def can_tell_exit_status() -> bool:
+def supports_pidfd_exit_status() -> bool:
     """Return whether this kernel reports a reaped process's exit status through its pidfd (6.15 and later)."""
     return kernel_version() >= (6, 15)
 

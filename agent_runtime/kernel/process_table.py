@@ -18,7 +18,7 @@ _CONSOLE_MAJOR = 4
 
 
 @dataclass(frozen=True)
-class ProcessFacts:
+class ProcessInfo:
     """`started_at`: seconds since the epoch; `cpu_seconds`: user and system; `terminal`: "?" for none; `state`: as ps
     has it, such as "Ss+"."""
 
@@ -41,11 +41,11 @@ class ProcessFacts:
     session: int
 
 
-def read_processes(pids: Iterable[int]) -> list[ProcessFacts]:
+def read_processes(pids: Iterable[int]) -> list[ProcessInfo]:
     """Return information on these processes, ordered by PID."""
     booted_at = _booted_at(Path("/proc/stat").read_text())
-    found = (_read(pid, booted_at) for pid in sorted(pids))
-    return [process for process in found if process is not None]
+    processes = (_read(pid, booted_at) for pid in sorted(pids))
+    return [process for process in processes if process is not None]
 
 
 def user_name(uid: int) -> str:
@@ -56,7 +56,7 @@ def user_name(uid: int) -> str:
         return str(uid)
 
 
-def _read(pid: int, booted_at: float) -> ProcessFacts | None:
+def _read(pid: int, booted_at: float) -> ProcessInfo | None:
     folder = Path(f"/proc/{pid}")
     try:
         stat = (folder / "stat").read_text(errors="replace")
@@ -70,7 +70,7 @@ def _read(pid: int, booted_at: float) -> ProcessFacts | None:
     return parse_process(pid, uid, stat, words, booted_at, gid=gid)
 
 
-def parse_process(pid: int, uid: int, stat: str, words: bytes, booted_at: float, *, gid: int = 0) -> ProcessFacts:
+def parse_process(pid: int, uid: int, stat: str, words: bytes, booted_at: float, *, gid: int = 0) -> ProcessInfo:
     """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown by its name in
     brackets.
     """
@@ -79,7 +79,7 @@ def parse_process(pid: int, uid: int, stat: str, words: bytes, booted_at: float,
     group, session, in_front, priority, nice, threads = (int(fields[at]) for at in (2, 3, 5, 15, 16, 17))
     marks = {"<": nice < 0, "N": nice > 0, "s": session == pid, "l": threads > 1, "+": in_front == group}
     command = words.replace(b"\0", b" ").decode(errors="replace") or f"[{name}]"
-    return ProcessFacts(
+    return ProcessInfo(
         pid=pid,
         parent_pid=int(fields[1]),
         uid=uid,

@@ -116,13 +116,13 @@ def _encode(
     call: str, arguments: tuple[Argument, ...], save: int, skip: int, tolerated: tuple[tuple[int, int], ...], least: int
 ) -> bytes:
     kinds, values = _NO_KINDS, [0, 0, 0, 0, 0, 0]
-    for place, argument in enumerate(arguments):
+    for position, argument in enumerate(arguments):
         if isinstance(argument, int):
-            values[place] = argument
+            values[position] = argument
         else:
             kind, value = (Kind.DATA, argument.offset) if isinstance(argument, Data) else (Kind.SLOT, argument.index)
-            kinds = kinds[:place] + bytes([kind]) + kinds[place + 1 :]
-            values[place] = value
+            kinds = kinds[:position] + bytes([kind]) + kinds[position + 1 :]
+            values[position] = value
     expected = _NOTHING_EXPECTED
     if tolerated:
         flat = [number for pair in tolerated for number in pair]
@@ -162,9 +162,9 @@ class Writer:
 
     def strings(self, values: Sequence[str]) -> Data:
         """Place a NULL-terminated array of strings, as argv and envp are."""
-        places = [self.text(value) for value in values]
-        array = self.block(bytes(8 * (len(places) + 1)))
-        self._pointers.extend((array.offset + 8 * at, place.offset) for at, place in enumerate(places))
+        texts = [self.text(value) for value in values]
+        array = self.block(bytes(8 * (len(texts) + 1)))
+        self._pointers.extend((array.offset + 8 * at, text.offset) for at, text in enumerate(texts))
         return array
 
     def pointer(self, at: Data, inside: int, to: Data) -> None:

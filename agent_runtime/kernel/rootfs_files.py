@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.program import open_how
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _RESOLVE = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 LARGEST_READ_BYTES = 4 * 1024 * 1024
-_MOST_LINKS = 40
+_MAX_SYMLINKS = 40
 """The kernel's limit."""
 
 
@@ -31,13 +31,13 @@ def read_file(root: int, path: str) -> str:
             return ""
         raise
     try:
-        facts = os.fstat(descriptor)
-        if not stat.S_ISREG(facts.st_mode):
+        status = os.fstat(descriptor)
+        if not stat.S_ISREG(status.st_mode):
             return ""
-        if facts.st_size > LARGEST_READ_BYTES:
+        if status.st_size > LARGEST_READ_BYTES:
             raise OSError(errno.EFBIG, f"{path} in the image is larger than {LARGEST_READ_BYTES} bytes")
         with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
-            return file.read(facts.st_size).decode("utf-8", "replace")
+            return file.read(status.st_size).decode("utf-8", "replace")
     finally:
         os.close(descriptor)
 
@@ -46,7 +46,7 @@ def follow_links(root: int, path: str) -> str:
     """Resolve the symlinks in a path of the rootfs, including dangling ones."""
     done: list[str] = []
     links, left = 0, path.split("/")[::-1]
-    while left and links <= _MOST_LINKS:
+    while left and links <= _MAX_SYMLINKS:
         part = left.pop()
         if part == "..":
             done = done[:-1]
@@ -84,7 +84,7 @@ def write_files(root: int, folder: str, contents: Mapping[str, str], links: Mapp
 
 
 def _write_files(root: int, folder: str, contents: Mapping[str, str], links: Mapping[str, str]) -> None:
-    calls = Calls()
+    calls = SyscallBatch()
     how = open_how(os.O_PATH | os.O_DIRECTORY, _RESOLVE)
     parent = calls.call("openat2", root, os.fsencode(folder), how, len(how))
     for name in contents:
@@ -95,7 +95,7 @@ def _write_files(root: int, folder: str, contents: Mapping[str, str], links: Map
     calls.make()
 
 
-def _make_files(calls: Calls, parent: int, contents: Mapping[str, str]) -> None:
+def _make_files(calls: SyscallBatch, parent: int, contents: Mapping[str, str]) -> None:
     """Write files that are not there yet, and close `parent`."""
     for name, content in contents.items():
         path, data = os.fsencode(name), content.encode()
@@ -108,7 +108,7 @@ def _make_files(calls: Calls, parent: int, contents: Mapping[str, str]) -> None:
 
 
 @dataclass(frozen=True)
-class Folder:
+class DirectoryInfo:
     """The metadata of an image's directory that is needed to recreate it in the upper layer, and its entries."""
 
     mode: int
@@ -117,7 +117,7 @@ class Folder:
     names: frozenset[str] = frozenset()
 
 
-def plain_folder(root: int, name: str) -> Folder | None:
+def directory_info(root: int, name: str) -> DirectoryInfo | None:
     """Describe a directory directly below the root; None if it is no directory or has extended attributes."""
     try:
         descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=root)
@@ -126,22 +126,22 @@ def plain_folder(root: int, name: str) -> Folder | None:
             return None
         raise
     try:
-        facts = os.fstat(descriptor)
+        status = os.fstat(descriptor)
         names = frozenset(os.listdir(descriptor))
-        mode = stat.S_IMODE(facts.st_mode)
-        return None if os.listxattr(descriptor) else Folder(mode, facts.st_uid, facts.st_gid, names)
+        mode = stat.S_IMODE(status.st_mode)
+        return None if os.listxattr(descriptor) else DirectoryInfo(mode, status.st_uid, status.st_gid, names)
     finally:
         os.close(descriptor)
 
 
-def write_above(
-    upper: str, name: str, folder: Folder, contents: Mapping[str, str], links: Mapping[str, str] = {}
+def write_to_upper(
+    upper: str, name: str, folder: DirectoryInfo, contents: Mapping[str, str], links: Mapping[str, str] = {}
 ) -> bool:
     """Write files of an image's directory `name` directly to the upper layer of an overlay that is not mounted yet, at
     a third of the cost of writing through the overlay. `links` are created unless the image has those names. Returns
     False, and writes nothing, if the upper layer already has the directory.
     """
-    calls, path = Calls(), os.fsencode(f"{upper}/{name}")
+    calls, path = SyscallBatch(), os.fsencode(f"{upper}/{name}")
     calls.call("mkdirat", n.AT_FDCWD, path, 0o700)
     parent = calls.call("openat", n.AT_FDCWD, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     if folder.uid or folder.gid:
@@ -165,11 +165,11 @@ def make_directory(root: int, path: str) -> int:
     for part in [part for part in path.split("/") if part]:
         current = f"{current}/{part}" if current else part
         try:
-            found = openat2(root, current, os.O_PATH | os.O_DIRECTORY, resolve=_RESOLVE)
+            child = openat2(root, current, os.O_PATH | os.O_DIRECTORY, resolve=_RESOLVE)
         except FileNotFoundError:
             os.mkdir(part, 0o755, dir_fd=descriptor)
-            found = openat2(root, current, os.O_PATH | os.O_DIRECTORY, resolve=_RESOLVE)
+            child = openat2(root, current, os.O_PATH | os.O_DIRECTORY, resolve=_RESOLVE)
         finally:
             os.close(descriptor)
-        descriptor = found
+        descriptor = child
     return descriptor

@@ -18,7 +18,16 @@ import pyseccomp
 
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
 from pyswarm.agent_runtime.kernel.seccomp_profile import ENOSYS, EPERM, Profile, profile
-from pyswarm.agent_runtime.kernel.seccomp_search import ALLOW, X86_64, Code, Table, answer, error, only_if, write_filter
+from pyswarm.agent_runtime.kernel.seccomp_search import (
+    ALLOW,
+    X86_64,
+    Code,
+    Table,
+    errno_action,
+    only_if,
+    return_action,
+    write_filter,
+)
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD = 0x20
@@ -36,7 +45,7 @@ _DIRECT_ON_X86 = {
 }  # fmt: skip
 """Calls that the library takes for parts of `socketcall` and `ipc` there (asm/unistd_32.h)."""
 _NEWEST_CHECKED = 1024
-_EDITION = 3
+_COMPILER_VERSION = 3
 """Part of the cache key, so that filters compiled by another version of this code are not used."""
 
 
@@ -58,7 +67,9 @@ class SeccompFilters:
 
     def _load(self, wanted: Profile) -> bytes:
         # The library's version matters too: a newer one knows more calls.
-        key = hashlib.sha256(msgspec.json.encode([_EDITION, wanted, ARCHITECTURE, newest_known_call()])).hexdigest()
+        key = hashlib.sha256(
+            msgspec.json.encode([_COMPILER_VERSION, wanted, ARCHITECTURE, newest_known_call()])
+        ).hexdigest()
         path = self._directory / f"{key}.bpf"
         try:
             blob = path.read_bytes()
@@ -68,9 +79,9 @@ class SeccompFilters:
             return blob
         blob = compile_profile(wanted)
         self._directory.mkdir(parents=True, exist_ok=True)
-        aside = path.with_suffix(f".{os.getpid()}")
-        aside.write_bytes(blob)
-        aside.rename(path)
+        temporary = path.with_suffix(f".{os.getpid()}")
+        temporary.write_bytes(blob)
+        temporary.rename(path)
         return blob
 
 
@@ -78,20 +89,20 @@ def compile_profile(wanted: Profile) -> bytes:
     """Return the profile as BPF. The library is only asked for the numbers of calls: its own filters are longer."""
     tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _OF_32_BITS[ARCHITECTURE]]
     return write_filter(
-        [Table(machine, _answers(wanted, names), newest_known_call(names)) for names, machine in tables],
-        denied=answer(error(EPERM)),
-        unknown=answer(error(ENOSYS)),
+        [Table(machine, _actions(wanted, names), newest_known_call(names)) for names, machine in tables],
+        denied=return_action(errno_action(EPERM)),
+        unknown=return_action(errno_action(ENOSYS)),
     )
 
 
-def _answers(wanted: Profile, architecture: int) -> dict[int, Code]:
+def _actions(wanted: Profile, architecture: int) -> dict[int, Code]:
     """Return the action for each system call of an architecture that the profile names."""
-    known = dict.fromkeys(_numbers(wanted.allow, architecture), answer(ALLOW))
-    known |= dict.fromkeys(_numbers(wanted.not_implemented, architecture), answer(error(ENOSYS)))
+    known = dict.fromkeys(_numbers(wanted.allow, architecture), return_action(ALLOW))
+    known |= dict.fromkeys(_numbers(wanted.not_implemented, architecture), return_action(errno_action(ENOSYS)))
     for (call, argument), rules in groupby(wanted.rules, lambda rule: (rule.call, rule.argument)):
         accepted = [(rule.mask, rule.value) for rule in rules]
-        answers = only_if(argument, accepted, answer(error(EPERM)))
-        conditional = dict.fromkeys(_numbers([call], architecture), answers)
+        code = only_if(argument, accepted, return_action(errno_action(EPERM)))
+        conditional = dict.fromkeys(_numbers([call], architecture), code)
         assert known.keys().isdisjoint(conditional), f"{call} has conditions on one argument, or none"
         known |= conditional
     return known
@@ -123,7 +134,7 @@ def _has_name(architecture: int, number: int) -> bool:
     return True
 
 
-def answer_unknown(newest: int) -> bytes:
+def enosys_for_unknown_calls(newest: int) -> bytes:
     """Return instructions that answer ENOSYS to native calls with a number above `newest` and pass on all others."""
     return b"".join(
         _INSTRUCTION.pack(*fields)

@@ -13,7 +13,7 @@ import msgspec
 import pyseccomp
 
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
-from pyswarm.agent_runtime.kernel.seccomp import answer_unknown, newest_known_call
+from pyswarm.agent_runtime.kernel.seccomp import enosys_for_unknown_calls, newest_known_call
 
 _OPERATORS = {
     "SCMP_CMP_NE": pyseccomp.NE, "SCMP_CMP_LT": pyseccomp.LT, "SCMP_CMP_LE": pyseccomp.LE,
@@ -36,9 +36,9 @@ def filter_of(seccomp: Any, cache: Path) -> bytes:
         pass
     code = compile_config(seccomp)
     cache.mkdir(parents=True, exist_ok=True, mode=0o700)
-    aside = path.with_suffix(f".{os.getpid()}")
-    aside.write_bytes(code)
-    aside.rename(path)
+    temporary = path.with_suffix(f".{os.getpid()}")
+    temporary.write_bytes(code)
+    temporary.rename(path)
     return code
 
 
@@ -66,7 +66,7 @@ def compile_config(seccomp: Any) -> bytes:
         code = exported.read()
     if seccomp.default_action != "SCMP_ACT_ERRNO":
         return code
-    return answer_unknown(newest_known_call()) + code
+    return enosys_for_unknown_calls(newest_known_call()) + code
 
 
 def wants_listener(seccomp: Any) -> bool:

@@ -19,7 +19,7 @@ _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _AND = 0x20, 0x54
 _JUMP, _JUMP_EQUAL, _JUMP_AT_LEAST = 0x05, 0x15, 0x35
 _RETURN = 0x06
-_FARTHEST = 255
+_MAX_JUMP = 255
 _NUMBER, _ARCHITECTURE, _ARGUMENTS = 0, 4, 16  # places in struct seccomp_data
 _ALL_BITS = 0xFFFFFFFF
 _X32_BIT = 0x40000000
@@ -27,11 +27,11 @@ _X32_BIT = 0x40000000
 KILL, ALLOW = 0x00000000, 0x7FFF0000
 
 
-def answer(action: int) -> Code:
+def return_action(action: int) -> Code:
     return ((_RETURN, 0, 0, action),)
 
 
-def error(number: int) -> int:
+def errno_action(number: int) -> int:
     """Return the action that fails a call with an errno."""
     return 0x00050000 | number
 
@@ -43,10 +43,10 @@ def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code)
     code = otherwise
     if values:
         edges = sorted({0, *values, *(value + 1 for value in values if value < _ALL_BITS)})
-        code = (load, *_search(_merged(edges, lambda edge: answer(ALLOW) if edge in values else otherwise)))
+        code = (load, *_search(_merged(edges, lambda edge: return_action(ALLOW) if edge in values else otherwise)))
     for mask, value in accepted:
         if mask != _ALL_BITS:
-            code = (load, (_AND, 0, 0, mask), (_JUMP_EQUAL, 0, 1, value), *answer(ALLOW), *code)
+            code = (load, (_AND, 0, 0, mask), (_JUMP_EQUAL, 0, 1, value), *return_action(ALLOW), *code)
     return code
 
 
@@ -70,17 +70,17 @@ def write_filter(tables: Sequence[Table], *, denied: Code, unknown: Code) -> byt
     """
     code: Code = ((_LOAD_WORD, 0, 0, _ARCHITECTURE),)
     for table in tables:
-        answers = ((_LOAD_WORD, 0, 0, _NUMBER), *_search(_answers(table, denied, unknown)))
-        code += ((_JUMP_EQUAL, 1, 0, table.machine), (_JUMP, 0, 0, len(answers)), *answers)
-    return b"".join(_INSTRUCTION.pack(*instruction) for instruction in (*code, *answer(KILL)))
+        search = ((_LOAD_WORD, 0, 0, _NUMBER), *_search(_intervals(table, denied, unknown)))
+        code += ((_JUMP_EQUAL, 1, 0, table.machine), (_JUMP, 0, 0, len(search)), *search)
+    return b"".join(_INSTRUCTION.pack(*instruction) for instruction in (*code, *return_action(KILL)))
 
 
-def _answers(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Code]]:
-    found = [*_merged(range(table.newest + 1), lambda number: table.known.get(number, denied))]
-    found.append((table.newest + 1, unknown))
+def _intervals(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Code]]:
+    intervals = [*_merged(range(table.newest + 1), lambda number: table.known.get(number, denied))]
+    intervals.append((table.newest + 1, unknown))
     if table.machine == X86_64:
-        found.append((_X32_BIT, answer(KILL)))  # a number with this bit is of x32's table
-    return [*found, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call
+        intervals.append((_X32_BIT, return_action(KILL)))  # a number with this bit is of x32's table
+    return [*intervals, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call
 
 
 def _merged(numbers: Iterable[int], decide: Callable[[int], Code]) -> list[tuple[int, Code]]:
@@ -91,17 +91,17 @@ def _merged(numbers: Iterable[int], decide: Callable[[int], Code]) -> list[tuple
 def _search(choices: Sequence[tuple[int, Code]]) -> Code:
     """Return code that runs the last of `choices` whose first number is not above the loaded one."""
     written: list[Instruction] = []  # in reverse, since jumps can only go forward
-    places: dict[Code, int] = {}
+    offsets: dict[Code, int] = {}
 
     def write(code: Code) -> int:
         """Return the code's distance from the end. Identical code is shared while it is within jump range."""
-        if code not in places or len(written) - places[code] > _FARTHEST:
+        if code not in offsets or len(written) - offsets[code] > _MAX_JUMP:
             written.extend(reversed(code))
-            places[code] = len(written)
-        return places[code]
+            offsets[code] = len(written)
+        return offsets[code]
 
     def within_reach(place: int) -> int:
-        if len(written) - place < _FARTHEST:
+        if len(written) - place < _MAX_JUMP:
             return place
         written.append((_JUMP, 0, 0, len(written) - place))
         return len(written)

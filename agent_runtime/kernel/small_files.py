@@ -13,10 +13,10 @@ def read(path: os.PathLike[str] | str | bytes) -> bytes:
     """Return a file's content. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        content = piece = os.read(descriptor, _CHUNK_BYTES)
-        while piece:
-            piece = os.read(descriptor, _CHUNK_BYTES)
-            content += piece
+        content = chunk = os.read(descriptor, _CHUNK_BYTES)
+        while chunk:
+            chunk = os.read(descriptor, _CHUNK_BYTES)
+            content += chunk
         return content
     finally:
         os.close(descriptor)
@@ -27,16 +27,16 @@ def write_new(path: os.PathLike[str] | str, content: bytes, *, mode: int = 0o644
     _write(path, [content], os.O_CREAT | os.O_TRUNC, mode)
 
 
-def tell(path: os.PathLike[str] | str, *words: bytes) -> None:
+def write_kernel_file(path: os.PathLike[str] | str, *words: bytes) -> None:
     """Write to an existing kernel file (cgroupfs, procfs), with one write per word. Raises OSError."""
     _write(path, words, 0, 0)
 
 
-def _write(path: os.PathLike[str] | str, pieces: "tuple[bytes, ...] | list[bytes]", flags: int, mode: int) -> None:
+def _write(path: os.PathLike[str] | str, chunks: "tuple[bytes, ...] | list[bytes]", flags: int, mode: int) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, mode)
     try:
-        for piece in pieces:
-            view = memoryview(piece)
+        for chunk in chunks:
+            view = memoryview(chunk)
             while view:
                 view = view[os.write(descriptor, view) :]
     finally:

@@ -66,11 +66,11 @@ def syncfs(descriptor: int) -> None:
 
 def statfs_kind(descriptor: int) -> int:
     """Return which kind of file system a descriptor is of, as statfs(2) lists them."""
-    facts = ctypes.create_string_buffer(_STATFS_BYTES)
-    if _libc.fstatfs(descriptor, facts) != 0:
+    buffer = ctypes.create_string_buffer(_STATFS_BYTES)
+    if _libc.fstatfs(descriptor, buffer) != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"fstatfs: {os.strerror(number)}")
-    return ctypes.c_long.from_buffer(facts).value  # the first member of `struct statfs`
+    return ctypes.c_long.from_buffer(buffer).value  # the first member of `struct statfs`
 
 
 def pivot_root(new_root: str, put_old: str) -> None:

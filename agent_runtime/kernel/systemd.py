@@ -15,12 +15,12 @@ from typing import Any
 
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
-RUNS = Path("/run/systemd/system")
+RUNTIME_DIRECTORY = Path("/run/systemd/system")
 """Exists while systemd is the host's PID 1 (sd_booted(3))."""
 NO_LIMIT = 2**64 - 1
 _SYSTEM_BUS = "/run/dbus/system_bus_socket"
-_ANSWER_SECONDS = 25.0
-_ALREADY_THERE = "org.freedesktop.systemd1.UnitExists"
+_TIMEOUT_SECONDS = 25.0
+_UNIT_EXISTS = "org.freedesktop.systemd1.UnitExists"
 _NO_SUCH_UNIT = "org.freedesktop.systemd1.NoSuchUnit"
 
 Property = tuple[str, tuple[str, Any]]
@@ -35,7 +35,7 @@ class NoSuchUnit(Exception):
     """There is no unit of this name, any more or yet."""
 
 
-class Refused(FailedPrecondition):
+class SystemdError(FailedPrecondition):
     """systemd rejected or failed a request."""
 
     code = "systemd-refused"
@@ -55,10 +55,10 @@ class Manager:
         self._signals: list[tuple[Any, ...]] = []
         path = _users_bus() if of_user else _SYSTEM_BUS
         self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.settimeout(_ANSWER_SECONDS)
+        self._socket.settimeout(_TIMEOUT_SECONDS)
         try:
             self._socket.connect(path)
-            self._introduce_ourselves()
+            self._authenticate()
         except OSError as error:
             self._socket.close()
             raise Unavailable(
@@ -81,14 +81,14 @@ class Manager:
         self._call("Subscribe")
         wanted = [("PIDs", ("au", list(processes))), *properties]
         (job,) = self._call("StartTransientUnit", "ssa(sv)a(sa(sv))", (name, "fail", wanted, []))
-        deadline = time.monotonic() + _ANSWER_SECONDS
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while (result := self._result_of(job)) is None:
             if time.monotonic() > deadline:
-                raise Refused(f"systemd did not start {name} within {_ANSWER_SECONDS:.0f} s")
+                raise SystemdError(f"systemd did not start {name} within {_TIMEOUT_SECONDS:.0f} s")
             with suppress(TimeoutError):
                 self._receive()
         if result != "done":
-            raise Refused(f"systemd could not start {name}: {result}")
+            raise SystemdError(f"systemd could not start {name}: {result}")
 
     def _result_of(self, job: str) -> str | None:
         return next((body[3] for body in self._signals if len(body) == 4 and body[1] == job), None)
@@ -112,15 +112,15 @@ class Manager:
         ((_, path),) = self._call("Get", "ss", ("org.freedesktop.systemd1.Manager", "ControlGroup"), to=about)
         return str(path)
 
-    def _introduce_ourselves(self) -> None:
+    def _authenticate(self) -> None:
         # No identity is given: the bus uses the socket's peer credentials.
         self._socket.sendall(b"\0AUTH EXTERNAL\r\nDATA\r\n")
-        said = b""
-        while b"OK " not in said or not said.endswith(b"\r\n"):
+        reply = b""
+        while b"OK " not in reply or not reply.endswith(b"\r\n"):
             more = self._socket.recv(4096)
-            said += more
-            if not more or b"REJECTED" in said or b"ERROR" in said:
-                raise ConnectionRefusedError(f"it does not let us in: {said.decode(errors='replace').strip()}")
+            reply += more
+            if not more or b"REJECTED" in reply or b"ERROR" in reply:
+                raise ConnectionRefusedError(f"it does not let us in: {reply.decode(errors='replace').strip()}")
         self._socket.sendall(b"BEGIN\r\n")
 
     def _call(
@@ -134,17 +134,17 @@ class Manager:
         self._serial += 1
         try:
             self._socket.sendall(message.serialise(self._serial))
-            while (answer := self._receive()) is None:
+            while (reply := self._receive()) is None:
                 pass
         except OSError as error:
             raise Unavailable(f"systemd does not answer {member}: {error}", remedy="Try again.") from error
-        if answer.header.message_type is not self._jeepney.MessageType.error:
-            return tuple(answer.body)
-        kind = answer.header.fields.get(self._jeepney.HeaderFields.error_name, "")
-        said = f"{member}: {' '.join(map(str, answer.body)) or kind}"
-        if kind in (_ALREADY_THERE, _NO_SUCH_UNIT):
-            raise (UnitExists if kind == _ALREADY_THERE else NoSuchUnit)(said)
-        raise Refused(f"systemd refused {said}")
+        if reply.header.message_type is not self._jeepney.MessageType.error:
+            return tuple(reply.body)
+        kind = reply.header.fields.get(self._jeepney.HeaderFields.error_name, "")
+        detail = f"{member}: {' '.join(map(str, reply.body)) or kind}"
+        if kind in (_UNIT_EXISTS, _NO_SUCH_UNIT):
+            raise (UnitExists if kind == _UNIT_EXISTS else NoSuchUnit)(detail)
+        raise SystemdError(f"systemd refused {detail}")
 
     def _receive(self) -> Any:
         """Receive one message. Return it if it is the reply to the last call; store the body of a signal."""

@@ -36,14 +36,14 @@ def devpts_of(root: int) -> int | None:
     """
     resolve = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_MAGICLINKS
     try:
-        found = openat2(root, "/dev/pts", os.O_RDONLY | os.O_DIRECTORY, resolve=resolve)
+        directory = openat2(root, "/dev/pts", os.O_RDONLY | os.O_DIRECTORY, resolve=resolve)
     except OSError:
         return None
     try:
-        ptmx = os.stat("ptmx", dir_fd=found, follow_symlinks=False)
-        if statfs_kind(found) == _DEVPTS_MAGIC and stat.S_ISCHR(ptmx.st_mode) and ptmx.st_rdev == _PTMX:
-            return found
+        ptmx = os.stat("ptmx", dir_fd=directory, follow_symlinks=False)
+        if statfs_kind(directory) == _DEVPTS_MAGIC and stat.S_ISCHR(ptmx.st_mode) and ptmx.st_rdev == _PTMX:
+            return directory
     except OSError:
         pass
-    os.close(found)
+    os.close(directory)
     return None

@@ -57,21 +57,21 @@ def _remove_level(folder: str) -> None:
     os.rmdir(folder)
 
 
-def tree_bytes(folder: str, *, but: Collection[str] = ()) -> int:
+def tree_bytes(folder: str, *, exclude: Collection[str] = ()) -> int:
     """Return the total file size of a tree, counting hard links once. Files that vanish meanwhile, are beyond PATH_MAX
     or are in the folders `exclude` are not counted. Raises OSError.
     """
-    total, waiting = 0, [folder]
+    total, pending = 0, [folder]
     linked: set[int] = set()
-    while waiting:
-        for found, path in _listed(waiting.pop()):
-            if stat.S_ISDIR(found.st_mode):
-                if path not in but:
-                    waiting.append(path)
-            elif found.st_ino not in linked:
-                total += found.st_size
-                if found.st_nlink > 1:
-                    linked.add(found.st_ino)
+    while pending:
+        for status, path in _listed(pending.pop()):
+            if stat.S_ISDIR(status.st_mode):
+                if path not in exclude:
+                    pending.append(path)
+            elif status.st_ino not in linked:
+                total += status.st_size
+                if status.st_nlink > 1:
+                    linked.add(status.st_ino)
     return total
 
 

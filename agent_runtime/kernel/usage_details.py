@@ -66,7 +66,7 @@ class Details(NamedTuple):
 def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
     """Return the details of the container `name`, with the interfaces of the process `pid`, if any. Raises OSError."""
     tops = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
-    paths = {file: f"{top}/{cgroups.place(name)}/{file}" for file, top in tops.items() if top is not None}
+    paths = {file: f"{top}/{cgroups.path_of(name)}/{file}" for file, top in tops.items() if top is not None}
     paths[_MACHINE] = "/proc/stat"
     if pid is not None:
         paths[_NETWORK] = f"/proc/{pid}/net/dev"
@@ -97,21 +97,21 @@ def _counters(text: str) -> dict[str, int]:
 
 
 def _interfaces(text: str) -> list[Interface]:
-    found = []
+    interfaces = []
     for line in text.splitlines():
         name, colon, rest = line.partition(":")
         if colon and name.strip() != "lo":
             counts = [int(word) for word in rest.split()]
-            found.append(Interface(name.strip(), *counts[:4], *counts[8:12]))
-    return found
+            interfaces.append(Interface(name.strip(), *counts[:4], *counts[8:12]))
+    return interfaces
 
 
 def _devices_v2(text: str) -> list[Device]:
-    found = []
+    devices = []
     for numbers, *words in map(str.split, text.splitlines()):
         counts = dict(word.split("=", 1) for word in words if "=" in word)
-        found.append(_device(numbers, [int(counts.get(name, 0)) for name in ("rbytes", "wbytes", "rios", "wios")]))
-    return found
+        devices.append(_device(numbers, [int(counts.get(name, 0)) for name in ("rbytes", "wbytes", "rios", "wios")]))
+    return devices
 
 
 def _devices_v1(texts: Mapping[str, str]) -> list[Device]:

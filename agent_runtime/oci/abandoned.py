@@ -10,11 +10,11 @@ from contextlib import suppress
 
 from pyswarm.agent_runtime.oci import hooks, scope
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
-from pyswarm.agent_runtime.oci.state import Root
+from pyswarm.agent_runtime.oci.state import StateRoot
 from pyswarm.agent_runtime.oci.status import STOPPED, oci_state
 
 
-def clean(root: Root, container_id: str, warn: Callable[[str], None]) -> bool:
+def clean(root: StateRoot, container_id: str, warn: Callable[[str], None]) -> bool:
     """Remove an abandoned claim of this id and all that belongs to it; return whether there was one. Raises OSError."""
     with root.abandoned(container_id) as container:
         if container is None:

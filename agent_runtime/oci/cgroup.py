@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition
 
 OWN_PARENT = "pyswarm-oci"
-_V2_HANDED_DOWN = ("cpu", "cpuset", "io", "memory", "pids", "hugetlb", "rdma")
+_V2_CONTROLLERS_TO_ENABLE = ("cpu", "cpuset", "io", "memory", "pids", "hugetlb", "rdma")
 
 
 def path_of(wanted: str, container_id: str) -> str:
@@ -51,7 +51,7 @@ class ContainerCgroup:
         return cls(Cgroups(cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER), parent), name)
 
     @classmethod
-    def needed(cls, path: str, verb: str) -> "ContainerCgroup":
+    def required(cls, path: str, verb: str) -> "ContainerCgroup":
         """Return the cgroup at a path. Raises FailedPrecondition when there is none."""
         if not path:
             raise FailedPrecondition(
@@ -68,10 +68,10 @@ class ContainerCgroup:
     def folders(self) -> dict[str, Path]:
         """Return the container's directory by the mount point's name, and the v2 one under ""."""
         layout = self.cgroups.layout
-        found = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
+        folders = {top.name: top / self.path for top in dict.fromkeys(layout.v1.values())}
         if layout.unified:
-            found[""] = layout.unified / self.path
-        return found
+            folders[""] = layout.unified / self.path
+        return folders
 
     def make(self, resources: Resources) -> None:
         """Make it and set its limits. Raises InvalidConfig, SwarmError, OSError; what was made is the caller's to
@@ -83,7 +83,7 @@ class ContainerCgroup:
             folder = top
             for part in PurePosixPath(self.path).parts:
                 if top == layout.unified:
-                    _hand_down(folder)
+                    _enable_controllers(folder)
                 folder /= part
                 folder.mkdir(exist_ok=True)
                 if top == layout.v1.get("cpuset"):
@@ -97,7 +97,7 @@ class ContainerCgroup:
 
     def apply(self, resources: Resources) -> None:
         """Write limits. Raises InvalidConfig where this machine cannot have one, OSError."""
-        layout, before = self.cgroups.layout, self.in_force()
+        layout, before = self.cgroups.layout, self.current_limits()
         settings = [s for s in cgroup_files.v1_files(resources, before) if s.controller in layout.v1]
         settings += [s for s in cgroup_files.v2_files(resources, before) if not self._is_v1s(s.controller)]
         for setting in settings:
@@ -113,8 +113,8 @@ class ContainerCgroup:
     def ignored(self, resources: Resources) -> list[str]:
         """Return warnings for the limits that the kernel accepted but ignores."""
         memory = self.cgroups.layout.v1.get("memory")
-        members = cgroup_files.v1_ignored(resources.memory, lambda file: self._read(memory, file))
-        return [f"memory.{each} has no effect: this kernel ignores it on cgroup v1" for each in members]
+        fields = cgroup_files.v1_ignored(resources.memory, lambda file: self._read(memory, file))
+        return [f"memory.{each} has no effect: this kernel ignores it on cgroup v1" for each in fields]
 
     def _default_devices(self, resources: Resources) -> None:
         if not resources.devices:
@@ -142,7 +142,7 @@ class ContainerCgroup:
     def _has_io(self) -> bool:
         return "io" in self._v2_controllers()
 
-    def in_force(self) -> cgroup_files.InForce:
+    def current_limits(self) -> cgroup_files.CurrentLimits:
         """Return the current limits, which affect how others are written."""
         v1, unified = self.cgroups.layout.v1, self.cgroups.layout.unified
         if "cpu" in v1:
@@ -151,11 +151,11 @@ class ContainerCgroup:
             quota, _, period = self._read(unified, "cpu.max").partition(" ")
         both = int(self._read(v1.get("memory"), "memory.memsw.limit_in_bytes") or -1)
         alone = "" if "memory" in v1 else self._read(unified, "memory.max")
-        return cgroup_files.InForce(
+        return cgroup_files.CurrentLimits(
             memory=int(alone) if alone.isdecimal() else -1,
             memory_and_swap=-1 if both > 2**62 else both,
             cpu_quota=int(quota) if quota.isdecimal() else -1,
-            cpu_period=int(period or cgroup_files.AS_NEW.cpu_period),
+            cpu_period=int(period or cgroup_files.NEW_CGROUP_LIMITS.cpu_period),
         )
 
     def _read(self, top: Path | None, file: str) -> str:
@@ -195,15 +195,15 @@ class ContainerCgroup:
         self.cgroups.freeze(self.name, frozen=frozen)
 
     def processes(self) -> set[int]:
-        found: set[int] = set()
+        pids: set[int] = set()
         for folder in self.folders().values():
             for inner in _tree(folder):
                 try:
-                    found.update(int(line) for line in (inner / "cgroup.procs").read_text().split())
+                    pids.update(int(line) for line in (inner / "cgroup.procs").read_text().split())
                 except OSError as error:
                     if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):
                         raise
-        return found - {0}
+        return pids - {0}
 
     def remove(self) -> None:
         """Remove it and what the container made below it. Raises OSError while processes are left."""
@@ -236,11 +236,11 @@ def _tree(folder: Path) -> list[Path]:
     return [Path(path) for path, _, _ in os.walk(folder, topdown=False)]
 
 
-def _hand_down(folder: Path) -> None:
+def _enable_controllers(folder: Path) -> None:
     """Enable controllers for the children of a v2 cgroup. Raises FailedPrecondition if it has processes."""
     there = (folder / "cgroup.controllers").read_text().split()
     enabled = (folder / "cgroup.subtree_control").read_text().split()
-    for name in _V2_HANDED_DOWN:
+    for name in _V2_CONTROLLERS_TO_ENABLE:
         # What lies above a delegated subtree is not ours to change: then the limit's file is missing.
         if name in there and name not in enabled and os.access(folder / "cgroup.subtree_control", os.W_OK):
             try:

@@ -47,20 +47,22 @@ def joined(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -
     `wanted` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
     Raises InvalidArgument.
     """
-    found, layout = cgroup.folders(), cgroup.cgroups.layout
-    if layout.unified and not wanted and (found[""] / "cgroup.subtree_control").read_text().strip():
+    folders, layout = cgroup.folders(), cgroup.cgroups.layout
+    if layout.unified and not wanted and (folders[""] / "cgroup.subtree_control").read_text().strip():
         # The container has created child cgroups, as systemd does, so its own cannot hold processes. Join that of its
         # main process.
         path = own_path(Path(f"/proc/{first_process}/cgroup").read_text().splitlines())
-        found[""] = layout.unified / path.lstrip("/")
+        folders[""] = layout.unified / path.lstrip("/")
     for text in wanted:
         names, _, path = text.rpartition(":")
-        tops = {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")} if names else {*found}
-        if ".." in path.split("/") or not tops <= found.keys():
+        tops = (
+            {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")} if names else {*folders}
+        )
+        if ".." in path.split("/") or not tops <= folders.keys():
             raise InvalidArgument(f"--cgroup {text}: no cgroup of the container", remedy="Name one below its own.")
         for top in tops:
-            found[top] /= path.lstrip("/")
-    return found
+            folders[top] /= path.lstrip("/")
+    return folders
 
 
 def own_path(lines: Iterable[str]) -> str:

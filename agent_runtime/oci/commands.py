@@ -15,10 +15,10 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import syscalls
 from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.agent_runtime.oci import abandoned, execute, lifecycle, observe, rootless, terminal, update
-from pyswarm.agent_runtime.oci.create import Creation, create, load
+from pyswarm.agent_runtime.oci.create import CreateOptions, create, load
 from pyswarm.agent_runtime.oci.example import features, write_spec
 from pyswarm.agent_runtime.oci.messages import Messages
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import full_state, is_alive
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
@@ -31,7 +31,7 @@ DEFAULT_ROOT = Path("/run/pyswarm-oci")
 
 def run(arguments: argparse.Namespace, messages: Messages) -> int:
     """Carry out one command. Raises SwarmError, OSError."""
-    root = Root((arguments.root or _default_root(arguments)).absolute())
+    root = StateRoot((arguments.root or _default_root(arguments)).absolute())
     if rootless.is_ordinary_user():
         _enter_user_namespace(root, arguments)
     command: str = arguments.command
@@ -57,17 +57,17 @@ def _default_root(arguments: argparse.Namespace) -> Path:
     return rootless.default_root() if by_user else DEFAULT_ROOT
 
 
-def _enter_user_namespace(root: Root, arguments: argparse.Namespace) -> None:
+def _enter_user_namespace(root: StateRoot, arguments: argparse.Namespace) -> None:
     """Re-execute in a user namespace, for the commands that need more privileges than an ordinary user has."""
     if arguments.command in ("create", "run"):
         rootless.enter_new(load(arguments.bundle / "config.json", lambda _warning: None))
     elif arguments.command in ("start", "exec"):
         container = root.load(arguments.id)
         if is_alive(container.process):
-            rootless.enter_that_of(container.pid)
+            rootless.enter_existing(container.pid)
 
 
-def _on_container(root: Root, container: Container, arguments: argparse.Namespace, messages: Messages) -> int:
+def _on_container(root: StateRoot, container: Container, arguments: argparse.Namespace, messages: Messages) -> int:
     command = arguments.command
     if command == "start":
         lifecycle.start(root, container, messages.warn)
@@ -91,7 +91,7 @@ def _on_container(root: Root, container: Container, arguments: argparse.Namespac
     return 0
 
 
-def _creation(arguments: argparse.Namespace) -> Creation:
+def _creation(arguments: argparse.Namespace) -> CreateOptions:
     listen_fds = os.environ.get("LISTEN_FDS", "")
     sockets = int(listen_fds) if listen_fds.isdecimal() else 0
     preserved = arguments.preserve_fds + sockets
@@ -102,7 +102,7 @@ def _creation(arguments: argparse.Namespace) -> Creation:
             raise InvalidArgument(
                 f"descriptor {number} is not open", remedy="Give --preserve-fds the number of descriptors from 3 on."
             ) from error
-    return Creation(
+    return CreateOptions(
         id=arguments.id, bundle=arguments.bundle, console_socket=arguments.console_socket,
         pid_file=arguments.pid_file, preserved=preserved, sockets=sockets, pivot=not arguments.no_pivot,
         new_keyring=not arguments.no_new_keyring, entered=arguments.in_user_namespace,
@@ -110,7 +110,7 @@ def _creation(arguments: argparse.Namespace) -> Creation:
     )  # fmt: skip
 
 
-def _delete(root: Root, arguments: argparse.Namespace, messages: Messages) -> None:
+def _delete(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> None:
     try:
         container = root.load(arguments.id)
     except NotFound:
@@ -120,12 +120,12 @@ def _delete(root: Root, arguments: argparse.Namespace, messages: Messages) -> No
     lifecycle.delete(root, container, messages.warn, force=arguments.force)
 
 
-def _run(root: Root, arguments: argparse.Namespace, messages: Messages) -> int:
+def _run(root: StateRoot, arguments: argparse.Namespace, messages: Messages) -> int:
     """Create, start, wait, delete: the exit code is the program's."""
-    kept: list[int] = []
+    terminals: list[int] = []
     wanted = _creation(arguments)
     if not arguments.detach and not arguments.console_socket:
-        wanted = replace(wanted, keep_terminal=kept.append)
+        wanted = replace(wanted, keep_terminal=terminals.append)
     if not arguments.detach:
         syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
     container = create(root, wanted, messages.warn)
@@ -133,7 +133,7 @@ def _run(root: Root, arguments: argparse.Namespace, messages: Messages) -> int:
         lifecycle.start(root, container, messages.warn)
         if arguments.detach:
             return 0
-        return _wait(container, kept)
+        return _wait(container, terminals)
     except BaseException:
         arguments.detach = False
         raise
@@ -148,6 +148,6 @@ def _wait(container: Container, terminals: list[int]) -> int:
     if terminals:
         pidfd = os.pidfd_open(container.pid)
         with terminal.raw(0):
-            terminal.carry(terminals[0], pidfd)
+            terminal.relay(terminals[0], pidfd)
         os.close(pidfd)
     return exit_code(lifecycle.wait_for(container.pid))

@@ -10,9 +10,9 @@ from pyswarm.agent_runtime.bundle import mount_options
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.copying import copy_place
+from pyswarm.agent_runtime.kernel.copying import copy_directory
 
-_OWN = ("mode=", "uid=", "gid=")
+_ROOT_ATTRIBUTE_OPTIONS = ("mode=", "uid=", "gid=")
 """Options that set the attributes of the tmpfs's root directory, which are then not copied from the rootfs."""
 
 
@@ -23,7 +23,12 @@ def filled_tmpfs(mount: Mount, rootfs: int) -> int:
     # Written to before it may become read-only.
     tree = mounts.new("tmpfs", options.data, attributes & ~n.MOUNT_ATTR_RDONLY)
     try:
-        copy_place(rootfs, mount.destination, tree, keep_own=any(data.startswith(_OWN) for data in options.data))
+        copy_directory(
+            rootfs,
+            mount.destination,
+            tree,
+            keep_own=any(data.startswith(_ROOT_ATTRIBUTE_OPTIONS) for data in options.data),
+        )
         mounts.change(tree, add=attributes & n.MOUNT_ATTR_RDONLY, propagation=n.MS_PRIVATE)
     except BaseException:
         os.close(tree)

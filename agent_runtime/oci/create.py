@@ -18,13 +18,13 @@ import msgspec
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.become import LISTENER, NO_FILTER, WAIT_LABEL, Filter
 from pyswarm.agent_runtime.bundle.compile import compile_container
-from pyswarm.agent_runtime.bundle.ground import MachinesGround
+from pyswarm.agent_runtime.bundle.ground import HostMounts
 from pyswarm.agent_runtime.bundle.handover import of_command_line
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
 from pyswarm.agent_runtime.bundle.spec_linux import Seccomp
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE, HOOKS
-from pyswarm.agent_runtime.bundle.users import with_whole_environment
+from pyswarm.agent_runtime.bundle.users import with_default_environment
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate
 from pyswarm.agent_runtime.bundle.validate_linux import validate_linux
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -34,12 +34,12 @@ from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.oci import abandoned, hooks, listener, scope, terminal
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_place import place
-from pyswarm.agent_runtime.oci.launch import Child, clone, meet, set_from_outside, steps_of
+from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, steps_of, synchronize
 from pyswarm.agent_runtime.oci.messages import timestamp
-from pyswarm.agent_runtime.oci.prepare import Opened, on_the_machine, open_all, rootfs_path, with_cgroup_mounts
+from pyswarm.agent_runtime.oci.prepare import Opened, host_id_of, open_all, rootfs_path, with_cgroup_mounts
 from pyswarm.agent_runtime.oci.profile import refuse_without_apparmor
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
-from pyswarm.agent_runtime.oci.state import Container, Root, make_fifo
+from pyswarm.agent_runtime.oci.state import Container, StateRoot, make_fifo
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
@@ -47,7 +47,7 @@ _LARGEST_CONFIG_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True)
-class Creation:
+class CreateOptions:
     """What the command line asks for. `keep_terminal` takes the container's terminal instead of a console socket."""
 
     id: str
@@ -79,7 +79,7 @@ def load(path: Path, warn: Callable[[str], None]) -> Spec:
         ) from error
     spec = decode(content)
     refuse_without_apparmor(spec.process)
-    sets, warnings = grantable(spec.process.capabilities, own_rights())
+    sets, warnings = grantable(spec.process.capabilities, grantable_capabilities())
     for warning in warnings:
         warn(f"config.json: process.capabilities: {warning}")
     return msgspec.structs.replace(spec, process=msgspec.structs.replace(spec.process, capabilities=sets))
@@ -93,19 +93,19 @@ def decode(content: bytes) -> Spec:
         spec = runtime_spec.decode_config(content)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
         # msgspec's message ends with the path of the field, as in "- at `$.process.args[0]`".
-        problem, _, place = str(error).partition(" - at `$.")
-        raise InvalidConfig(place.rstrip("`") or "$", problem) from error
+        problem, _, field = str(error).partition(" - at `$.")
+        raise InvalidConfig(field.rstrip("`") or "$", problem) from error
     validate(spec)
     validate_linux(spec)
     return spec
 
 
-def own_rights() -> frozenset[str]:
+def grantable_capabilities() -> frozenset[str]:
     """Return the capabilities that we can hand on."""
     return own_capabilities("CapPrm") & own_capabilities("CapBnd")
 
 
-def create(root: Root, wanted: Creation, warn: Callable[[str], None]) -> Container:
+def create(root: StateRoot, wanted: CreateOptions, warn: Callable[[str], None]) -> Container:
     """Create a container. Raises SwarmError, leaving nothing behind."""
     bundle = Path(os.path.realpath(wanted.bundle))
     spec = load(bundle / "config.json", warn)
@@ -130,7 +130,7 @@ def create(root: Root, wanted: Creation, warn: Callable[[str], None]) -> Contain
         annotations=spec.annotations, scope=unit.name if unit else "",
     )  # fmt: skip
     abandoned.clean(root, wanted.id, warn)
-    _look_who_is_in(cgroup, warn)
+    _check_cgroup_unused(cgroup, warn)
     with root.claim(container) as folder, ExitStack() as undo:
         undo.callback(root.forget, wanted.id)
         with ExitStack() as stack:
@@ -151,7 +151,7 @@ def create(root: Root, wanted: Creation, warn: Callable[[str], None]) -> Contain
         return created
 
 
-def _look_who_is_in(cgroup: ContainerCgroup, warn: Callable[[str], None]) -> None:
+def _check_cgroup_unused(cgroup: ContainerCgroup, warn: Callable[[str], None]) -> None:
     """Reject a frozen cgroup, in which nothing would ever start; warn about one that already has processes."""
     if cgroup.is_frozen():
         raise FailedPrecondition(
@@ -165,8 +165,8 @@ def _look_who_is_in(cgroup: ContainerCgroup, warn: Callable[[str], None]) -> Non
 class _Creator:
     """The second half of `create`, once the container has its ID and cgroup."""
 
-    root: Root
-    wanted: Creation
+    root: StateRoot
+    options: CreateOptions
     spec: Spec
     container: Container
     cgroup: ContainerCgroup
@@ -179,29 +179,29 @@ class _Creator:
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
         given = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
         opened = Opened(self.stack)
-        own = self.root.folder(self.wanted.id)
+        own = self.root.folder(self.options.id)
         open_all(spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, given, opened, own)
-        spec = self._looked_up(spec, opened.by_name["rootfs"])
+        spec = self._completed_from_rootfs(spec, opened.by_name["rootfs"])
         report, sync = self._pipes(opened)
-        ground = MachinesGround(None if self.wanted.pivot else kernel_mounts_outside(Path(self.container.rootfs)))
+        initial_mounts = HostMounts(None if self.options.pivot else kernel_mounts_outside(Path(self.container.rootfs)))
         program = compile_container(
-            spec, given, ground, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
-            is_directory=frozenset(opened.directories), new_keyring=self.wanted.new_keyring,
-            preserved=self.wanted.preserved,
+            spec, given, initial_mounts, seccomp=seccomp_filter(self.spec.linux.seccomp, self.root.filters),
+            is_directory=frozenset(opened.directories), new_keyring=self.options.new_keyring,
+            preserved=self.options.preserved,
         )  # fmt: skip
         os.chdir(self.container.rootfs)
-        birthplace = self.cgroup.cgroups.birthplace(self.cgroup.name)
-        child = clone(spec, program, opened.in_order(given), birthplace, self.stack)
+        clone_cgroup = self.cgroup.cgroups.clone_target(self.cgroup.name)
+        child = clone(spec, program, opened.in_order(given), clone_cgroup, self.stack)
         os.chdir(self.container.bundle)  # where runc and crun run hooks, too
         self.undo.callback(self._kill, child)
         for name in ("report", "sync"):  # close the child's ends, or we would never see EOF
             os.close(opened.by_name.pop(name))
         set_from_outside(child, spec)
-        give_streams(on_the_machine(spec.process.user.uid, spec.linux.uid_mappings))
+        chown_standard_streams(host_id_of(spec.process.user.uid, spec.linux.uid_mappings))
         container = msgspec.structs.replace(self.container, pid=child.pid, start_ticks=child.start_ticks)
         os.write(child.gate, b"1")
         steps = steps_of(program)
-        meet(sync, report, steps, spec.process, {
+        synchronize(sync, report, steps, spec.process, {
             HOOKS: lambda: self._run_hooks(container, child),
             CONSOLE: lambda: self._terminal(child),
             LISTENER: lambda: listener.hand_over(spec, container, child.pid, child.pidfd),
@@ -209,25 +209,25 @@ class _Creator:
         first = next(index for index, step in enumerate(steps) if step.label == WAIT_LABEL)
         container = msgspec.structs.replace(container, first_step=first, steps=steps[first:])
         self.root.save(container)
-        if self.wanted.pid_file:
-            write_pid_file(Path(self.wanted.pid_file), child.pid)
+        if self.options.pid_file:
+            write_pid_file(Path(self.options.pid_file), child.pid)
         return container
 
-    def _looked_up(self, spec: Spec, rootfs: int) -> Spec:
+    def _completed_from_rootfs(self, spec: Spec, rootfs: int) -> Spec:
         """Complete the spec from the rootfs: HOME, and mount destinations behind symlinks."""
         passwd = read_file(rootfs, "/etc/passwd")
-        process = with_whole_environment(spec.process, passwd, sockets=self.wanted.sockets)
+        process = with_default_environment(spec.process, passwd, sockets=self.options.sockets)
         root = msgspec.structs.replace(spec.root, path=self.container.rootfs)
         spec = msgspec.structs.replace(spec, process=process, root=root)
         return with_links_followed(spec, partial(follow_links, rootfs))
 
     def _pipes(self, opened: Opened) -> tuple[int, socket.socket]:
         """Create the pipes and the socket for communicating with the child; return our ends."""
-        report = os.open(self.root.report(self.wanted.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        report = os.open(self.root.report(self.options.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         self.stack.callback(os.close, report)
-        opened.by_name["report"] = os.open(self.root.report(self.wanted.id), os.O_WRONLY | os.O_CLOEXEC)
+        opened.by_name["report"] = os.open(self.root.report(self.options.id), os.O_WRONLY | os.O_CLOEXEC)
         # O_RDWR: the writer comes and goes, and the child would take an EOF for the signal to start.
-        opened.keep("go", os.open(self.root.go(self.wanted.id), os.O_RDWR | os.O_CLOEXEC))
+        opened.keep("go", os.open(self.root.go(self.options.id), os.O_RDWR | os.O_CLOEXEC))
         ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.stack.callback(ours.close)
         opened.by_name["sync"] = childs.detach()
@@ -248,10 +248,10 @@ class _Creator:
 
     def _terminal(self, child: Child) -> None:
         master = terminal.fetch(child.pidfd)
-        if self.wanted.keep_terminal is not None:
-            self.wanted.keep_terminal(master)
+        if self.options.keep_terminal is not None:
+            self.options.keep_terminal(master)
         else:
-            terminal.hand_over(self.wanted.console_socket, master)
+            terminal.hand_over(self.options.console_socket, master)
 
     def _kill(self, child: Child) -> None:
         with suppress(ProcessLookupError):
@@ -276,7 +276,7 @@ def seccomp_filter(seccomp: Seccomp | None, cache: Path) -> Filter:
     return Filter(code, flags, seccomp_config.wants_listener(seccomp))
 
 
-def give_streams(uid: int) -> None:
+def chown_standard_streams(uid: int) -> None:
     """Let a user open our standard streams again, as /dev/stdout: pipes and sockets only."""
     for descriptor in (0, 1, 2):
         mode = os.fstat(descriptor).st_mode
@@ -290,6 +290,6 @@ def give_streams(uid: int) -> None:
 
 
 def write_pid_file(path: Path, pid: int) -> None:
-    aside = path.with_name(f".{path.name}")
-    aside.write_text(str(pid))
-    aside.rename(path)
+    temporary = path.with_name(f".{path.name}")
+    temporary.write_text(str(pid))
+    temporary.rename(path)

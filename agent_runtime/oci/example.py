@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.kernel.numbers import SECCOMP_FILTER_FLAGS
 from pyswarm.agent_runtime.oci.rootless import rootless_spec
 from pyswarm.proto.errors import AlreadyExists
 
-_RIGHTS = ("CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE")
+_CAPABILITIES = ("CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE")
 _CGROUPS = Mount("/sys/fs/cgroup", "cgroup", "cgroup", ("nosuid", "noexec", "nodev", "relatime", "ro"))
 
 
@@ -30,7 +30,7 @@ def example_spec() -> Spec:
             terminal=True,
             args=("sh",),
             env=(f"PATH={defaults.PATH}", "TERM=xterm"),
-            capabilities=Capabilities(bounding=_RIGHTS, effective=_RIGHTS, permitted=_RIGHTS),
+            capabilities=Capabilities(bounding=_CAPABILITIES, effective=_CAPABILITIES, permitted=_CAPABILITIES),
             rlimits=(Rlimit("RLIMIT_NOFILE", 1024, 1024),),
             no_new_privileges=True,
         ),
@@ -66,8 +66,8 @@ def _without_empty(value: Any) -> Any:
     """Remove empty fields, recursively."""
     if not isinstance(value, dict):
         return [_without_empty(each) for each in value] if isinstance(value, list | tuple) else value
-    kept = {name: _without_empty(member) for name, member in value.items()}
-    return {name: member for name, member in kept.items() if member not in (None, "", [], {})}
+    cleaned = {name: _without_empty(field_value) for name, field_value in value.items()}
+    return {name: field_value for name, field_value in cleaned.items() if field_value not in (None, "", [], {})}
 
 
 def features() -> dict[str, Any]:

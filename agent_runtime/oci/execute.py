@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.bundle.become import LISTENER, Filter
 from pyswarm.agent_runtime.bundle.compile_exec import JoinHandover, compile_join
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process, Spec
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE
-from pyswarm.agent_runtime.bundle.users import with_whole_environment
+from pyswarm.agent_runtime.bundle.users import with_default_environment
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, validate_process
 from pyswarm.agent_runtime.kernel import executor, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -25,11 +25,16 @@ from pyswarm.agent_runtime.kernel.rootfs_files import read_file
 from pyswarm.agent_runtime.oci import listener, terminal
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_place import joined
-from pyswarm.agent_runtime.oci.create import give_streams, own_rights, seccomp_filter, write_pid_file
-from pyswarm.agent_runtime.oci.launch import StartFailed, meet, set_oom_score, steps_of
+from pyswarm.agent_runtime.oci.create import (
+    chown_standard_streams,
+    grantable_capabilities,
+    seccomp_filter,
+    write_pid_file,
+)
+from pyswarm.agent_runtime.oci.launch import StartFailed, set_oom_score, steps_of, synchronize
 from pyswarm.agent_runtime.oci.lifecycle import forward_signals, refuse_unless, wait_for
 from pyswarm.agent_runtime.oci.profile import refuse_without_apparmor
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, status_of
 from pyswarm.proto.errors import InvalidArgument
 
@@ -40,7 +45,7 @@ _NAMESPACES = {
 
 
 @dataclass(frozen=True)
-class Request:
+class ExecOptions:
     """`process_file` replaces everything about the process but what is changed on the command line."""
 
     args: tuple[str, ...]
@@ -61,9 +66,9 @@ class Request:
     cgroups: tuple[str, ...] = ()
 
 
-def request_of(arguments: argparse.Namespace) -> Request:
+def request_of(arguments: argparse.Namespace) -> ExecOptions:
     args = arguments.args[1:] if arguments.args[:1] == ["--"] else arguments.args
-    return Request(
+    return ExecOptions(
         args=tuple(args), process_file=arguments.process, env=tuple(arguments.env), cwd=arguments.cwd,
         user=arguments.user, additional_gids=tuple(arguments.additional_gids), capabilities=tuple(arguments.cap),
         no_new_privileges=arguments.no_new_privs, tty=arguments.tty, detach=arguments.detach,
@@ -73,7 +78,7 @@ def request_of(arguments: argparse.Namespace) -> Request:
     )  # fmt: skip
 
 
-def execute(root: Root, container: Container, wanted: Request, warn: Callable[[str], None]) -> int:
+def execute(root: StateRoot, container: Container, wanted: ExecOptions, warn: Callable[[str], None]) -> int:
     """Execute a program in a container; returns its exit code, or 0 at once when detached. Raises SwarmError."""
     allowed = (CREATED, RUNNING, PAUSED) if wanted.ignore_paused else (CREATED, RUNNING)
     refuse_unless(status_of(root, container), allowed, "execute in", container.id)
@@ -81,17 +86,17 @@ def execute(root: Root, container: Container, wanted: Request, warn: Callable[[s
     process = process_of(spec, wanted)
     validate_process(process)
     refuse_without_apparmor(process)
-    sets, warnings = grantable(process.capabilities, own_rights())
+    sets, warnings = grantable(process.capabilities, grantable_capabilities())
     for warning in warnings:
         warn(f"process.capabilities: {warning}")
-    process = with_whole_environment(msgspec.structs.replace(process, capabilities=sets), _passwd(container))
+    process = with_default_environment(msgspec.structs.replace(process, capabilities=sets), _passwd(container))
     if process.terminal and wanted.detach:
         terminal.check_console_socket(wanted.console_socket)
     if not wanted.detach:
         syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
-    kept: list[int] = []
+    terminals: list[int] = []
     with ExitStack() as stack:
-        pid = _join(root, container, spec, process, wanted, kept, stack)
+        pid = _join(root, container, spec, process, wanted, terminals, stack)
         if wanted.pid_file:
             try:
                 write_pid_file(Path(wanted.pid_file), pid)
@@ -101,10 +106,10 @@ def execute(root: Root, container: Container, wanted: Request, warn: Callable[[s
     if wanted.detach:
         return 0
     forward_signals(pid)
-    if kept:
+    if terminals:
         pidfd = os.pidfd_open(pid)
         with terminal.raw(0):
-            terminal.carry(kept[0], pidfd)
+            terminal.relay(terminals[0], pidfd)
     return exit_code(wait_for(pid))
 
 
@@ -119,7 +124,7 @@ def _passwd(container: Container) -> str:
         os.close(root)
 
 
-def process_of(spec: Spec, wanted: Request) -> Process:
+def process_of(spec: Spec, wanted: ExecOptions) -> Process:
     """Return the process to execute. Raises InvalidConfig, InvalidArgument."""
     if wanted.process_file:
         try:
@@ -151,7 +156,7 @@ def process_of(spec: Spec, wanted: Request) -> Process:
     return process
 
 
-def _user(own: runtime_spec.User, wanted: Request) -> runtime_spec.User:
+def _user(own: runtime_spec.User, wanted: ExecOptions) -> runtime_spec.User:
     if wanted.user:
         uid, _, gid = wanted.user.partition(":")
         if not uid.isdecimal() or (gid and not gid.isdecimal()):
@@ -162,7 +167,13 @@ def _user(own: runtime_spec.User, wanted: Request) -> runtime_spec.User:
 
 
 def _join(
-    root: Root, container: Container, spec: Spec, process: Process, wanted: Request, kept: list[int], stack: ExitStack
+    root: StateRoot,
+    container: Container,
+    spec: Spec,
+    process: Process,
+    wanted: ExecOptions,
+    terminals: list[int],
+    stack: ExitStack,
 ) -> int:
     """Clone the child into the container and see it execute; returns its pid."""
 
@@ -180,14 +191,14 @@ def _join(
     ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     stack.callback(ours.close)
     folders = joined(ContainerCgroup.of(container.cgroup), wanted.cgroups, container.pid)
-    birthplace = folders.pop("", None)
+    clone_cgroup = folders.pop("", None)
     files = [keep(os.open(folder / "tasks", os.O_WRONLY | os.O_CLOEXEC)) for folder in folders.values()]
     seccomp: Filter = seccomp_filter(spec.linux.seccomp, root.filters)
     flags = _foreign_namespaces(container.pid)
     given = JoinHandover(len(files))
     program = compile_join(process, given, namespaces=flags, seccomp=seccomp, preserved=wanted.preserved)
-    into = keep(os.open(birthplace, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if birthplace else None
-    give_streams(process.user.uid)
+    into = keep(os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) if clone_cgroup else None
+    chown_standard_streams(process.user.uid)
     slots = [pidfd, childs_report, childs.fileno(), *files]
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     child = executor.clone(program.encode(), slots, into_cgroup=into, beside=pidfd, shares_memory=False, last=True)
@@ -205,14 +216,14 @@ def _join(
         if wanted.console_socket:
             terminal.hand_over(wanted.console_socket, master)
         else:
-            kept.append(master)
+            terminals.append(master)
 
-    answers = {
+    handlers = {
         CONSOLE: take_terminal,
         LISTENER: lambda: listener.hand_over(spec, container, child.pid, childs_pidfd),
     }
     try:
-        meet(ours, report, steps_of(program), process, answers, until_executed=True)
+        synchronize(ours, report, steps_of(program), process, handlers, until_executed=True)
     except StartFailed:
         os.waitpid(child.pid, 0)
         raise

@@ -54,8 +54,8 @@ def _run(name: str, hook: Hook, state: Mapping[str, Any]) -> None:
     except OSError as error:
         raise HookFailed(f"{name}: cannot execute {hook.path}: {os.strerror(error.errno or 0)}") from error
     if done.returncode != 0:
-        said = done.stdout.decode(errors="replace").strip()[-2000:]
-        raise HookFailed(f"{name}: {hook.path} ended with {done.returncode}: {said}")
+        output = done.stdout.decode(errors="replace").strip()[-2000:]
+        raise HookFailed(f"{name}: {hook.path} ended with {done.returncode}: {output}")
 
 
 def in_namespaces(pidfd: int, cwd: str, work: Callable[[], None]) -> None:
@@ -81,10 +81,10 @@ def in_namespaces(pidfd: int, cwd: str, work: Callable[[], None]) -> None:
             os._exit(code)
     os.close(write)
     with os.fdopen(read, "rb") as pipe:
-        said = pipe.read().decode(errors="replace")
+        output = pipe.read().decode(errors="replace")
     _, status = os.waitpid(child, 0)
     if status != 0:
-        raise HookFailed(said or f"the helper of a hook ended with {os.waitstatus_to_exitcode(status)}")
+        raise HookFailed(output or f"the helper of a hook ended with {os.waitstatus_to_exitcode(status)}")
 
 
 def run_and_warn(kind: str, hooks: Sequence[Hook], state: Mapping[str, Any], warn: Callable[[str], None]) -> None:

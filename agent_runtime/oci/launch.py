@@ -47,11 +47,13 @@ class Child:
     gate: int
 
 
-def clone(spec: Spec, program: Program, descriptors: Sequence[int], birthplace: Path | None, stack: ExitStack) -> Child:
+def clone(
+    spec: Spec, program: Program, descriptors: Sequence[int], clone_cgroup: Path | None, stack: ExitStack
+) -> Child:
     """Clone the child, which waits at its gate. The working directory must be the rootfs. Raises OSError."""
     into = None
-    if birthplace is not None:
-        into = os.open(birthplace, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    if clone_cgroup is not None:
+        into = os.open(clone_cgroup, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         stack.callback(os.close, into)
     beside = None
     for index, namespace in enumerate(spec.linux.namespaces):
@@ -106,12 +108,12 @@ def set_oom_score(pid: int, process: Process) -> None:
             raise InvalidConfig("process.oomScoreAdj", os.strerror(error.errno or 0)) from error
 
 
-def meet(
+def synchronize(
     sync: socket.socket,
     report: int,
     steps: Sequence[ProgramStep],
     process: Process,
-    answers: Mapping[bytes, Callable[[], None]],
+    handlers: Mapping[bytes, Callable[[], None]],
     *,
     until_executed: bool = False,
 ) -> None:
@@ -128,7 +130,7 @@ def meet(
             if word == READY:
                 return
             if word:
-                answers[word]()
+                handlers[word]()
                 sync.send(b"1")
                 continue
             poll.unregister(sync)

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.oci import hooks, scope
 from pyswarm.agent_runtime.oci.abandoned import remove_cgroup
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.launch import explain_report
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, STOPPED, oci_state, status_of
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
@@ -32,7 +32,7 @@ def refuse_unless(status: str, allowed: tuple[str, ...], verb: str, container_id
         )
 
 
-def start(root: Root, container: Container, warn: Callable[[str], None]) -> None:
+def start(root: StateRoot, container: Container, warn: Callable[[str], None]) -> None:
     """Let a created container execute its program. Raises SwarmError naming what failed."""
     refuse_unless(status_of(root, container), (CREATED,), "start", container.id)
     spec = root.config(container.id)
@@ -53,14 +53,14 @@ def start(root: Root, container: Container, warn: Callable[[str], None]) -> None
         poll = select.poll()
         poll.register(report, select.POLLIN)
         poll.poll()  # a failure record, or EOF once it has reached execve
-        said = os.read(report, FAILURE.size)
+        failure = os.read(report, FAILURE.size)
     finally:
         os.close(report)
-    explain_report(said, container.steps, spec.process, first=container.first_step)
+    explain_report(failure, container.steps, spec.process, first=container.first_step)
     hooks.run_and_warn("poststart", spec.hooks.poststart, oci_state(container, RUNNING), warn)
 
 
-def _inside(root: Root, container: Container, process: Process, hook: Hook, name: str) -> Hook:
+def _inside(root: StateRoot, container: Container, process: Process, hook: Hook, name: str) -> Hook:
     """Wrap a hook so that it runs through `exec`. It may come from the image, so it must have no more privileges than
     the container, as with runc.
     """
@@ -74,7 +74,7 @@ def _inside(root: Root, container: Container, process: Process, hook: Hook, name
     return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *words), (), hook.timeout)
 
 
-def kill(root: Root, container: Container, number: int, *, everyone: bool) -> None:
+def kill(root: StateRoot, container: Container, number: int, *, everyone: bool) -> None:
     """Send a signal to the first process, or to every process of the container."""
     status = status_of(root, container)
     if everyone:
@@ -116,7 +116,7 @@ def signal_number(text: str) -> int:
         raise InvalidArgument(f"there is no signal {text!r}", remedy="Give a number, or a name such as TERM.") from None
 
 
-def delete(root: Root, container: Container, warn: Callable[[str], None], *, force: bool) -> None:
+def delete(root: StateRoot, container: Container, warn: Callable[[str], None], *, force: bool) -> None:
     """Remove a stopped container; `force` kills it first."""
     status = status_of(root, container)
     if status != STOPPED and not force:
@@ -127,7 +127,7 @@ def delete(root: Root, container: Container, warn: Callable[[str], None], *, for
     _destroy(root, container, warn)
 
 
-def _destroy(root: Root, container: Container, warn: Callable[[str], None]) -> None:
+def _destroy(root: StateRoot, container: Container, warn: Callable[[str], None]) -> None:
     cgroup = ContainerCgroup.of(container.cgroup)
     if status_of(root, container) != STOPPED:
         kill(root, container, signal.SIGKILL, everyone=False)
@@ -154,12 +154,12 @@ def _wait_for_death(container: Container) -> None:
         os.close(pidfd)
 
 
-def pause(root: Root, container: Container) -> None:
+def pause(root: StateRoot, container: Container) -> None:
     refuse_unless(status_of(root, container), (RUNNING, CREATED), "pause", container.id)
-    ContainerCgroup.needed(container.cgroup, "pause it").freeze(frozen=True)
+    ContainerCgroup.required(container.cgroup, "pause it").freeze(frozen=True)
 
 
-def resume(root: Root, container: Container) -> None:
+def resume(root: StateRoot, container: Container) -> None:
     refuse_unless(status_of(root, container), (PAUSED,), "resume", container.id)
     ContainerCgroup.of(container.cgroup).freeze(frozen=False)
 
@@ -178,6 +178,6 @@ def forward_signals(pid: int) -> None:
 def wait_for(pid: int) -> int:
     """Wait for our child's end; returns its wait status."""
     while True:
-        found, status = os.waitpid(-1, 0)  # also reaps orphans that were reparented to us
-        if found == pid:
+        reaped, status = os.waitpid(-1, 0)  # also reaps orphans that were reparented to us
+        if reaped == pid:
             return status

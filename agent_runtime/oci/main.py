@@ -43,9 +43,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--criu", default="", help=argparse.SUPPRESS)
     version = f"pyswarm-oci version {VERSION}\nspec: {commands.OCI_VERSION}"
     parser.add_argument("--version", "-v", action="version", version=version)
-    found = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, add in _COMMANDS.items():
-        command = found.add_parser(name, help=add.__doc__, description=add.__doc__)
+        command = subparsers.add_parser(name, help=add.__doc__, description=add.__doc__)
         add(command)
     return parser
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.lifecycle import refuse_unless
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, STOPPED, full_state, status_of
 from pyswarm.agent_runtime.oci.usage import usage
 from pyswarm.proto.errors import InvalidArgument
@@ -17,7 +17,7 @@ _COLUMNS = ("ID", "PID", "STATUS", "BUNDLE", "CREATED", "OWNER")
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
-def show_list(root: Root, *, as_json: bool, quiet: bool) -> None:
+def show_list(root: StateRoot, *, as_json: bool, quiet: bool) -> None:
     containers = list(root.all())
     if quiet:
         for container in containers:
@@ -39,7 +39,7 @@ def _print_table(rows: Sequence[Sequence[str]]) -> None:
 
 def show_processes(container: Container, *, as_json: bool, options: Sequence[str]) -> None:
     """Print the PIDs in the container's cgroup, or their lines of ps(1)."""
-    pids = ContainerCgroup.needed(container.cgroup, "list its processes").processes()
+    pids = ContainerCgroup.required(container.cgroup, "list its processes").processes()
     if as_json:
         print(json.dumps(sorted(pids)))
         return
@@ -49,19 +49,19 @@ def show_processes(container: Container, *, as_json: bool, options: Sequence[str
     head, *lines = done.stdout.splitlines()
     if "PID" not in head.split():
         raise InvalidArgument("ps shows no column PID", remedy="Give options that show it, such as -ef.")
-    place = head.split().index("PID")
+    pid_column = head.split().index("PID")
     print(head)
     for line in lines:
-        if int(line.split()[place]) in pids:
+        if int(line.split()[pid_column]) in pids:
             print(line)
 
 
-def show_events(root: Root, container: Container, *, interval: str, once: bool) -> None:
+def show_events(root: StateRoot, container: Container, *, interval: str, once: bool) -> None:
     """Print a line of JSON with the container's resource usage every `interval` until it stops, and one for each OOM
     event.
     """
     refuse_unless(status_of(root, container), (CREATED, RUNNING, PAUSED), "watch", container.id)
-    cgroup, seconds = ContainerCgroup.needed(container.cgroup, "read its resource usage"), seconds_of(interval)
+    cgroup, seconds = ContainerCgroup.required(container.cgroup, "read its resource usage"), seconds_of(interval)
     kills = cgroup.cgroups.oom_kills(cgroup.name)
     while True:
         _print_event("stats", container.id, usage(cgroup))

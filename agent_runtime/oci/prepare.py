@@ -70,22 +70,22 @@ def with_cgroup_mounts(spec: Spec, cgroup: ContainerCgroup) -> Spec:
     """Replace each mount of type `cgroup` by mounts of the container's own cgroups: the v2 directory, or a tmpfs with
     one bind mount per v1 hierarchy.
     """
-    found: list[Mount] = []
+    expanded: list[Mount] = []
     after: list[Mount] = []
     for mount in spec.mounts:
         if mount.type not in ("cgroup", "cgroup2") or mount_options.parse(mount.options).binds:
-            found.append(mount)
+            expanded.append(mount)
             continue
         folders = cgroup.folders()
         if list(folders) == [""]:
             source, options = str(folders[""]), ("bind", *mount.options)
-            found.append(msgspec.structs.replace(mount, type="bind", source=source, options=options))
+            expanded.append(msgspec.structs.replace(mount, type="bind", source=source, options=options))
             continue
-        found.append(Mount(mount.destination, "tmpfs", "tmpfs", (*_without_data(mount.options), "mode=755")))
+        expanded.append(Mount(mount.destination, "tmpfs", "tmpfs", (*_without_data(mount.options), "mode=755")))
         for name, folder in folders.items():
             target = f"{mount.destination.rstrip('/')}/{name or 'unified'}"
             after.append(Mount(target, "bind", str(folder), ("bind", *mount.options)))
-    return msgspec.structs.replace(spec, mounts=(*found, *after))
+    return msgspec.structs.replace(spec, mounts=(*expanded, *after))
 
 
 def _without_data(options: Sequence[str]) -> tuple[str, ...]:
@@ -153,7 +153,7 @@ def _device(spec: Spec, index: int, folder: Path) -> int:
     """
     device, node = spec.linux.devices[index], folder / f"device-{index}"
     os.mknod(node, DEVICE_TYPES[device.type], os.makedev(device.major, device.minor))
-    owner = on_the_machine(device.uid, spec.linux.uid_mappings), on_the_machine(device.gid, spec.linux.gid_mappings)
+    owner = host_id_of(device.uid, spec.linux.uid_mappings), host_id_of(device.gid, spec.linux.gid_mappings)
     os.chown(node, *owner)
     node.chmod(stat.S_IMODE(device.file_mode))
     tree = mounts.clone_tree(node, recursive=False)
@@ -162,7 +162,7 @@ def _device(spec: Spec, index: int, folder: Path) -> int:
     return tree
 
 
-def on_the_machine(number: int, mappings: Sequence[IdMapping]) -> int:
+def host_id_of(number: int, mappings: Sequence[IdMapping]) -> int:
     """Map a container's UID or GID to the host's."""
     for mapping in mappings:
         if mapping.container_id <= number < mapping.container_id + mapping.size:
@@ -180,8 +180,8 @@ def _filled_tmpfs(field: str, mount: Mount, rootfs: int) -> int:
 def _rootfs(path: Path, propagation: str) -> int:
     tree = mounts.clone_tree(path)
     # It may receive the host's mounts, but must never propagate to the host before the root is changed.
-    keeps_in_touch = propagation.removeprefix("r") in ("shared", "slave")
-    mounts.change(tree, propagation=n.MS_SLAVE if keeps_in_touch else n.MS_PRIVATE, recursive=True)
+    receives_mounts = propagation.removeprefix("r") in ("shared", "slave")
+    mounts.change(tree, propagation=n.MS_SLAVE if receives_mounts else n.MS_PRIVATE, recursive=True)
     return tree
 
 

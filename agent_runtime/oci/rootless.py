@@ -68,7 +68,7 @@ def enter_new(spec: Spec) -> NoReturn:
     ):  # fmt: skip
         if not any((each.container_id, each.host_id) == (0, own) for each in mappings):
             raise InvalidConfig(f"linux.{name}", f"does not map 0 to {own}, who calls")
-    helper, go, said = _start_helper(spec.linux.uid_mappings, spec.linux.gid_mappings)
+    helper, go, error_read = _start_helper(spec.linux.uid_mappings, spec.linux.gid_mappings)
     try:
         unshare(n.CLONE_NEWUSER | n.CLONE_NEWNS)
     except OSError as error:
@@ -80,22 +80,22 @@ def enter_new(spec: Spec) -> NoReturn:
             "kernel.apparmor_restrict_unprivileged_userns.",
         ) from error
     os.write(go, b"1")
-    with os.fdopen(said, "rb") as pipe:
+    with os.fdopen(error_read, "rb") as pipe:
         problem = pipe.read().decode(errors="replace")
     os.waitpid(helper, 0)
     if problem:
         raise CannotMapIds(f"config.json: linux.uidMappings: {problem}")
-    _begin_anew()
+    _reexec()
 
 
-def enter_that_of(pid: int) -> NoReturn:
+def enter_existing(pid: int) -> NoReturn:
     """Re-execute as root of the user namespace of a container's process. Raises OSError."""
     descriptor = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
     syscall("setns", descriptor, n.CLONE_NEWUSER)
-    _begin_anew()
+    _reexec()
 
 
-def _begin_anew() -> NoReturn:
+def _reexec() -> NoReturn:
     os.setresgid(0, 0, 0)
     os.setresuid(0, 0, 0)
     given = len(sys.argv) - 1
@@ -108,21 +108,21 @@ def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple
 
     Returns its PID, a descriptor to release it, and one on which it reports errors.
     """
-    ours, (wait, go), (said, tell) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
+    ours, (wait, go), (error_read, error_write) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
     helper = os.fork()
     if helper == 0:
         try:
             os.close(go)
-            os.close(said)
+            os.close(error_read)
             if os.read(wait, 1) == b"1":
                 _map_ids(ours, uids, gids)
         except BaseException as error:  # noqa: BLE001 - a child must not return into its parent's code
-            os.write(tell, (str(error) or repr(error)).encode()[:4000])
+            os.write(error_write, (str(error) or repr(error)).encode()[:4000])
         finally:
             os._exit(0)
     os.close(wait)
-    os.close(tell)
-    return helper, go, said
+    os.close(error_write)
+    return helper, go, error_read
 
 
 def _map_ids(pid: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> None:

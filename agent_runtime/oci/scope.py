@@ -40,16 +40,16 @@ class Scope:
 
 def scope_of(wanted: str, container_id: str, *, of_user: bool = False) -> Scope:
     """Return the scope that `linux.cgroupsPath` names as `slice:prefix:name`. Pure; raises InvalidConfig."""
-    usual = "user.slice" if of_user else "system.slice"
+    default_slice = "user.slice" if of_user else "system.slice"
     if not wanted:
-        return Scope(f"pyswarm-oci-{container_id}.scope", usual, of_user)
+        return Scope(f"pyswarm-oci-{container_id}.scope", default_slice, of_user)
     parts = wanted.split(":")
     if len(parts) != 3 or not parts[2] or "/" in wanted:
         reject("linux.cgroupsPath", f"{wanted!r} is not slice:prefix:name, which --systemd-cgroup asks for")
     if parts[0] and not parts[0].endswith(".slice"):
         reject("linux.cgroupsPath", f"{parts[0]!r} is no slice: its name ends in .slice")
     name = f"{parts[1]}-{parts[2]}.scope" if parts[1] else f"{parts[2]}.scope"
-    return Scope(name, parts[0] or usual, of_user)
+    return Scope(name, parts[0] or default_slice, of_user)
 
 
 def folder_of(slice_name: str) -> str:
@@ -62,20 +62,20 @@ def folder_of(slice_name: str) -> str:
 
 def properties(settings: Iterable[Setting]) -> list[systemd.Property]:
     """Return the unit properties that correspond to these cgroup v2 settings, where there are any. Pure."""
-    found: list[systemd.Property] = []
+    unit_properties: list[systemd.Property] = []
     for each in settings:
         if each.file in _NUMBERS:
-            found.append((_NUMBERS[each.file], ("t", _number(each.value))))
+            unit_properties.append((_NUMBERS[each.file], ("t", _number(each.value))))
         elif each.file in _SETS:
-            found.append((_SETS[each.file], ("ay", _mask(each.value))))
+            unit_properties.append((_SETS[each.file], ("ay", _mask(each.value))))
         elif each.file == "cpu.max":
             quota, _, period = each.value.partition(" ")
             length = int(period or _DEFAULT_PERIOD)
             per_second = systemd.NO_LIMIT if quota == "max" else -(-int(quota) * 1_000_000 // length)
-            found += [("CPUQuotaPerSecUSec", ("t", per_second)), ("CPUQuotaPeriodUSec", ("t", length))]
+            unit_properties += [("CPUQuotaPerSecUSec", ("t", per_second)), ("CPUQuotaPeriodUSec", ("t", length))]
         elif each.file == "io.weight" and each.value.startswith("default "):
-            found.append(("IOWeight", ("t", int(each.value.removeprefix("default ")))))
-    return found
+            unit_properties.append(("IOWeight", ("t", int(each.value.removeprefix("default ")))))
+    return unit_properties
 
 
 def _number(value: str) -> int:
@@ -95,7 +95,7 @@ def _mask(numbers: str) -> bytes:
 def place(scope: Scope) -> str:
     """Return the path of a scope's cgroup. Raises FailedPrecondition where systemd makes no such cgroups."""
     layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
-    if not systemd.RUNS.is_dir() or layout.v1 or layout.unified is None:
+    if not systemd.RUNTIME_DIRECTORY.is_dir() or layout.v1 or layout.unified is None:
         raise FailedPrecondition(
             "--systemd-cgroup needs a machine that systemd runs, with cgroup v2 alone",
             remedy='Use cgroupfs: "exec-opts": ["native.cgroupdriver=cgroupfs"] for Docker, '
@@ -114,7 +114,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
     wait, end = os.pipe2(os.O_CLOEXEC)
     placeholder = os.fork()
     if placeholder == 0:
-        _hold_the_place(wait, end)
+        _run_placeholder(wait, end)
     os.close(wait)
     try:
         wanted: list[systemd.Property] = [
@@ -135,7 +135,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             os.waitpid(placeholder, 0)
 
 
-def _hold_the_place(wait: int, end: int) -> None:
+def _run_placeholder(wait: int, end: int) -> None:
     """Stay in the cgroup until the parent closes the pipe or exits."""
     try:
         os.close(end)
@@ -174,7 +174,7 @@ def forget(name: str, warn: Callable[[str], None]) -> None:
             warn(f"{name} is left to systemd: {error.message}")
 
 
-def limit(scope: Scope, resources: Resources, in_force: cgroup_files.InForce) -> None:
+def limit(scope: Scope, resources: Resources, in_force: cgroup_files.CurrentLimits) -> None:
     """Update the scope's properties, so that systemd preserves the changed limits."""
     wanted = properties(cgroup_files.v2_files(resources, in_force))
     if wanted:

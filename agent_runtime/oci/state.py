@@ -56,7 +56,7 @@ class Container(msgspec.Struct, frozen=True):
         return ProcessId(self.pid, self.start_ticks)
 
 
-class Root:
+class StateRoot:
     """The directory of all containers."""
 
     def __init__(self, path: Path) -> None:
@@ -78,7 +78,7 @@ class Root:
                 f"{container.id!r} is no container id", remedy="Use letters, digits, `_`, `+`, `-` and `.`."
             )
         self.path.mkdir(parents=True, exist_ok=True, mode=0o711)
-        with self._alone():
+        with self._claims_lock():
             try:
                 self.folder(container.id).mkdir(mode=0o700)
             except FileExistsError:
@@ -98,7 +98,7 @@ class Root:
         """Hold an id whose creator was killed before it was done; yields what it was creating, None: there is none."""
         held = -1
         if is_id(container_id) and self.folder(container_id).is_dir():
-            with self._alone():
+            with self._claims_lock():
                 held = self._take_abandoned(container_id)
         try:
             yield None if held < 0 else _decode_claim(container_id, os.pread(held, os.fstat(held).st_size, 0))
@@ -126,7 +126,7 @@ class Root:
         return held
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _claims_lock(self) -> Iterator[None]:
         """Briefly exclude other processes from creating or inspecting claims."""
         descriptor = os.open(self.path / ".lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -143,9 +143,9 @@ class Root:
         return self.folder(container_id) / "hooks-begun"
 
     def save(self, container: Container) -> None:
-        aside = self.folder(container.id) / "state.json.new"
-        aside.write_bytes(msgspec.json.encode(container))
-        aside.rename(aside.with_name("state.json"))
+        temporary = self.folder(container.id) / "state.json.new"
+        temporary.write_bytes(msgspec.json.encode(container))
+        temporary.rename(temporary.with_name("state.json"))
 
     def load(self, container_id: str) -> Container:
         """Raises NotFound, also for one that another process is creating."""

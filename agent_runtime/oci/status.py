@@ -7,7 +7,7 @@ from typing import Any
 from pyswarm.agent_runtime.bundle.runtime_spec import OCI_VERSION
 from pyswarm.agent_runtime.kernel.process import ProcessId, start_ticks
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 
 CREATING, CREATED, RUNNING, PAUSED, STOPPED = "creating", "created", "running", "paused", "stopped"
 
@@ -23,7 +23,7 @@ def is_alive(process: ProcessId) -> bool:
     return text.rpartition(b")")[2].split()[0] not in (b"Z", b"X")
 
 
-def status_of(root: Root, container: Container) -> str:
+def status_of(root: StateRoot, container: Container) -> str:
     if not is_alive(container.process):
         return STOPPED
     if ContainerCgroup.of(container.cgroup).is_frozen():
@@ -45,7 +45,7 @@ def oci_state(container: Container, status: str) -> dict[str, Any]:
     return state
 
 
-def full_state(root: Root, container: Container) -> dict[str, Any]:
+def full_state(root: StateRoot, container: Container) -> dict[str, Any]:
     """Return the output of the `state` command: the specification's fields and runc's."""
     more = {"rootfs": container.rootfs, "created": container.created, "owner": container.owner}
     return {**oci_state(container, status_of(root, container)), **more}

@@ -27,8 +27,8 @@ _CHUNK = 65536
 def fetch(pidfd: int) -> int:
     """Return our copy of a child's terminal, having made sure that it is one (an image could put a file there)."""
     master = syscall("pidfd_getfd", pidfd, CONSOLE_MASTER, 0)
-    facts = os.fstat(master)
-    if not stat.S_ISCHR(facts.st_mode) or facts.st_rdev != _PTMX:
+    status = os.fstat(master)
+    if not stat.S_ISCHR(status.st_mode) or status.st_rdev != _PTMX:
         os.close(master)
         raise FailedPrecondition("the container's /dev/ptmx is no terminal", remedy="Mount devpts on /dev/pts.")
     return master
@@ -81,13 +81,13 @@ def resize(master: int) -> None:
             return
 
 
-def carry(master: int, pidfd: int) -> None:
+def relay(master: int, pidfd: int) -> None:
     """Relay bytes between our standard streams and a terminal, until its process has exited and its output
     is drained.
     """
     # Never block on writing input: the process may itself be blocked until we read its output.
     os.set_blocking(master, False)
-    untold = b""
+    pending_input = b""
     poll = select.poll()
     poll.register(master, select.POLLIN)
     poll.register(0, select.POLLIN)
@@ -103,17 +103,17 @@ def carry(master: int, pidfd: int) -> None:
                     os.read(wakeup_read, 4096)
                     resize(master)
                 elif descriptor == 0:
-                    untold = os.read(0, _CHUNK)
+                    pending_input = os.read(0, _CHUNK)
                     poll.unregister(0)  # until the terminal has taken it
-                    if untold:
+                    if pending_input:
                         poll.register(master, select.POLLIN | select.POLLOUT)
                 elif descriptor == master:
-                    if untold and events & select.POLLOUT:
-                        untold = _tell(master, untold)
-                        if not untold:
+                    if pending_input and events & select.POLLOUT:
+                        pending_input = _write_input(master, pending_input)
+                        if not pending_input:
                             poll.register(master, select.POLLIN)
                             poll.register(0, select.POLLIN)
-                    if events & ~select.POLLOUT and not _say(master):
+                    if events & ~select.POLLOUT and not _copy_output(master):
                         poll.unregister(master)
                 elif descriptor == pidfd:
                     _drain(master)
@@ -124,7 +124,7 @@ def carry(master: int, pidfd: int) -> None:
         os.close(wakeup_write)
 
 
-def _tell(master: int, data: bytes) -> bytes:
+def _write_input(master: int, data: bytes) -> bytes:
     """Write as much as the terminal accepts now; return the rest."""
     try:
         return data[os.write(master, data) :]
@@ -132,7 +132,7 @@ def _tell(master: int, data: bytes) -> bytes:
         return data
 
 
-def _say(master: int) -> bool:
+def _copy_output(master: int) -> bool:
     try:
         data = os.read(master, _CHUNK)
     except OSError:  # EIO: the last process of the terminal has closed it; or, at the end, nothing is left
@@ -144,5 +144,5 @@ def _say(master: int) -> bool:
 
 
 def _drain(master: int) -> None:
-    while _say(master):
+    while _copy_output(master):
         pass

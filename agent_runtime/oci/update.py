@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.agent_runtime.oci import scope
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.lifecycle import refuse_unless
-from pyswarm.agent_runtime.oci.state import Container, Root
+from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, status_of
 from pyswarm.proto.errors import InvalidArgument
 
@@ -46,16 +46,16 @@ FLAGS: dict[str, tuple[str, str, Callable[[str], Any]]] = {
 """runc's flags, and the field of `resources` that each one sets."""
 
 
-def update(root: Root, container: Container, arguments: argparse.Namespace, warn: Callable[[str], None]) -> None:
+def update(root: StateRoot, container: Container, arguments: argparse.Namespace, warn: Callable[[str], None]) -> None:
     """Change the limits. Raises InvalidConfig, InvalidArgument; limits written before the error stay in effect."""
     refuse_unless(status_of(root, container), (CREATED, RUNNING, PAUSED), "update", container.id)
     resources = wanted_resources(arguments)
-    cgroup = ContainerCgroup.needed(container.cgroup, "limit it")
+    cgroup = ContainerCgroup.required(container.cgroup, "limit it")
     cgroup.apply(resources)
     for words in cgroup.ignored(resources):
         warn(f"resources.{words}")
     if container.scope:
-        scope.limit(scope.Scope(container.scope, "", in_user_namespace()), resources, cgroup.in_force())
+        scope.limit(scope.Scope(container.scope, "", in_user_namespace()), resources, cgroup.current_limits())
 
 
 def wanted_resources(arguments: argparse.Namespace) -> Resources:
@@ -68,14 +68,14 @@ def wanted_resources(arguments: argparse.Namespace) -> Resources:
         except (msgspec.MsgspecError, RecursionError) as error:
             raise InvalidConfig("resources", str(error)) from error
     else:
-        found: dict[str, dict[str, Any]] = {}
-        for flag, (group, member, convert) in FLAGS.items():
+        fields: dict[str, dict[str, Any]] = {}
+        for flag, (group, field, convert) in FLAGS.items():
             text = getattr(arguments, flag.replace("-", "_"))
             if text is not None:
                 try:
-                    found.setdefault(group, {})[member] = convert(text)
+                    fields.setdefault(group, {})[field] = convert(text)
                 except (ValueError, KeyError):
                     raise InvalidArgument(f"--{flag} {text!r} is no number", remedy="Give a number.") from None
-        resources = msgspec.convert(found, Resources)
+        resources = msgspec.convert(fields, Resources)
     validate_resources(resources, at="resources")
     return resources

@@ -39,7 +39,9 @@ class Controller:
         return _parse_limit(_read(cgroup / self.limit_file))
 
     def write_limit(self, cgroup: Path, limit: int) -> None:
-        small_files.tell(cgroup / self.limit_file, (self.unlimited_text if limit >= UNLIMITED else str(limit)).encode())
+        small_files.write_kernel_file(
+            cgroup / self.limit_file, (self.unlimited_text if limit >= UNLIMITED else str(limit)).encode()
+        )
 
 
 class ContainerCaps:
@@ -57,11 +59,11 @@ class ContainerCaps:
     @property
     def is_shared(self) -> bool:
         """Whether containers outside the parent cgroup share the caps, so that the limits have to follow usage."""
-        return self.cgroup_count > 1 or bool(self._cgroups.places.known)
+        return self.cgroup_count > 1 or bool(self._cgroups.paths.known)
 
     def cap_new(self, container_id: str) -> None:
         """Cap a container outside the parent cgroup before it starts. `enforce` refines the limit. Raises OSError."""
-        top = self._top_of(self._cgroups.place(container_id))
+        top = self._top_of(self._cgroups.path_of(container_id))
         for controller in self._controllers:
             cap, cgroup = self._caps[controller.name], controller.mount / top
             if cap != UNLIMITED and (limit := controller.read_limit(cgroup)) > cap:
@@ -107,7 +109,7 @@ class ContainerCaps:
         """Return the topmost cgroups of ours that hold containers, each with its ceiling if that is known."""
         cgroups = self._cgroups
         ceilings: dict[str, int | None] = {cgroups.parent: self._parent_ceilings[controller.name]}
-        for container_id, place in cgroups.places.known.copy().items():
+        for container_id, place in cgroups.paths.known.copy().items():
             top = self._top_of(place)
             if top == place:
                 limits = self._limits_of(container_id)
@@ -119,7 +121,9 @@ class ContainerCaps:
 
     def _top_of(self, place: str) -> str:
         """Return the cgroup to limit for a container. Under a parent that belongs to the user, that is its own."""
-        return next((top for top in (self._cgroups.parent, self._cgroups.apart) if place.startswith(f"{top}/")), place)
+        return next(
+            (top for top in (self._cgroups.parent, self._cgroups.separate_parent) if place.startswith(f"{top}/")), place
+        )
 
     def _log_deferral(self, resource: str, *, is_deferred: bool) -> None:
         if is_deferred and resource not in self._deferred:

@@ -79,10 +79,10 @@ class DaemonPriority:
             settings["memory.min"] = self._protected_bytes >> 20 << 20
         for file, value in settings.items():
             if small_files.read(cgroup / file).strip() != b"%d" % value:
-                small_files.tell(cgroup / file, b"%d" % value)
+                small_files.write_kernel_file(cgroup / file, b"%d" % value)
         for pid in misplaced:
             with suppress(ProcessLookupError):
-                small_files.tell(cgroup / "cgroup.procs", b"%d" % pid)
+                small_files.write_kernel_file(cgroup / "cgroup.procs", b"%d" % pid)
 
     def _is_supervised(self) -> bool:
         """A runtime that was started by hand leaves itself and its neighbours as they are."""
@@ -127,5 +127,5 @@ def _lower_oom_score(pid: int, at_most: int) -> int:
     path = f"/proc/{pid}/oom_score_adj"
     score = int(small_files.read(path))
     if score > at_most:
-        small_files.tell(path, b"%d" % at_most)
+        small_files.write_kernel_file(path, b"%d" % at_most)
     return min(score, at_most)

@@ -8,9 +8,9 @@ from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED
 from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.protection.daemon_priority import DaemonPriority
-from pyswarm.proto.capacity import allocatable, machine_capacity, system_reserve, within_own_container
+from pyswarm.proto.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity, system_reserve
 from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.paths import NodePaths
 
 CHECK_SECONDS = 5
@@ -23,7 +23,7 @@ class NodeProtection:
     def __init__(
         self, paths: NodePaths, settings: NodeSettings, cgroups: Cgroups, limits_of: Callable[[str], Limits | None]
     ) -> None:
-        capacity = within_own_container(machine_capacity())
+        capacity = cap_to_enclosing_cgroup(machine_capacity())
         reserve, available = system_reserve(capacity, settings), allocatable(capacity, settings)
         caps = {
             "memory": available.memory_bytes if reserve.memory_bytes else UNLIMITED,
@@ -38,7 +38,7 @@ class NodeProtection:
             for _ in range(CHECK_SECONDS):
                 await asyncio.sleep(max(1.0, self.caps.cgroup_count / _CGROUPS_READ_PER_SECOND))
                 if self.caps.is_shared:
-                    await in_own_thread(self.caps.enforce, name="protection")
+                    await run_in_dedicated_thread(self.caps.enforce, name="protection")
             await self.enforce(spawner_pid())
 
     async def enforce(self, spawner_pid: int | None) -> None:
@@ -47,4 +47,4 @@ class NodeProtection:
             self.caps.enforce()
 
         # In a thread: lowering a memory limit waits for reclaim, and moving a process waits for every CPU.
-        await in_own_thread(apply, name="protection")
+        await run_in_dedicated_thread(apply, name="protection")

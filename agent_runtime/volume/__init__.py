@@ -3,7 +3,7 @@
 DATA = "_data"
 """The subdirectory of a volume that containers see."""
 
-OWN = "volumes"
+CONTAINER_VOLUMES = "volumes"
 """The subdirectory of a container's directory that holds its private volumes."""
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 """Docker's label for an anonymous volume."""

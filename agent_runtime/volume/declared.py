@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.proto.codec.mount_target import is_kernels_place
+from pyswarm.proto.codec.mount_target import is_reserved_target
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -17,15 +17,15 @@ def mounts_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> list[type
 
     Declared paths where no volume can be mounted, such as `/`, are left out, since the container works without them.
     """
-    asked = list(config.mounts)
+    requested = list(config.mounts)
     declared = image.get("Volumes")
     if not declared:
-        return asked
-    taken = {_place(mount.target) for mount in asked}
-    places = {_place(path) for path in declared if path and "\0" not in path} - taken - {"/"}
-    free = sorted(place for place in places if not is_kernels_place(place, is_bind=False))
-    return [*asked, *(types.Mount(type=types.VOLUME, target=place) for place in free)]
+        return requested
+    taken = {_normalized(mount.target) for mount in requested}
+    targets = {_normalized(path) for path in declared if path and "\0" not in path} - taken - {"/"}
+    free = sorted(target for target in targets if not is_reserved_target(target, is_bind=False))
+    return [*requested, *(types.Mount(type=types.VOLUME, target=target) for target in free)]
 
 
-def _place(path: str) -> str:
+def _normalized(path: str) -> str:
     return posixpath.normpath(f"/{path}").replace("//", "/")

@@ -63,7 +63,7 @@ def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str])
 def _split(text: str, *, is_cifs: bool) -> list[str]:
     if not is_cifs:
         return [option for option in text.split(",") if option]
-    passwords = [found.replace(",,", ",") for found in _PASSWORD.findall(text)]
+    passwords = [password.replace(",,", ",") for password in _PASSWORD.findall(text)]
     return [*(option for option in _PASSWORD.sub("", text).split(",") if option), *passwords]
 
 

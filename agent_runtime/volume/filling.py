@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_place
+from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.proto.errors import FailedPrecondition
@@ -27,7 +27,7 @@ class _Descriptor:
         os.close(self.number)
 
 
-def fill_mounted(directory: Path, rootfs: int, place: str, *, mark: str) -> None:
+def populate_mounted(directory: Path, rootfs: int, target: str, *, mark: str) -> None:
     """Populate an empty file system. `mark` distinguishes this node's temporary directory from other nodes'.
 
     Raises FailedPrecondition, OSError.
@@ -35,41 +35,41 @@ def fill_mounted(directory: Path, rootfs: int, place: str, *, mark: str) -> None
     if any(directory.iterdir()) or os.statvfs(directory).f_flag & os.ST_RDONLY:
         return
     try:
-        source = openat2(rootfs, place.lstrip("/") or ".", _OPEN, resolve=_IN_ROOT)
+        source = openat2(rootfs, target.lstrip("/") or ".", _OPEN, resolve=_IN_ROOT)
     except FileNotFoundError:
         return
-    with closing(_Descriptor(source)), closing(_Descriptor(os.open(directory, _OPEN))) as own:
+    with closing(_Descriptor(source)), closing(_Descriptor(os.open(directory, _OPEN))) as destination:
         if os.listdir(source):
-            _copy(directory, rootfs, place, mark)
+            _copy(directory, rootfs, target, mark)
         try:
-            copy_attributes(source, own.number)
+            copy_attributes(source, destination.number)
         except OSError as error:
             if error.errno not in _REFUSALS:  # the server decides on ownership
                 raise
 
 
-def _copy(directory: Path, rootfs: int, place: str, mark: str) -> None:
+def _copy(directory: Path, rootfs: int, target: str, mark: str) -> None:
     """Copy to a temporary directory, then move into place, so that a failure leaves nothing."""
-    aside = directory / f".new-{mark}"
+    staging = directory / f".new-{mark}"
     try:
-        aside.mkdir(mode=0o700)
-        with closing(_Descriptor(os.open(aside, _OPEN))) as tree:
-            copy_place(rootfs, place, tree.number, keep_own=True)
-        for path in aside.iterdir():
+        staging.mkdir(mode=0o700)
+        with closing(_Descriptor(os.open(staging, _OPEN))) as tree:
+            copy_directory(rootfs, target, tree.number, keep_own=True)
+        for path in staging.iterdir():
             try:
                 path.rename(directory / path.name)
             except OSError as error:
                 if error.errno != errno.ENOTEMPTY:  # else another node was faster
                     raise
-        remove_tree(str(aside))
+        remove_tree(str(staging))
     except OSError as error:
         with suppress(FileNotFoundError):
-            remove_tree(str(aside))
+            remove_tree(str(staging))
         if error.errno == errno.EROFS:
             return  # the server is read-only, for the container too
         # A task's status has no field for a remedy, so it goes into the message.
         raise FailedPrecondition(
-            f"the volume cannot begin with what the image has at {place}: {os.strerror(error.errno or 0)}. Have it "
+            f"the volume cannot begin with what the image has at {target}: {os.strerror(error.errno or 0)}. Have it "
             "begin empty (volume-nocopy, in stack files nocopy), or let root of this node write there: NFS with "
             "no_root_squash, links on SMB with o=mfsymlinks.",
             remedy="",

@@ -13,15 +13,15 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.volume.file_system import FileSystem, file_system_of
-from pyswarm.agent_runtime.volume.mounting import Mounting, address_of
-from pyswarm.agent_runtime.volume.origin import Origin, origin_of
+from pyswarm.agent_runtime.volume.mounting import Mounter, address_of
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin, origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.codec.problems import raise_if_any
 from pyswarm.proto.codec.volume_options import volume_problems
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)
@@ -36,7 +36,7 @@ class MountedVolumes:
     def __init__(
         self,
         volumes: Volumes,
-        mounting: Mounting,
+        mounting: Mounter,
         plugins: Plugins,
         tasks: asyncio.TaskGroup,
         *,
@@ -47,24 +47,24 @@ class MountedVolumes:
         self._mounting = mounting
         self._plugins = plugins
         self._tasks = tasks
-        self._look_up = look_up
+        self._resolve = look_up
         self._seconds = seconds
         self._holders: defaultdict[str, set[str]] = defaultdict(set)
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._work: set[asyncio.Task[SwarmError | None]] = set()
 
-    def concern(self, mounts: Iterable[types.Mount]) -> dict[str, Origin]:
+    def volumes_to_mount(self, mounts: Iterable[types.Mount]) -> dict[str, VolumeOrigin]:
         """Return the origins of the volumes that must be mounted first, by name."""
-        asked = {m.source: origin_of(m.volume) for m in mounts if m.type == types.VOLUME and m.source}
-        found = {name: each if each.is_mounted else self._volumes.origin_of(name) for name, each in asked.items()}
-        return {name: origin for name, origin in found.items() if origin.is_mounted}
+        requested = {m.source: origin_of(m.volume) for m in mounts if m.type == types.VOLUME and m.source}
+        origins = {name: each if each.is_mounted else self._volumes.origin_of(name) for name, each in requested.items()}
+        return {name: origin for name, origin in origins.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
         """Adopt a previous daemon's mounts. Those of the running containers, given by id, stay; the rest
         are unmounted.
         """
         for container_id, mounts in running.items():
-            for name in self.concern(mounts):
+            for name in self.volumes_to_mount(mounts):
                 self._holders[name].add(container_id)
         mounted = self._mounting.mounted(self._volumes.root)
         for name, point in self._volumes.mount_points().items():
@@ -80,7 +80,7 @@ class MountedVolumes:
                 if mount.type == types.VOLUME and mount.source and mount.HasField("volume"):
                     raise_if_any(f"volume {mount.source}", volume_problems(mount.volume.driver, mount.volume.options))
                     await asyncio.to_thread(self._volumes.create, mount.source, mount.volume.labels)
-            for name, origin in self.concern(mounts).items():
+            for name, origin in self.volumes_to_mount(mounts).items():
                 self._holders[name].add(container_id)
                 work = self._begin(name, partial(self._mount, name, origin, container_id))
                 await asyncio.wait({work}, timeout=self._seconds)
@@ -93,16 +93,16 @@ class MountedVolumes:
                 if (error := work.result()) is not None:
                     raise error
         except SwarmError as error:
-            self._leave(container_id)
+            self._drop_holder(container_id)
             # A task's status has no field for a remedy, so it goes into the message.
             raise FailedPrecondition(" ".join((f"{error.message}.", error.remedy)), remedy="") from error
         except BaseException:
-            self._leave(container_id)
+            self._drop_holder(container_id)
             raise
 
-    async def let_go(self, container_id: str) -> None:
+    async def release(self, container_id: str) -> None:
         """Unmount a container's volumes that no other container uses."""
-        if work := self._leave(container_id):
+        if work := self._drop_holder(container_id):
             await asyncio.wait(work, timeout=self._seconds)
 
     def close(self) -> None:
@@ -110,7 +110,7 @@ class MountedVolumes:
         for work in self._work:
             work.cancel()
 
-    def _leave(self, container_id: str) -> list[asyncio.Task[SwarmError | None]]:
+    def _drop_holder(self, container_id: str) -> list[asyncio.Task[SwarmError | None]]:
         left = [name for name, holders in self._holders.items() if container_id in holders]
         for name in left:
             self._holders[name].discard(container_id)
@@ -120,18 +120,18 @@ class MountedVolumes:
         return [self._begin(name, partial(self._unmount, name)) for name in unused]
 
     def _begin(self, name: str, do: Callable[[], None]) -> asyncio.Task[SwarmError | None]:
-        work = self._tasks.create_task(self._in_turn(name, do))
+        work = self._tasks.create_task(self._run_locked(name, do))
         self._work.add(work)
         work.add_done_callback(self._work.discard)
         return work
 
-    async def _in_turn(self, name: str, do: Callable[[], None]) -> SwarmError | None:
+    async def _run_locked(self, name: str, do: Callable[[], None]) -> SwarmError | None:
         """Run `do` under the volume's lock. Errors are returned, not raised, since the caller may have
         stopped waiting.
         """
-        async with self._turns.setdefault(name, asyncio.Lock()):
+        async with self._locks.setdefault(name, asyncio.Lock()):
             try:
-                await in_own_thread(do, name=f"volume {name}")
+                await run_in_dedicated_thread(do, name=f"volume {name}")
             except SwarmError as error:
                 return error
             except OSError as error:
@@ -141,7 +141,7 @@ class MountedVolumes:
 
     # In threads
 
-    def _mount(self, name: str, origin: Origin, container_id: str) -> None:
+    def _mount(self, name: str, origin: VolumeOrigin, container_id: str) -> None:
         holders = self._holders.get(name, set())
         if container_id not in holders:
             return  # it has given up waiting
@@ -158,24 +158,24 @@ class MountedVolumes:
             os.statvfs(point)
             return
         if point is not None:
-            self._take_off(name, point)
-        self._volumes.become(name, origin)
+            self._detach(name, point)
+        self._volumes.set_origin(name, origin)
         try:
             self._mounting.mount(self._file_system(name, origin), self._volumes.directory(name))
         except FailedPrecondition as error:
             raise FailedPrecondition(f"volume {name}: {error.message}", remedy=error.remedy) from error
 
-    def _file_system(self, name: str, origin: Origin) -> FileSystem:
+    def _file_system(self, name: str, origin: VolumeOrigin) -> FileSystem:
         if origin.driver:
             return FileSystem("", self._plugins.mount(name, origin), recursive=True)
-        return file_system_of(origin.options, self._look_up)
+        return file_system_of(origin.options, self._resolve)
 
     def _unmount(self, name: str) -> None:
         point = self._mounted_at(name)
         if point is not None and name not in self._holders:
-            self._take_off(name, point)
+            self._detach(name, point)
 
-    def _take_off(self, name: str, point: Path) -> None:
+    def _detach(self, name: str, point: Path) -> None:
         self._mounting.unmount(point)
         if driver := self._volumes.origin_of(name).driver:
             self._plugins.unmount(name, driver)

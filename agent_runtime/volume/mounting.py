@@ -16,7 +16,7 @@ from pyswarm.proto.errors import FailedPrecondition
 _MESSAGE_BYTES = 4096
 
 
-class Mounting(Protocol):
+class Mounter(Protocol):
     """Interface to the kernel's mount calls."""
 
     def mount(self, wanted: FileSystem, at: Path) -> None:
@@ -29,15 +29,15 @@ class Mounting(Protocol):
         """Return where something is mounted below a directory, deepest first."""
 
 
-class KernelMounting:
+class KernelMounter:
     def mount(self, wanted: FileSystem, at: Path) -> None:
         try:
             tree = _new(wanted) if wanted.kind else _directory(wanted)
         except OSError as error:
-            why = os.strerror(error.errno or 0)
-            told = "".join(f" ({said})" for said in getattr(error, "__notes__", ()))
+            reason = os.strerror(error.errno or 0)
+            details = "".join(f" ({message})" for message in getattr(error, "__notes__", ()))
             remedy = remedy_for(wanted, error.errno or 0)
-            raise FailedPrecondition(f"cannot mount {wanted}: {why}{told}", remedy=remedy) from error
+            raise FailedPrecondition(f"cannot mount {wanted}: {reason}{details}", remedy=remedy) from error
         try:
             syscall("move_mount", tree, b"", n.AT_FDCWD, os.fsencode(at), n.MOVE_MOUNT_F_EMPTY_PATH)
         finally:
@@ -67,8 +67,8 @@ def _new(wanted: FileSystem) -> int:
         return _created(context, wanted)
     except OSError as error:
         with suppress(OSError):  # ENODATA: no more messages
-            while said := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
-                error.add_note(said[2:].strip())  # strip the prefix that gives the message's level
+            while message := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
+                error.add_note(message[2:].strip())  # strip the prefix that gives the message's level
         raise
     finally:
         os.close(context)

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from pyswarm.proto.codec.volume_options import LOCAL
 
 
-class Origin(NamedTuple):
+class VolumeOrigin(NamedTuple):
     """`driver` is "" for `local`, whose options select the file system to mount."""
 
     driver: str = ""
@@ -18,6 +18,6 @@ class Origin(NamedTuple):
         return bool(self.driver or self.options)
 
 
-def origin_of(message: Any) -> Origin:
+def origin_of(message: Any) -> VolumeOrigin:
     """Return the origin requested by a VolumeSpec, or by any message with the same fields."""
-    return Origin("" if message.driver == LOCAL else message.driver, dict(message.options))
+    return VolumeOrigin("" if message.driver == LOCAL else message.driver, dict(message.options))

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import msgspec
 
-from pyswarm.agent_runtime.volume.origin import Origin
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.proto.codec.volume_options import PLUGIN_SOCKETS
 from pyswarm.proto.errors import FailedPrecondition
 
 SOCKETS: Final = Path(PLUGIN_SOCKETS)
 ANSWER_SECONDS: Final = 30.0
-_MOST_BYTES = 1024 * 1024
+_RESPONSE_BYTES_MAX = 1024 * 1024
 """A response normally has only a few lines."""
 
 
@@ -42,40 +42,40 @@ class Plugins:
         self._id = sha256(owner.encode()).hexdigest()
         self._sockets = sockets
 
-    def create(self, name: str, origin: Origin) -> None:
+    def create(self, name: str, origin: VolumeOrigin) -> None:
         """Create the driver's volume if it is missing. Raises FailedPrecondition, as all methods do."""
-        if self._ask(origin.driver, "VolumeDriver.Get", {"Name": name}).get("Err"):
-            self._do(origin.driver, "VolumeDriver.Create", {"Name": name, "Opts": dict(origin.options)})
+        if self._call(origin.driver, "VolumeDriver.Get", {"Name": name}).get("Err"):
+            self._checked_call(origin.driver, "VolumeDriver.Create", {"Name": name, "Opts": dict(origin.options)})
 
-    def mount(self, name: str, origin: Origin) -> str:
+    def mount(self, name: str, origin: VolumeOrigin) -> str:
         """Return the directory of this node in which the volume is."""
         self.create(name, origin)
-        answer = self._do(origin.driver, "VolumeDriver.Mount", {"Name": name, "ID": self._id})
-        directory = answer.get("Mountpoint")
+        response = self._checked_call(origin.driver, "VolumeDriver.Mount", {"Name": name, "ID": self._id})
+        directory = response.get("Mountpoint")
         if not isinstance(directory, str) or not directory.startswith("/"):
             raise _failure(origin.driver, f"has mounted {name} nowhere")
         return directory
 
     def unmount(self, name: str, driver: str) -> None:
-        self._do(driver, "VolumeDriver.Unmount", {"Name": name, "ID": self._id})
+        self._checked_call(driver, "VolumeDriver.Unmount", {"Name": name, "ID": self._id})
 
     def remove(self, name: str, driver: str) -> None:
         """Remove a volume and its data from the driver's storage."""
-        self._do(driver, "VolumeDriver.Remove", {"Name": name})
+        self._checked_call(driver, "VolumeDriver.Remove", {"Name": name})
 
-    def _do(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        answer = self._ask(driver, what, body)
-        if error := answer.get("Err"):
+    def _checked_call(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        response = self._call(driver, what, body)
+        if error := response.get("Err"):
             raise _failure(driver, f"says: {error}")
-        return answer
+        return response
 
-    def _ask(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    def _call(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:
         path = self._sockets / f"{driver}.sock"
         connection = _Connection(path)
         try:
             headers = {"Accept": "application/vnd.docker.plugins.v1.2+json", "Content-Type": "application/json"}
             connection.request("POST", f"/{what}", msgspec.json.encode(body), headers)
-            answer = msgspec.json.decode(connection.getresponse().read(_MOST_BYTES), type=dict[str, Any])
+            response = msgspec.json.decode(connection.getresponse().read(_RESPONSE_BYTES_MAX), type=dict[str, Any])
         except FileNotFoundError:
             raise FailedPrecondition(
                 f"this node has no volume plugin {driver}: there is no {path}",
@@ -85,7 +85,7 @@ class Plugins:
             raise _failure(driver, f"does not answer {what}: {error or type(error).__name__}") from error
         finally:
             connection.close()
-        return answer
+        return response
 
 
 def _failure(driver: str, what: str) -> FailedPrecondition:

@@ -21,16 +21,16 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_place
+from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume import DATA
-from pyswarm.agent_runtime.volume.filling import fill_mounted
-from pyswarm.agent_runtime.volume.origin import Origin
+from pyswarm.agent_runtime.volume.filling import populate_mounted
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.proto.codec.volume_name import check_volume_name
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 
 _RECORD = "volume.json"
-DIRECTORY: Final = Origin()
+DIRECTORY: Final = VolumeOrigin()
 
 
 class Volume(Struct, frozen=True):
@@ -41,25 +41,25 @@ class Volume(Struct, frozen=True):
     driver: str = ""
 
     @property
-    def origin(self) -> Origin:
-        return Origin(self.driver, self.options)
+    def origin(self) -> VolumeOrigin:
+        return VolumeOrigin(self.driver, self.options)
 
 
 class Volumes:
     """`on_event` is called, from any thread, with "create" or "destroy", the volume's name and its driver."""
 
     def __init__(
-        self, root: Path, now: Callable[[], float], tell: Callable[[str, str, str], object] = lambda *_: None
+        self, root: Path, now: Callable[[], float], on_event: Callable[[str, str, str], object] = lambda *_: None
     ) -> None:
-        self._tell = tell
+        self._on_event = on_event
         self.root = root
         self._now = now
-        self._one_at_a_time = threading.Lock()
-        self._one_fills_mounted = threading.Lock()
+        self._lock = threading.Lock()
+        self._populate_lock = threading.Lock()
         self._removed = count()
         # Part of this daemon's temporary names: those of a previous daemon may still be being erased.
         self._mark = os.urandom(4).hex()
-        self._origins: dict[str, Origin] = {}
+        self._origins: dict[str, VolumeOrigin] = {}
         """Cached origins of mounted volumes (`mounted.py`), which every container start needs."""
 
     def prepare(self) -> None:
@@ -67,7 +67,7 @@ class Volumes:
         self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
         self._origins = {volume.name: volume.origin for volume in self.all() if volume.origin.is_mounted}
 
-    def halves(self) -> list[str]:
+    def leftovers(self) -> list[str]:
         """Return the temporary directories that a previous daemon left, to be erased."""
         return [str(path) for path in self.root.glob(".*")]
 
@@ -83,7 +83,7 @@ class Volumes:
         names = sorted(path.name for path in self.root.iterdir() if not path.name.startswith("."))
         return [volume for name in names if (volume := self.find(name)) is not None]
 
-    def origin_of(self, name: str) -> Origin:
+    def origin_of(self, name: str) -> VolumeOrigin:
         """Return where a volume comes from."""
         return self._origins.get(name, DIRECTORY)
 
@@ -92,24 +92,24 @@ class Volumes:
         root = Path(os.path.realpath(self.root))  # as the kernel reports mounts
         return {name: root / name / DATA for name in tuple(self._origins)}
 
-    def create(self, name: str, labels: Mapping[str, str], origin: Origin = DIRECTORY) -> Volume:
+    def create(self, name: str, labels: Mapping[str, str], origin: VolumeOrigin = DIRECTORY) -> Volume:
         """Make a volume, or return the one that has the name. Raises InvalidArgument for what cannot be one,
         AlreadyExists for one that has other options."""
         check_volume_name(name)
-        with self._one_at_a_time:
-            found = self._create(name, labels, origin)
-        if origin.is_mounted and found.origin != origin:
+        with self._lock:
+            volume = self._create(name, labels, origin)
+        if origin.is_mounted and volume.origin != origin:
             raise AlreadyExists(
                 f"volume {name} exists with other options", remedy=f"Remove it first: `pyswarm volume rm {name}`."
             )
-        return found
+        return volume
 
-    def become(self, name: str, origin: Origin) -> None:
+    def set_origin(self, name: str, origin: VolumeOrigin) -> None:
         """Set a volume's origin before it is mounted. A volume that is not currently mounted may change its origin.
 
         Raises FailedPrecondition if it is a local directory that contains data.
         """
-        with self._one_at_a_time:
+        with self._lock:
             volume = self._create(name, {}, origin)
             directory = self.directory(name)
             directory.mkdir(mode=0o755, exist_ok=True)
@@ -123,23 +123,23 @@ class Volumes:
             self._write(self.root / name, replace(volume, options=dict(origin.options), driver=origin.driver))
             self._origins[name] = origin
 
-    def take_away(self, name: str) -> Path:
+    def unlink(self, name: str) -> Path:
         """Remove a volume with one atomic, non-blocking rename, and return the directory for `erase`. Raises NotFound.
 
         Call this right after checking that no container uses the volume, before another container can be created.
         """
         check_volume_name(name)
         if self.origin_of(name).is_mounted:
-            self._take_mount_point(name)
-        half = self.root / f".removed-{self._mark}-{next(self._removed)}"
+            self._remove_mount_point(name)
+        temporary = self.root / f".removed-{self._mark}-{next(self._removed)}"
         try:
-            (self.root / name).rename(half)
+            (self.root / name).rename(temporary)
         except FileNotFoundError:
             raise NotFound(f"no such volume: {name}", remedy="`pyswarm volume ls` lists this node's.") from None
-        self._tell("destroy", name, self._origins.pop(name, DIRECTORY).driver)
-        return half
+        self._on_event("destroy", name, self._origins.pop(name, DIRECTORY).driver)
+        return temporary
 
-    def _take_mount_point(self, name: str) -> None:
+    def _remove_mount_point(self, name: str) -> None:
         """Remove the mount point of a volume that is to be erased. Raises FailedPrecondition if it is still mounted."""
         try:
             self.directory(name).rmdir()
@@ -151,67 +151,67 @@ class Volumes:
                     f"volume {name} is still mounted", remedy=f"Wait a moment, or `umount {self.directory(name)}`."
                 ) from error
 
-    def erase(self, half: Path) -> None:
+    def erase(self, temporary: Path) -> None:
         """Remove all that was in a volume: it may be large."""
-        remove_tree(str(half))
+        remove_tree(str(temporary))
 
-    def furnish(self, directory: Path, rootfs: int, place: str, *, copy: bool) -> None:
+    def populate(self, directory: Path, rootfs: int, target: str, *, copy: bool) -> None:
         """Create `directory`, a named or private volume's, which will be mounted at `target` of a rootfs.
 
         With `copy`, an empty directory is populated with the rootfs's files at that path. Raises FailedPrecondition if
         the image has a file there, and OSError if the disk fails.
         """
-        if _is_furnished(directory, copy=copy):
+        if _is_populated(directory, copy=copy):
             return
         if directory.parent.parent == self.root and self.origin_of(directory.parent.name).is_mounted:
-            with self._one_fills_mounted:  # this may take as long as the server does
-                fill_mounted(directory, rootfs, place, mark=self._mark)
+            with self._populate_lock:  # this may take as long as the server does
+                populate_mounted(directory, rootfs, target, mark=self._mark)
             return
-        with self._one_at_a_time:
+        with self._lock:
             if directory.parent.parent == self.root:
                 self._create(directory.parent.name, {}, DIRECTORY)
-            if not _is_furnished(directory, copy=copy):
-                self._fill(directory, rootfs, place, copy=copy)
+            if not _is_populated(directory, copy=copy):
+                self._fill(directory, rootfs, target, copy=copy)
 
-    def _fill(self, directory: Path, rootfs: int, place: str, *, copy: bool) -> None:
-        aside = directory.with_name(f".new-{directory.name}")
-        if aside.exists():
-            remove_tree(str(aside))
-        aside.mkdir(parents=True)
-        aside.chmod(0o755)
-        has_place = copy and _copy(rootfs, place, aside)
+    def _fill(self, directory: Path, rootfs: int, target: str, *, copy: bool) -> None:
+        temporary = directory.with_name(f".new-{directory.name}")
+        if temporary.exists():
+            remove_tree(str(temporary))
+        temporary.mkdir(parents=True)
+        temporary.chmod(0o755)
+        has_target = copy and _copy(rootfs, target, temporary)
         if not directory.exists():
-            aside.rename(directory)
+            temporary.rename(directory)
             return
         # Other containers may have it mounted, so it must remain the same directory.
-        for path in aside.iterdir():
+        for path in temporary.iterdir():
             path.rename(directory / path.name)
-        if has_place:
-            with _opened(aside) as like, _opened(directory) as own:
+        if has_target:
+            with _opened(temporary) as like, _opened(directory) as own:
                 copy_attributes(like, own)
-        aside.rmdir()
+        temporary.rmdir()
 
-    def _create(self, name: str, labels: Mapping[str, str], origin: Origin) -> Volume:
+    def _create(self, name: str, labels: Mapping[str, str], origin: VolumeOrigin) -> Volume:
         if (present := self.find(name)) is not None:
             return present
         volume = Volume(name, self._now(), dict(labels), dict(origin.options), origin.driver)
-        half = self.root / f".new-{self._mark}"
-        half.mkdir(mode=0o711, exist_ok=True)
-        self._write(half, volume)
-        half.rename(self.root / name)
+        temporary = self.root / f".new-{self._mark}"
+        temporary.mkdir(mode=0o711, exist_ok=True)
+        self._write(temporary, volume)
+        temporary.rename(self.root / name)
         if origin.is_mounted:
             self._origins[name] = origin
-        self._tell("create", name, origin.driver)
+        self._on_event("create", name, origin.driver)
         return volume
 
     def _write(self, folder: Path, volume: Volume) -> None:
-        aside = folder / f".{_RECORD}"
-        with aside.open("wb") as file:
+        temporary = folder / f".{_RECORD}"
+        with temporary.open("wb") as file:
             file.write(msgspec.json.encode(volume))
             if volume.origin.is_mounted:  # without that its containers would write to a directory of this node
                 file.flush()
                 os.fsync(file.fileno())
-        aside.rename(folder / _RECORD)
+        temporary.rename(folder / _RECORD)
 
     def find(self, name: str) -> Volume | None:
         """Return a volume, or None if it does not exist. It may be removed concurrently."""
@@ -225,7 +225,7 @@ class Volumes:
             return Volume(name, record.stat().st_mtime, {})
 
 
-def _is_furnished(directory: Path, *, copy: bool) -> bool:
+def _is_populated(directory: Path, *, copy: bool) -> bool:
     """Return whether a directory exists and, with `copy`, is not empty."""
     try:
         with os.scandir(directory) as entries:
@@ -234,14 +234,14 @@ def _is_furnished(directory: Path, *, copy: bool) -> bool:
         return False
 
 
-def _copy(rootfs: int, place: str, into: Path) -> bool:
+def _copy(rootfs: int, target: str, into: Path) -> bool:
     """Copy a rootfs's files at `target`, and return whether that path exists. Raises FailedPrecondition, OSError."""
     with _opened(into) as tree:
         try:
-            return copy_place(rootfs, place, tree)
+            return copy_directory(rootfs, target, tree)
         except NotADirectoryError:
             raise FailedPrecondition(
-                f"a volume cannot be mounted on {place}: the image has a file there",
+                f"a volume cannot be mounted on {target}: the image has a file there",
                 remedy="Mount it on the directory that holds the file, or use a config.",
             ) from None
 

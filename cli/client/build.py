@@ -20,8 +20,8 @@ from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc
 
-_ENTRIES_AT_ONCE = 2000
-_WAITING = 8
+_ENTRIES_PER_MESSAGE = 2000
+_QUEUE_SIZE = 8
 _NETWORK_SECONDS = 60.0
 
 
@@ -56,46 +56,46 @@ async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
     """Pass every output except questions to `hear`. There is no deadline: the call lasts as long as the build steps."""
-    async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as kept:
-        answering = _Answering(settings, offered, kept)
-        kept.callback(answering.end)
+    async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
+        responder = _Responder(settings, offered, exit_stack)
+        exit_stack.callback(responder.end)
         try:
-            return await _follow(builder_of(channel).BuildImage(answering.inputs(request)), answering, hear)
+            return await _follow(builder_of(channel).BuildImage(responder.inputs(request)), responder, hear)
         except ExceptionGroup as failures:
             raise failures.exceptions[0] from None
 
 
 async def _follow(
-    outputs: AsyncIterable[pb.BuildOutput], answering: "_Answering", hear: Callable[[pb.BuildOutput], None]
+    outputs: AsyncIterable[pb.BuildOutput], responder: "_Responder", on_output: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
     result = None
-    under_way: set[asyncio.Task[None]] = set()
+    pending: set[asyncio.Task[None]] = set()
     async with asyncio.TaskGroup() as tasks:
         async for output in outputs:
             if output.HasField("result"):
                 result = output.result
             elif not output.HasField("question"):
-                hear(output)
+                on_output(output)
             elif output.question.WhichOneof("kind") in ("contents", "ssh_data"):
-                await answering.go_on(output.question)
+                await responder.forward(output.question)
             else:
-                task = tasks.create_task(answering.answer(output.question, answering.opened(output.question)))
-                under_way.add(task)
-                task.add_done_callback(under_way.discard)
-        for task in under_way:
+                task = tasks.create_task(responder.answer(output.question, responder.register(output.question)))
+                pending.add(task)
+                task.add_done_callback(pending.discard)
+        for task in pending:
             task.cancel()
     if result is None:
         raise Internal("the build has ended without a result")
     return result
 
 
-class _Answering:
-    def __init__(self, settings: Settings, offered: Offered, kept: AsyncExitStack) -> None:
+class _Responder:
+    def __init__(self, settings: Settings, offered: Offered, exit_stack: AsyncExitStack) -> None:
         self._settings = settings
         self._offered = offered
-        self._kept = kept
-        self._answers: asyncio.Queue[pb.BuildAnswer | None] = asyncio.Queue(_WAITING)
-        self._open: dict[int, asyncio.Queue[pb.BuildQuestion]] = {}
+        self._exit_stack = exit_stack
+        self._answers: asyncio.Queue[pb.BuildAnswer | None] = asyncio.Queue(_QUEUE_SIZE)
+        self._follow_ups: dict[int, asyncio.Queue[pb.BuildQuestion]] = {}
 
     async def inputs(self, request: pb.BuildRequest) -> AsyncIterator[pb.BuildInput]:
         yield pb.BuildInput(request=request)
@@ -108,14 +108,14 @@ class _Answering:
             self._answers.get_nowait()
         self._answers.put_nowait(None)
 
-    def opened(self, question: pb.BuildQuestion) -> asyncio.Queue[pb.BuildQuestion]:
+    def register(self, question: pb.BuildQuestion) -> asyncio.Queue[pb.BuildQuestion]:
         """Return the queue for follow-up questions with the same number."""
-        self._open[question.number] = asyncio.Queue(_WAITING)
-        return self._open[question.number]
+        self._follow_ups[question.number] = asyncio.Queue(_QUEUE_SIZE)
+        return self._follow_ups[question.number]
 
-    async def go_on(self, question: pb.BuildQuestion) -> None:
-        if question.number in self._open:
-            await self._open[question.number].put(question)
+    async def forward(self, question: pb.BuildQuestion) -> None:
+        if question.number in self._follow_ups:
+            await self._follow_ups[question.number].put(question)
 
     async def answer(self, question: pb.BuildQuestion, more: asyncio.Queue[pb.BuildQuestion]) -> None:
         async def send(**answer: Any) -> None:
@@ -124,7 +124,9 @@ class _Answering:
         try:
             match question.WhichOneof("kind"):
                 case "files":
-                    await _files(self._offered.directories[question.files.context], question.files.only, more, send)
+                    await _send_files(
+                        self._offered.directories[question.files.context], question.files.only, more, send
+                    )
                 case "archive" if self._offered.archive:
                     data, rest = self._offered.archive
                     while data:
@@ -134,7 +136,7 @@ class _Answering:
                 case "secret" if question.secret in self._offered.secrets:
                     await send(data=self._offered.secrets[question.secret])
                 case "ssh" if question.ssh in self._offered.agents:
-                    await _agent(self._offered.agents[question.ssh], more, send)
+                    await _relay_agent(self._offered.agents[question.ssh], more, send)
                 case "network":
                     await send(network=await self._network())
                 case _:
@@ -142,7 +144,7 @@ class _Answering:
         except (SwarmError, OSError) as error:
             await send(error=str(error).encode(errors="backslashreplace").decode())
         finally:
-            del self._open[question.number]
+            del self._follow_ups[question.number]
             while not more.empty():
                 more.get_nowait()
 
@@ -152,10 +154,10 @@ class _Answering:
             raise Unavailable(
                 "cannot provide a network for the build: this node's worker is not running", remedy=remedy
             )
-        channel = await self._kept.enter_async_context(open_unix_channel(socket))
+        channel = await self._exit_stack.enter_async_context(open_unix_channel(socket))
         stub = local_pb2_grpc.LocalNetworksStub(channel)
         call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=self._offered.network))
-        self._kept.callback(call.cancel)
+        self._exit_stack.callback(call.cancel)
         try:
             async with asyncio.timeout(_NETWORK_SECONDS):
                 return await anext(aiter(call))
@@ -163,12 +165,14 @@ class _Answering:
             raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
 
 
-async def _files(
+async def _send_files(
     directory: Directory, only: Sequence[str], more: asyncio.Queue[pb.BuildQuestion], send: Callable[..., Any]
 ) -> None:
     entries = list(_entries(directory, only))
-    for start in range(0, len(entries) + 1, _ENTRIES_AT_ONCE):
-        await send(entries=entries[start : start + _ENTRIES_AT_ONCE], is_last=start + _ENTRIES_AT_ONCE > len(entries))
+    for start in range(0, len(entries) + 1, _ENTRIES_PER_MESSAGE):
+        await send(
+            entries=entries[start : start + _ENTRIES_PER_MESSAGE], is_last=start + _ENTRIES_PER_MESSAGE > len(entries)
+        )
     for number in (await more.get()).contents.entries:
         path = directory.path / os.fsdecode(entries[number].path)
         with os.fdopen(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0) as file:
@@ -180,14 +184,14 @@ async def _files(
 def _entries(directory: Directory, only: Sequence[str]) -> Iterator[pb.ContextEntry]:
     top = str(directory.path)
     for path in walk(partial(_children, top), without=directory.ignored, only=only):
-        found = os.lstat(f"{top}/{path}")
+        info = os.lstat(f"{top}/{path}")
         yield pb.ContextEntry(
             path=os.fsencode(path),
-            mode=found.st_mode,
-            size=found.st_size if stat.S_ISREG(found.st_mode) else 0,
-            modified_ns=found.st_mtime_ns,
-            link=os.fsencode(os.readlink(f"{top}/{path}")) if stat.S_ISLNK(found.st_mode) else b"",
-            stamp=(found.st_ctime_ns + found.st_ino) % 2**63,
+            mode=info.st_mode,
+            size=info.st_size if stat.S_ISREG(info.st_mode) else 0,
+            modified_ns=info.st_mtime_ns,
+            link=os.fsencode(os.readlink(f"{top}/{path}")) if stat.S_ISLNK(info.st_mode) else b"",
+            stamp=(info.st_ctime_ns + info.st_ino) % 2**63,
         )
 
 
@@ -196,7 +200,7 @@ def _children(top: str, folder: str) -> list[tuple[str, bool]]:
         return sorted((entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries)
 
 
-async def _agent(agent: Agent, more: asyncio.Queue[pb.BuildQuestion], send: Callable[..., Any]) -> None:
+async def _relay_agent(agent: Agent, more: asyncio.Queue[pb.BuildQuestion], send: Callable[..., Any]) -> None:
     async def heard() -> bytes:
         return (await more.get()).ssh_data
 

@@ -11,7 +11,7 @@ from pyswarm.cli.view.container_json import container_json
 from pyswarm.cli.view.containers import StoredContainer, published_at
 from pyswarm.proto.codec.docker import container_list
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import Seen, joined
+from pyswarm.proto.codec.docker.container_state import ContainerView, join_records
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.name_resolution import (
     named_candidate,
@@ -39,32 +39,32 @@ class ContainersClient:
         self._stub = cast("runtime_pb2_grpc.RuntimeAsyncStub", runtime_pb2_grpc.RuntimeStub(channel))
 
     async def containers(self) -> list[StoredContainer]:
-        answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return [_container(message) for message in answer.containers]
+        response = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return [_container(message) for message in response.containers]
 
     async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
         """Return the matching containers, with the worker's data about them: ports, and pending restarts."""
         filters = await resolve_bounds(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
-        matching = container_list.chosen(containers, images, filters, every=with_stopped)
-        return [_container(each.container, each.own if each.is_own else None) for each in matching]
+        matching = container_list.filter_containers(containers, images, filters, include_all=with_stopped)
+        return [_container(each.container, each.standalone if each.is_standalone else None) for each in matching]
 
-    async def snapshot(self, filters: Filters) -> tuple[list[Seen], container_list.Images]:
+    async def snapshot(self, filters: Filters) -> tuple[list[ContainerView], container_list.Images]:
         """Return the containers as Docker's API lists them, and the images if the filters need them."""
-        answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        response = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
         records = local_pb2.ListOwnContainersResponse()
-        has_standalone = any(message.config.restartable for message in answer.containers)
+        has_standalone = any(message.config.restartable for message in response.containers)
         if has_standalone or any(key in filters for key in container_list.NEED_WORKER):
-            async with connect_own(self._settings) as own:
-                records = await own.records()
+            async with connect_own(self._settings) as standalone:
+                records = await standalone.records()
         needs_images = any(key in filters for key in container_list.NEED_IMAGES)
         images = await self._runtime.image_details() if needs_images else []
-        return joined(answer.containers, records), {image.id: image for image in images}
+        return join_records(response.containers, records), {image.id: image for image in images}
 
     async def get(self, name: str) -> pb.Container:
         """Return the container with this name, slot, id or id prefix. Raises NotFound, InvalidArgument."""
-        answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        container = await lookup_container(name, answer.containers, self._find_task)
+        response = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        container = await lookup_container(name, response.containers, self._find_task)
         if container is None:
             raise _no_such_container(name)
         return container
@@ -81,8 +81,8 @@ class ContainersClient:
 
     async def used_images(self) -> set[str]:
         """Return the ids of the images that containers use, running or not."""
-        answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return {message.image_id for message in answer.containers}
+        response = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return {message.image_id for message in response.containers}
 
     async def find(self, name: str) -> str:
         return (await self.get(name)).id
@@ -96,8 +96,8 @@ class ContainersClient:
         with suppress(NotFound):  # it may have been removed since
             image = (await self._runtime.image_config(message.image_id)).get("config") or {}
         if known.is_own:
-            async with connect_own(self._settings) as own:
-                return inspect_json(Seen(message, await own.get(message.id)), image)
+            async with connect_own(self._settings) as standalone:
+                return inspect_json(ContainerView(message, await standalone.get(message.id)), image)
         return container_json(message, name=known.name, state=known.state, volumes=volumes, image=image)
 
     async def stop(self, name: str, grace_seconds: int | None, signal: str) -> None:
@@ -105,44 +105,44 @@ class ContainersClient:
 
         An empty `signal` and a `grace_seconds` of None select the container's defaults; -1 waits forever.
         """
-        found = await self.get(name)
-        if found.config.restartable:
-            async with connect_own(self._settings) as own:
-                await own.stop(found.id, grace_seconds, signal)
+        container = await self.get(name)
+        if container.config.restartable:
+            async with connect_own(self._settings) as standalone:
+                await standalone.stop(container.id, grace_seconds, signal)
             return
-        grace = _FOR_EVER_SECONDS if grace_seconds == -1 else grace_seconds or 0
+        grace = _FOREVER_SECONDS if grace_seconds == -1 else grace_seconds or 0
         request = pb.StopContainerRequest(
-            id=found.id, grace_seconds=grace, use_default_grace=grace_seconds is None, signal=signal
+            id=container.id, grace_seconds=grace, use_default_grace=grace_seconds is None, signal=signal
         )
         await self._stub.StopContainer(request, timeout=_STOP_TIMEOUT_SECONDS + grace)
 
     async def kill(self, name: str, signal: str) -> None:
-        found = await self.get(name)
-        if found.config.restartable:
-            async with connect_own(self._settings) as own:
-                await own.kill(found.id, signal)
+        container = await self.get(name)
+        if container.config.restartable:
+            async with connect_own(self._settings) as standalone:
+                await standalone.kill(container.id, signal)
             return
         await self._stub.KillContainer(
-            pb.KillContainerRequest(id=found.id, signal=signal), timeout=CALL_TIMEOUT_SECONDS
+            pb.KillContainerRequest(id=container.id, signal=signal), timeout=CALL_TIMEOUT_SECONDS
         )
 
     async def remove(self, name: str, *, force: bool, with_volumes: bool = False) -> None:
-        found = await self.get(name)
-        if found.config.restartable:
-            async with connect_own(self._settings) as own:
-                await own.remove(found.id, force=force, with_volumes=with_volumes)
+        container = await self.get(name)
+        if container.config.restartable:
+            async with connect_own(self._settings) as standalone:
+                await standalone.remove(container.id, force=force, with_volumes=with_volumes)
             return
-        request = pb.RemoveContainerRequest(id=found.id, force=force)
+        request = pb.RemoveContainerRequest(id=container.id, force=force)
         await self._stub.RemoveContainer(request, timeout=_STOP_TIMEOUT_SECONDS)
 
     async def wait(self, name: str) -> int:
         """Wait for the container to stop and return its exit code. Has no deadline and survives daemon restarts."""
-        found = await self.get(name)
-        if found.config.restartable:
-            async with connect_own(self._settings) as own:
-                return await patiently(lambda: own.wait(found.id))
-        asked = pb.ContainerId(id=found.id)
-        return (await patiently(lambda: self._stub.WaitContainer(asked, timeout=_FOR_EVER_SECONDS))).exit_code
+        container = await self.get(name)
+        if container.config.restartable:
+            async with connect_own(self._settings) as standalone:
+                return await patiently(lambda: standalone.wait(container.id))
+        request = pb.ContainerId(id=container.id)
+        return (await patiently(lambda: self._stub.WaitContainer(request, timeout=_FOREVER_SECONDS))).exit_code
 
     async def pause(self, name: str) -> None:
         await self._stub.PauseContainer(pb.ContainerId(id=await self.find(name)), timeout=CALL_TIMEOUT_SECONDS)
@@ -160,8 +160,8 @@ class ContainersClient:
     async def stats(self, ids: Sequence[str], *, pressure: bool) -> list[pb.ContainerStats]:
         """Return resource usage for `ids`, or for all running containers. `pressure` adds stall times (PSI)."""
         request = pb.GetStatsRequest(ids=ids, pressure=pressure)
-        answer = await self._stub.GetStats(request, timeout=CALL_TIMEOUT_SECONDS)
-        return list(answer.stats)
+        response = await self._stub.GetStats(request, timeout=CALL_TIMEOUT_SECONDS)
+        return list(response.stats)
 
     async def top(self, name: str) -> list[pb.ProcessRow]:
         request = pb.ContainerId(id=await self.find(name))
@@ -186,8 +186,8 @@ class ContainersClient:
             async for record in self._stub.ReadLogs(request):
                 yield LogMessage(**{field.name: value for field, value in record.ListFields()})
 
-        async for told in follow_logs(ask, LogOptions(follow=True, tail=request.tail, since=request.since)):
-            yield pb.LogRecord(**{field.name: value for field, value in told.ListFields()})
+        async for message in follow_logs(ask, LogOptions(follow=True, tail=request.tail, since=request.since)):
+            yield pb.LogRecord(**{field.name: value for field, value in message.ListFields()})
 
     async def events(self, *, since: float, until: float) -> AsyncIterator[pb.ContainerEvent]:
         """Yield the runtime's buffered events from `since` on, then live events (0: no bound)."""
@@ -220,8 +220,8 @@ class ContainersClient:
 
     async def read_files(self, container_id: str, path: str, *, follow: bool) -> AsyncIterator[bytes]:
         """Yield the tar of a file or directory of a container."""
-        async for piece in self._stub.ReadFiles(pb.FileRequest(id=container_id, path=path, follow=follow)):
-            yield piece.data
+        async for chunk in self._stub.ReadFiles(pb.FileRequest(id=container_id, path=path, follow=follow)):
+            yield chunk.data
 
     async def write_files(self, container_id: str, folder: str, archive: IO[bytes]) -> None:
         """Unpack a tar in a directory of a container."""
@@ -237,7 +237,7 @@ class ContainersClient:
         return aiter(self._stub.ExecContainer(inputs))
 
 
-_FOR_EVER_SECONDS = 10.0 * 365 * 86400
+_FOREVER_SECONDS = 10.0 * 365 * 86400
 
 
 @asynccontextmanager
@@ -260,14 +260,14 @@ def _no_such_container(name: str) -> NotFound:
 
 
 def _container(message: pb.Container, own: local_pb2.OwnContainer | None = None) -> StoredContainer:
-    config, seen = message.config, Seen(message) if own is None else Seen(message, own)
+    config, view = message.config, ContainerView(message) if own is None else ContainerView(message, own)
     return StoredContainer(
         message.id,
-        seen.name,
+        view.name,
         config.image,
         tuple(message.command),
         dict(config.labels),
-        seen.state,
+        view.state,
         message.created_at,
         message.started_at,
         message.finished_at,
@@ -276,5 +276,5 @@ def _container(message: pb.Container, own: local_pb2.OwnContainer | None = None)
         message.image_id,
         tuple((mount.source, mount.target) for mount in config.mounts if mount.type != types_pb2.TMPFS),
         is_own=config.restartable,
-        ports=tuple(published_at(seen.own)),
+        ports=tuple(published_at(view.standalone)),
     )

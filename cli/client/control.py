@@ -14,7 +14,7 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.records import ServiceRow, StackChange, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.addresses import with_port
-from pyswarm.proto.backup_facts import BackupFacts
+from pyswarm.proto.backup_facts import BackupMetadata
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, NotAManager, NotFound, Unavailable
 from pyswarm.proto.full_disk import full_disk
@@ -42,11 +42,13 @@ class ControlClient:
     # -- the cluster
 
     async def info(self) -> pb.Info:
-        told: pb.Info = await self._stub.GetInfo(pb.GetInfoRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return told
+        response: pb.Info = await self._stub.GetInfo(pb.GetInfoRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return response
 
     async def cluster(self) -> Cluster:
-        return _whole(await self._stub.GetCluster(pb.GetClusterRequest(), timeout=CALL_TIMEOUT_SECONDS), Cluster)
+        return _decode_for_update(
+            await self._stub.GetCluster(pb.GetClusterRequest(), timeout=CALL_TIMEOUT_SECONDS), Cluster
+        )
 
     async def update_cluster(self, cluster: Cluster, spec: ClusterSpec, *, rotate_unlock_key: bool = False) -> None:
         """Write `spec`, unless the cluster object changed since `cluster` was read (OutOfSequence)."""
@@ -59,20 +61,20 @@ class ControlClient:
 
     async def unlock_key(self) -> str | None:
         """Return the key that unlocks managers, None when the cluster is not autolocked."""
-        told = await self._stub.GetUnlockKey(pb.GetUnlockKeyRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return format_unlock_key(told.key) if told.key else None
+        response = await self._stub.GetUnlockKey(pb.GetUnlockKeyRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return format_unlock_key(response.key) if response.key else None
 
     async def raft_status(self) -> raft_pb2.RaftStatusResponse:
         """Return the Raft status. Any manager answers, even without a quorum."""
-        told: raft_pb2.RaftStatusResponse = await self._raft.GetStatus(
+        response: raft_pb2.RaftStatusResponse = await self._raft.GetStatus(
             raft_pb2.RaftStatusRequest(), timeout=CALL_TIMEOUT_SECONDS
         )
-        return told
+        return response
 
     async def rotate_data_key(self) -> int:
         """Rotate the key that encrypts this manager's files; return how many older keys are retained."""
-        told = await self._raft.RotateDataKey(raft_pb2.RaftRotateDataKeyRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return int(told.older_keys)
+        response = await self._raft.RotateDataKey(raft_pb2.RaftRotateDataKeyRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return int(response.older_keys)
 
     async def rotate_join_token(self, role: Role) -> JoinTokens:
         request = pb.RotateJoinTokenRequest(role=types_pb2.Role.ValueType(role))
@@ -81,17 +83,17 @@ class ControlClient:
     # -- nodes
 
     async def nodes(self) -> list[Node]:
-        answer = await self._stub.ListNodes(pb.ListNodesRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return [from_message(message, Node) for message in answer.nodes]
+        response = await self._stub.ListNodes(pb.ListNodesRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return [from_message(message, Node) for message in response.nodes]
 
     async def node(self, name: str) -> Node:
         """Return the node with this id, hostname or unique id prefix; `self` is the manager that answers."""
         wanted = (await self.info()).node_id if name == "self" else name
         _check_name(wanted, "node")
-        answer = await self._stub.ListNodes(pb.ListNodesRequest(ids=[wanted]), timeout=CALL_TIMEOUT_SECONDS)
-        if not answer.nodes:
+        response = await self._stub.ListNodes(pb.ListNodesRequest(ids=[wanted]), timeout=CALL_TIMEOUT_SECONDS)
+        if not response.nodes:
             raise NotFound(f"no such node: {name}", remedy="Run `pyswarm node ls` to list the nodes.")
-        return _whole(answer.nodes[0], Node)
+        return _decode_for_update(response.nodes[0], Node)
 
     async def update_node(self, node: Node, spec: NodeSpec) -> None:
         request = pb.UpdateNodeRequest(id=node.id, version=node.version, spec=to_message(spec, types_pb2.NodeSpec))
@@ -106,9 +108,9 @@ class ControlClient:
         for name in names:
             _check_name(name, "service")
         request = pb.ListServicesRequest(ids=names, stack=stack)
-        answer = await self._stub.ListServices(request, timeout=CALL_TIMEOUT_SECONDS)
-        counts = {status.service_id: (status.running, status.desired, status.completed) for status in answer.statuses}
-        rows, read = answer.services, (_whole if names else from_message)
+        response = await self._stub.ListServices(request, timeout=CALL_TIMEOUT_SECONDS)
+        counts = {status.service_id: (status.running, status.desired, status.completed) for status in response.statuses}
+        rows, read = response.services, (_decode_for_update if names else from_message)
         return [ServiceRow(read(row, Service), *counts.get(row.id, (0, 0, 0))) for row in rows]
 
     async def service(self, name: str) -> Service:
@@ -141,8 +143,8 @@ class ControlClient:
     async def rebalance(self, names: Sequence[str], *, dry_run: bool) -> list[pb.PlannedMove]:
         """Spread services evenly (all of them if none is named) and return the planned moves."""
         request = pb.RebalanceServicesRequest(ids=names, dry_run=dry_run)
-        answer = await self._stub.RebalanceServices(request, timeout=CALL_TIMEOUT_SECONDS)
-        return list(answer.moves)
+        response = await self._stub.RebalanceServices(request, timeout=CALL_TIMEOUT_SECONDS)
+        return list(response.moves)
 
     async def tasks(
         self,
@@ -153,12 +155,12 @@ class ControlClient:
         stack: str = "",
     ) -> TaskList:
         request = pb.ListTasksRequest(service_ids=service_ids, node_ids=node_ids, ids=ids, stack=stack)
-        answer = await self._stub.ListTasks(request, timeout=CALL_TIMEOUT_SECONDS)
+        response = await self._stub.ListTasks(request, timeout=CALL_TIMEOUT_SECONDS)
         return TaskList(
-            tuple(from_message(message, Task) for message in answer.tasks),
-            {message.id: from_message(message, Revision) for message in answer.revisions},
-            {message.id: from_message(message, Node) for message in answer.nodes},
-            {message.id: from_message(message, Service) for message in answer.services},
+            tuple(from_message(message, Task) for message in response.tasks),
+            {message.id: from_message(message, Revision) for message in response.revisions},
+            {message.id: from_message(message, Node) for message in response.nodes},
+            {message.id: from_message(message, Service) for message in response.services},
         )
 
     # -- secrets and configs
@@ -169,8 +171,8 @@ class ControlClient:
 
     async def secrets(self, names: Sequence[str] = ()) -> list[Secret]:
         """Return the secrets with these ids, names or unique id prefixes, without their data."""
-        answer = await self._stub.ListSecrets(pb.ListSecretsRequest(ids=names), timeout=CALL_TIMEOUT_SECONDS)
-        return [from_message(message, Secret) for message in answer.secrets]
+        response = await self._stub.ListSecrets(pb.ListSecretsRequest(ids=names), timeout=CALL_TIMEOUT_SECONDS)
+        return [from_message(message, Secret) for message in response.secrets]
 
     async def remove_secret(self, name: str) -> None:
         await self._stub.RemoveSecret(pb.RemoveSecretRequest(id=name), timeout=CALL_TIMEOUT_SECONDS)
@@ -181,8 +183,8 @@ class ControlClient:
 
     async def configs(self, names: Sequence[str] = ()) -> list[Config]:
         """Return the configs of these ids, names or unique id prefixes."""
-        answer = await self._stub.ListConfigs(pb.ListConfigsRequest(ids=names), timeout=CALL_TIMEOUT_SECONDS)
-        return [from_message(message, Config) for message in answer.configs]
+        response = await self._stub.ListConfigs(pb.ListConfigsRequest(ids=names), timeout=CALL_TIMEOUT_SECONDS)
+        return [from_message(message, Config) for message in response.configs]
 
     async def remove_config(self, name: str) -> None:
         await self._stub.RemoveConfig(pb.RemoveConfigRequest(id=name), timeout=CALL_TIMEOUT_SECONDS)
@@ -190,8 +192,8 @@ class ControlClient:
     async def rotate_payload(self, kind: str, name: str, data: bytes) -> pb.RotatePayloadResponse:
         """Create a new version of a secret or config and switch the services to it."""
         request = pb.RotatePayloadRequest(kind=kind, name=name, data=data)
-        told: pb.RotatePayloadResponse = await self._stub.RotatePayload(request, timeout=CALL_TIMEOUT_SECONDS)
-        return told
+        response: pb.RotatePayloadResponse = await self._stub.RotatePayload(request, timeout=CALL_TIMEOUT_SECONDS)
+        return response
 
     async def prune_payloads(self, kind: str, *, everything: bool) -> list[str]:
         request = pb.PrunePayloadsRequest(kind=kind, everything=everything)
@@ -213,8 +215,8 @@ class ControlClient:
         """Return the changes and the managers' warnings."""
         request = _apply_request(name, services, secrets, configs, networks, prune)
         request.leaves_networks = leaves_networks
-        answer = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        return [StackChange(c.id, c.name, c.action, c.kind) for c in answer.changes], tuple(answer.warnings)
+        response = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
+        return [StackChange(c.id, c.name, c.action, c.kind) for c in response.changes], tuple(response.warnings)
 
     async def plan_stack(
         self,
@@ -230,31 +232,33 @@ class ControlClient:
         """Return what `apply_stack` would do."""
         request = _apply_request(name, services, secrets, configs, networks, prune)
         request.leaves_networks = leaves_networks
-        told: pb.StackPlan = await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        return told
+        response: pb.StackPlan = await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
+        return response
 
     async def rollback_stack(self, name: str) -> list[StackChange]:
-        answer = await self._stub.RollbackStack(pb.RollbackStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
-        return [StackChange(change.id, change.name, change.action, change.kind) for change in answer.changes]
+        response = await self._stub.RollbackStack(pb.RollbackStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
+        return [StackChange(change.id, change.name, change.action, change.kind) for change in response.changes]
 
     async def remove_stack(self, name: str) -> list[StackChange]:
-        answer = await self._stub.RemoveStack(pb.RemoveStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
-        return [StackChange(change.id, change.name, change.action, change.kind) for change in answer.changes]
+        response = await self._stub.RemoveStack(pb.RemoveStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
+        return [StackChange(change.id, change.name, change.action, change.kind) for change in response.changes]
 
     async def explain(self, name: str) -> pb.Explanation:
         """Explain the current state of the task, service or node with this name."""
         _check_name(name, "task, service or node")
-        told: pb.Explanation = await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
-        return told
+        response: pb.Explanation = await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
+        return response
 
     # -- streams: these last as long as the caller reads them
 
-    async def backup(self) -> AsyncIterator[BackupFacts | bytes]:
+    async def backup(self) -> AsyncIterator[BackupMetadata | bytes]:
         """Yield the backup's metadata, then its chunks."""
         async for message in self._stub.Backup(pb.BackupRequest()):
             if message.HasField("facts"):
-                told = message.facts
-                yield BackupFacts(told.cluster_id, told.version, told.created_at, told.server_version)
+                metadata = message.facts
+                yield BackupMetadata(
+                    metadata.cluster_id, metadata.version, metadata.created_at, metadata.server_version
+                )
             else:
                 yield message.piece
 
@@ -288,7 +292,7 @@ class ControlClient:
         return aiter(self._logs.SubscribeLogs(request))
 
 
-def _whole(message: Any, record: type[R]) -> R:
+def _decode_for_update(message: Any, record: type[R]) -> R:
     """Decode an object that may be edited. Its spec is written back as decoded, so it must have no unknown fields."""
     check_understood(message.spec)
     return from_message(message, record)
@@ -318,8 +322,8 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
     if settings.host:
         from pyswarm.cli.client.abroad import administrator_certificates
 
-        shown = await administrator_certificates(settings)
-        channel = open_channel(with_port(settings.host), channel_credentials(shown))
+        certificates = await administrator_certificates(settings)
+        channel = open_channel(with_port(settings.host), channel_credentials(certificates))
     else:
         await _check_local_manager(settings)
         channel = open_unix_channel(str(settings.paths.manager_socket))

@@ -10,7 +10,7 @@ from pyswarm.cli.client.here import must_be_here
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
-from pyswarm.proto.interpreter import must_be_fit_for_a_node
+from pyswarm.proto.interpreter import check_interpreter
 
 START_TIMEOUT_SECONDS = 60.0
 UNIT_TIMEOUT_SECONDS = 450.0
@@ -26,15 +26,15 @@ _UNIT_FOLDERS = (Path("/etc/systemd/system"), Path("/lib/systemd/system"), Path(
 async def ensure_running(settings: Settings) -> None:
     """Return once pyswarmd answers; start it if it does not. Raises Unavailable after a deadline."""
     must_be_here(settings)
-    if await _answers(settings):
+    if await _is_responding(settings):
         return
     if settings.paths.root == Path("/") and _has_unit():
         await _start_unit()
-        await _until_it_answers(settings, None, see=f"`journalctl -u {UNIT}`")
+        await _wait_until_responding(settings, None, see=f"`journalctl -u {UNIT}`")
         return
-    must_be_fit_for_a_node()
+    check_interpreter()
     started = _start_in_background(settings)
-    await _until_it_answers(settings, started, see=str(settings.paths.logs / "pyswarmd.log"))
+    await _wait_until_responding(settings, started, see=str(settings.paths.logs / "pyswarmd.log"))
 
 
 def _has_unit() -> bool:
@@ -47,7 +47,7 @@ async def _start_unit() -> None:
     )
     try:
         async with asyncio.timeout(UNIT_TIMEOUT_SECONDS):
-            _, said = await process.communicate()
+            _, stderr = await process.communicate()
     except TimeoutError as error:
         process.kill()
         await process.wait()
@@ -57,7 +57,7 @@ async def _start_unit() -> None:
         ) from error
     if process.returncode != 0:
         raise FailedPrecondition(
-            f"systemctl start {UNIT} failed: {said.decode(errors='replace').strip()}",
+            f"systemctl start {UNIT} failed: {stderr.decode(errors='replace').strip()}",
             remedy=f"See `journalctl -u {UNIT}`.",
         )
 
@@ -76,11 +76,11 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
         )
 
 
-async def _until_it_answers(settings: Settings, started: "subprocess.Popen[bytes] | None", *, see: str) -> None:
+async def _wait_until_responding(settings: Settings, started: "subprocess.Popen[bytes] | None", *, see: str) -> None:
     try:
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
-            while not await _answers(settings):
+            while not await _is_responding(settings):
                 if started is not None and started.poll() is not None:
                     raise Unavailable(
                         f"pyswarmd stopped at once with exit status {started.returncode}", remedy=f"See {see}."
@@ -92,7 +92,7 @@ async def _until_it_answers(settings: Settings, started: "subprocess.Popen[bytes
         ) from error
 
 
-async def _answers(settings: Settings) -> bool:
+async def _is_responding(settings: Settings) -> bool:
     with contextlib.suppress(Unavailable):
         await ask(settings, "status", timeout_seconds=5.0)
         return True

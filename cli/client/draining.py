@@ -30,7 +30,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
         return "this machine runs a copy of another node's disk, and the tasks are that node's"
     pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
     now = asyncio.get_running_loop().time
-    heard_at, left, trouble = now(), 0, "no manager answers"
+    last_response_at, left, problem = now(), 0, "no manager answers"
     ends_at = None if seconds is None else now() + seconds
 
     async def ask(channel: grpc.aio.Channel) -> pb.DrainResponse:
@@ -42,27 +42,27 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
 
     try:
         async with asyncio.timeout_at(ends_at):
-            while now() - heard_at < UNHEARD_SECONDS:
+            while now() - last_response_at < UNHEARD_SECONDS:
                 try:
                     answer = await pool.call(ask)
                 except (Unavailable, NotLeader) as error:
-                    trouble = error.message
+                    problem = error.message
                 else:
                     if not answer.tasks:
                         return ""
                     if answer.tasks != left:
                         say(f"tasks left on this node: {answer.tasks}")
-                    heard_at, left = now(), answer.tasks
-                    trouble = f"timed out; tasks left: {left}"
+                    last_response_at, left = now(), answer.tasks
+                    problem = f"timed out; tasks left: {left}"
                     if answer.seconds_left <= 0:
                         break
                 await asyncio.sleep(LOOK_SECONDS)
     except TimeoutError:
-        return trouble
+        return problem
     except SwarmError as error:
         return (
             "the managers are too old to drain a node at its own request" if is_unknown_call(error) else error.message
         )
     finally:
         await pool.close()
-    return trouble
+    return problem

@@ -30,23 +30,23 @@ async def follow_events(
 
     Messages for which `is_event` is false are notices; they are not deduplicated.
     """
-    patience, last, told = Patience(may_be_silent=True), 0.0, set[bytes]()
-    begins = since
+    retry, last, delivered = Patience(may_be_silent=True), 0.0, set[bytes]()
+    start = since
     while True:
         try:
-            async for event in ask(begins):
-                patience.answered()
+            async for event in ask(start):
+                retry.answered()
                 if not is_event(event):
                     yield event
                     continue
-                text = event.SerializeToString(deterministic=True)
-                if event.at == last and text in told:
+                serialized = event.SerializeToString(deterministic=True)
+                if event.at == last and serialized in delivered:
                     continue
                 if event.at != last:
-                    last, told = event.at, set()
-                told.add(text)
+                    last, delivered = event.at, set()
+                delivered.add(serialized)
                 yield event
             return
         except Unavailable as failure:
-            await patience.after(failure)
-        begins = last or since or now
+            await retry.after(failure)
+        start = last or since or now

@@ -58,13 +58,15 @@ async def join_any(
     ends_at, rounds = now() + wait_seconds, 0
     reasons: dict[str, Unavailable] = {}
     while True:
-        there = await _listening(remotes) if len(remotes) > 1 or rounds else remotes
+        reachable = await _listening(remotes) if len(remotes) > 1 or rounds else remotes
         # If none is reachable, try one anyway: pyswarmd words the error, and checks whether this node has already
         # joined.
-        for remote in there or ([] if rounds else remotes[:1]):
+        for remote in reachable or ([] if rounds else remotes[:1]):
             try:
-                answer = await ask(settings, "join", timeout_seconds=SILENCE_SECONDS, say=say, remote=remote, **options)
-                return str(answer["role"])
+                response = await ask(
+                    settings, "join", timeout_seconds=SILENCE_SECONDS, say=say, remote=remote, **options
+                )
+                return str(response["role"])
             except Unavailable as error:
                 if len(remotes) == 1 and not wait_seconds:
                     raise
@@ -72,14 +74,14 @@ async def join_any(
                     say(error.message)
                 reasons[remote] = error
         if now() >= ends_at:
-            raise _in_vain(remotes, reasons, wait_seconds)
+            raise _join_failed(remotes, reasons, wait_seconds)
         if not rounds:
             say(f"waiting for a manager, for {ends_at - now():.0f} s at most")
         await asyncio.sleep(min(PAUSES.delay_seconds(rounds, random.random()), ends_at - now()))
         rounds += 1
 
 
-def _in_vain(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_seconds: float) -> Unavailable:
+def _join_failed(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_seconds: float) -> Unavailable:
     within = f" within {wait_seconds:g} s" if wait_seconds else ""
     lines = [f"  {each}: {reasons[each].message if each in reasons else 'takes no connection'}" for each in remotes]
     return Unavailable(
@@ -90,8 +92,8 @@ def _in_vain(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_se
 
 async def _listening(remotes: Sequence[str]) -> list[str]:
     """Return the managers that accept a connection. A join attempt costs a process, and ten seconds if it times out."""
-    found = await asyncio.gather(*map(_listens, remotes))
-    return [remote for remote, listens in zip(remotes, found, strict=True) if listens]
+    results = await asyncio.gather(*map(_listens, remotes))
+    return [remote for remote, listens in zip(remotes, results, strict=True) if listens]
 
 
 async def _listens(remote: str) -> bool:

@@ -33,13 +33,15 @@ class LocalNetworksClient:
     async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:
         """Return the new network and the worker's warnings."""
         request = networks_pb2.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
-        answer = await self._stub.CreateLocalNetwork(request, timeout=CALL_TIMEOUT_SECONDS)
-        return from_message(answer.network, Network), tuple(answer.warnings)
+        response = await self._stub.CreateLocalNetwork(request, timeout=CALL_TIMEOUT_SECONDS)
+        return from_message(response.network, Network), tuple(response.warnings)
 
     async def networks(self, names: Sequence[str] = ()) -> NetworkList:
         request = pb.ListLocalNetworksRequest(networks=names)
-        answer = await self._stub.ListLocalNetworks(request, timeout=CALL_TIMEOUT_SECONDS)
-        return NetworkList(tuple(from_message(each, Network) for each in answer.networks), frozenset(answer.used_ids))
+        response = await self._stub.ListLocalNetworks(request, timeout=CALL_TIMEOUT_SECONDS)
+        return NetworkList(
+            tuple(from_message(each, Network) for each in response.networks), frozenset(response.used_ids)
+        )
 
     async def remove(self, id: str) -> None:
         await self._stub.RemoveLocalNetwork(networks_pb2.RemoveNetworkRequest(id=id), timeout=CALL_TIMEOUT_SECONDS)

@@ -5,7 +5,7 @@ from typing import cast
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.codec.powers import powers_of
+from pyswarm.proto.codec.powers import privileges_of
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
@@ -22,12 +22,12 @@ async def unmet_needs(
 
     An older manager does not have this method. Any other failure also affects the caller's next call, which reports it.
     """
-    asked = [spec for spec in specs if _may_need(spec)]
-    if not asked:
+    relevant = [spec for spec in specs if _may_need(spec)]
+    if not relevant:
         return ()
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListUnmetNeedsRequest(
-        services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked], only_volumes=only_volumes
+        services=[to_message(spec, types_pb2.ServiceSpec) for spec in relevant], only_volumes=only_volumes
     )
     try:
         return (await stub.ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
@@ -41,10 +41,10 @@ async def passed_over(
     """Return the keys that will be ignored, by service, and the warnings about them. Raises SwarmError."""
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
-    found = (await stub.ListPassedOver(request, timeout=_FITTING_SECONDS)).services
-    return {each.service: tuple(each.keys) for each in found}, [each.warning for each in found]
+    services = (await stub.ListPassedOver(request, timeout=_FITTING_SECONDS)).services
+    return {each.service: tuple(each.keys) for each in services}, [each.warning for each in services]
 
 
 def _may_need(spec: ServiceSpec) -> bool:
     template = spec.task_template
-    return bool(template.container_spec.mounts or template.log_driver.name or powers_of(template.container_spec))
+    return bool(template.container_spec.mounts or template.log_driver.name or privileges_of(template.container_spec))

@@ -37,31 +37,33 @@ class NetworksClient:
 
     async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:
         """Return the new network and the managers' warnings."""
-        answer = await self._ask("CreateNetwork", pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec)))
-        return from_message(answer.network, Network), tuple(answer.warnings)
+        response = await self._call(
+            "CreateNetwork", pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
+        )
+        return from_message(response.network, Network), tuple(response.warnings)
 
     async def networks(self, names: Sequence[str] = (), *, with_views: bool = False) -> NetworkList:
         """Return the stored networks of these ids, names or unique id prefixes; all, if none is named."""
         try:
-            answer = await self._ask("ListNetworks", pb.ListNetworksRequest(ids=names, with_views=with_views))
+            response = await self._call("ListNetworks", pb.ListNetworksRequest(ids=names, with_views=with_views))
         except PermissionDenied as error:
             if not error.message.endswith(_NO_SUCH_METHOD):
                 raise
             return NetworkList(awaits_upgrade=True)
         return NetworkList(
-            tuple(from_message(message, Network) for message in answer.networks),
-            frozenset(answer.used_ids),
-            tuple(from_message(message, NetworkNews) for message in answer.views),
-            answer.awaits_upgrade,
+            tuple(from_message(message, Network) for message in response.networks),
+            frozenset(response.used_ids),
+            tuple(from_message(message, NetworkNews) for message in response.views),
+            response.awaits_upgrade,
         )
 
     async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkNews]:
         """Return the network with this id, name or unique id prefix, and with `with_view` what is attached to it."""
         _check_name(name)
-        found = await self.networks([name], with_views=with_view)
-        if not found.networks:
+        result = await self.networks([name], with_views=with_view)
+        if not result.networks:
             raise no_such_network(name)
-        return found.networks[0], found.views[0] if found.views else NetworkNews()
+        return result.networks[0], result.views[0] if result.views else NetworkNews()
 
     async def by_id(self, ids: Collection[str]) -> Mapping[str, Network]:
         """Return those of these networks that still exist. Makes no call if `ids` is empty."""
@@ -74,28 +76,28 @@ class NetworksClient:
 
     async def remove(self, name: str) -> None:
         _check_name(name)
-        await self._ask("RemoveNetwork", pb.RemoveNetworkRequest(id=name))
+        await self._call("RemoveNetwork", pb.RemoveNetworkRequest(id=name))
 
     async def prune(self, ids: Sequence[str]) -> Sequence[str]:
         """Remove those of these networks that nothing uses; return their names."""
-        return tuple((await self._ask("PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names) if ids else ()
+        return tuple((await self._call("PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names) if ids else ()
 
     async def connect(self, network_id: str, container_id: str, *, aliases: Sequence[str], address: str) -> Attachment:
         request = pb.ConnectContainerRequest(
             network=network_id, container_id=container_id, aliases=aliases, address=address
         )
-        return from_message(await self._ask("ConnectContainer", request), Attachment)
+        return from_message(await self._call("ConnectContainer", request), Attachment)
 
     async def disconnect(self, network_id: str, container_id: str) -> None:
-        await self._ask(
+        await self._call(
             "DisconnectContainer", pb.DisconnectContainerRequest(network=network_id, container_id=container_id)
         )
 
-    async def _ask(self, method: str, request: object) -> Any:
+    async def _call(self, method: str, request: object) -> Any:
         def ask(channel: Any) -> Awaitable[Any]:
             call = getattr(networks_pb2_grpc.NetworksStub(channel), method)
-            answer: Awaitable[Any] = call(request, timeout=CALL_TIMEOUT_SECONDS)
-            return answer
+            response: Awaitable[Any] = call(request, timeout=CALL_TIMEOUT_SECONDS)
+            return response
 
         return await self._over_channel(ask)
 
@@ -123,7 +125,7 @@ async def connect_networks(settings: Settings, *, from_any_node: bool = False) -
 @asynccontextmanager
 async def connect_worker_pool(settings: Settings) -> AsyncIterator[ManagerPool | None]:
     """Yield a worker's connections to its managers, made with the node's certificate; None on any other node."""
-    addresses = _managers_of_a_worker(settings)
+    addresses = _worker_manager_addresses(settings)
     if not addresses:
         yield None
         return
@@ -138,7 +140,7 @@ async def connect_worker_pool(settings: Settings) -> AsyncIterator[ManagerPool |
         await pool.close()
 
 
-def _managers_of_a_worker(settings: Settings) -> list[str]:
+def _worker_manager_addresses(settings: Settings) -> list[str]:
     if settings.host or is_served(settings.paths.manager_socket):
         return []
     record = read_node_record(settings.paths.node_file)

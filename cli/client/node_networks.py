@@ -16,7 +16,7 @@ from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import own_address
 from pyswarm.proto.codec.docker.container_state import name_of
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import OutcomeUnknown
 from pyswarm.proto.model.networks import BRIDGE, HOST, NONE
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import runtime_pb2_grpc
 
 LINK_SECONDS = 15.0
 """How long a node may take to learn of a container's new interface from the managers and create it."""
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 
 
 class LiveContainer(Struct, frozen=True):
@@ -43,7 +43,7 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
         return ()
     async with runtime_channel(settings) as channel:
         stub = cast("runtime_pb2_grpc.RuntimeAsyncStub", runtime_pb2_grpc.RuntimeStub(channel))
-        answer = await stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        response = await stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
     return [
         LiveContainer(
             each.id,
@@ -52,7 +52,7 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
             own_address(each.config),
             _built_in_of(each.config),
         )
-        for each in answer.containers
+        for each in response.containers
         if each.state != pb.STOPPED and (each.pid or not each.config.restartable)
     ]
 
@@ -60,7 +60,7 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
 def _built_in_of(config: pb.ContainerConfig) -> str:
     if config.network_namespace == HOST:
         return HOST
-    if OWN_RESOLVER in config.dns_servers:
+    if EMBEDDED_DNS_ADDRESS in config.dns_servers:
         return ""
     return BRIDGE if own_address(config) else NONE
 
@@ -71,8 +71,8 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
         async with asyncio.timeout(LINK_SECONDS):
             # Poll: the kernel announces new addresses only inside the container's namespace, which the CLI does not
             # enter.
-            while (own := addresses_of(container.pid)) is not None and (address in own) != is_there:  # noqa: ASYNC110
-                await asyncio.sleep(_LOOK_SECONDS)
+            while (addresses := addresses_of(container.pid)) is not None and (address in addresses) != is_there:  # noqa: ASYNC110
+                await asyncio.sleep(_POLL_SECONDS)
     except TimeoutError as error:
         state = "does not have" if is_there else "still has"
         raise OutcomeUnknown(

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from types import FrameType
 from typing import Any, TypeVar
 
-from pyswarm.cli.standard_streams import abandon_output
+from pyswarm.cli.standard_streams import discard_output
 from pyswarm.proto.timeouts import repair_timeouts
 
 T = TypeVar("T")
@@ -15,7 +15,7 @@ T = TypeVar("T")
 TIDYING_SECONDS = 3.0
 """How long a command may take to clean up after a signal."""
 
-_ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def run(command: Coroutine[Any, Any, T]) -> T:
@@ -36,16 +36,16 @@ def run(command: Coroutine[Any, Any, T]) -> T:
 async def _interruptible(command: Coroutine[Any, Any, T]) -> T:
     task = asyncio.current_task()
     assert task is not None
-    with _Ending(asyncio.get_running_loop(), task) as ending:
+    with _SignalHandler(asyncio.get_running_loop(), task) as handler:
         try:
             return await command
         except asyncio.CancelledError:
-            if not ending.number:
+            if not handler.number:
                 raise
-            raise _ended_by(ending.number) from None
+            raise _exception_for(handler.number) from None
 
 
-class _Ending:
+class _SignalHandler:
     """Cancels the command on the first termination signal; a second one has its default effect.
 
     `asyncio.run` also does this for SIGINT, but its handler does not wake a loop that has just started to wait, so
@@ -55,14 +55,14 @@ class _Ending:
     def __init__(self, loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
         self._loop, self._task = loop, task
         # Signals that were ignored at startup (by `nohup`, or in a script's background job) stay ignored.
-        self._numbers = [number for number in _ENDING if signal.getsignal(number) is not signal.SIG_IGN]
+        self._numbers = [number for number in _TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
         self._deadlines: list[threading.Timer] = []
         self.number = 0
 
-    def __enter__(self) -> "_Ending":
+    def __enter__(self) -> "_SignalHandler":
         for number in self._numbers:
             self._loop.add_signal_handler(number, self._cancel, number)
-            signal.signal(number, self._set_a_deadline)
+            signal.signal(number, self._set_deadline)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -76,10 +76,10 @@ class _Ending:
         self._release()
         self._task.cancel()
 
-    def _set_a_deadline(self, number: int, _: FrameType | None) -> None:
+    def _set_deadline(self, number: int, _: FrameType | None) -> None:
         """Runs immediately: the loop may be blocked on output that is not being read, as in `… | less`."""
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-        deadline = threading.Timer(TIDYING_SECONDS, _end_by_force, (number,))
+        deadline = threading.Timer(TIDYING_SECONDS, _force_exit, (number,))
         deadline.daemon = True
         self._deadlines.append(deadline)
         deadline.start()
@@ -89,13 +89,13 @@ class _Ending:
             self._loop.remove_signal_handler(number)
 
 
-def _end_by_force(number: int) -> None:
+def _force_exit(number: int) -> None:
     """Send the signal again, now without a handler, to the blocked main thread."""
-    abandon_output()
+    discard_output()
     signal.pthread_kill(threading.main_thread().ident or 0, number)
 
 
-def _ended_by(number: int) -> BaseException:
+def _exception_for(number: int) -> BaseException:
     return KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number)
 
 

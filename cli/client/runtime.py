@@ -31,8 +31,8 @@ class RuntimeClient:
         return (await self._stub.GetVersion(pb.GetVersionRequest(), timeout=CALL_TIMEOUT_SECONDS)).lacks
 
     async def images(self) -> list[StoredImage]:
-        answer = await self._stub.ListImages(pb.ListImagesRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return [_image(message) for message in answer.images]
+        response = await self._stub.ListImages(pb.ListImagesRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        return [_image(message) for message in response.images]
 
     async def image_details(self) -> list[pb.Image]:
         """Return the images with their labels and layers, as filters need them."""
@@ -45,24 +45,24 @@ class RuntimeClient:
         for image in images:
             # The list shows an image that a task pulled as TAG@DIGEST under its tag.
             image.references[:] = dict.fromkeys(_listed_name(name) for name in image.references)
-        return [_image(image) for image in image_list.chosen(images, filters, now)]
+        return [_image(image) for image in image_list.filter_images(images, filters, now)]
 
     async def image_config(self, image_id: str) -> dict[str, Any]:
         """Return the config that an image was pushed with."""
         request = pb.GetImageConfigRequest(reference=image_id)
-        answer = await self._stub.GetImageConfig(request, timeout=CALL_TIMEOUT_SECONDS)
-        return cast("dict[str, Any]", json.loads(answer.json))
+        response = await self._stub.GetImageConfig(request, timeout=CALL_TIMEOUT_SECONDS)
+        return cast("dict[str, Any]", json.loads(response.json))
 
     async def history(self, reference: str) -> tuple[dict[str, Any], list[int]]:
         """Return an image's config and the unpacked size of each layer."""
         request = pb.GetImageConfigRequest(reference=reference, with_layer_sizes=True)
-        answer = await self._stub.GetImageConfig(request, timeout=CALL_TIMEOUT_SECONDS)
-        return json.loads(answer.json), list(answer.layer_sizes)
+        response = await self._stub.GetImageConfig(request, timeout=CALL_TIMEOUT_SECONDS)
+        return json.loads(response.json), list(response.layer_sizes)
 
     async def save(self, references: Sequence[str]) -> AsyncIterator[bytes]:
         """Yield an archive of images. There is no deadline: the reader sets the pace."""
-        async for piece in self._stub.SaveImages(pb.SaveImagesRequest(references=references)):
-            yield piece.data
+        async for chunk in self._stub.SaveImages(pb.SaveImagesRequest(references=references)):
+            yield chunk.data
 
     def pull(self, reference: str, *, platform: str = "") -> AsyncIterator[pb.PullProgress]:
         """Yield progress until the image is pulled. There is no deadline."""
@@ -76,8 +76,8 @@ class RuntimeClient:
 
     async def digest_of(self, reference: str, *, timeout_seconds: float) -> str:
         """Resolve a reference to its current digest in the registry."""
-        answer = await self._stub.ResolveImage(pb.ResolveImageRequest(reference=reference), timeout=timeout_seconds)
-        return answer.digest
+        response = await self._stub.ResolveImage(pb.ResolveImageRequest(reference=reference), timeout=timeout_seconds)
+        return response.digest
 
     async def remote_tags(self, reference: str) -> Sequence[str]:
         """Return a repository's tags in its registry."""
@@ -94,8 +94,8 @@ class RuntimeClient:
             while data := archive.read(CHUNK_BYTES):
                 yield pb.LoadImageChunk(data=data)
 
-        answer = await self._stub.LoadImage(chunks())
-        return [_image(message) for message in answer.images], dict(answer.lone_tags)
+        response = await self._stub.LoadImage(chunks())
+        return [_image(message) for message in response.images], dict(response.lone_tags)
 
     async def tag(self, source: str, target: str) -> None:
         await self._stub.TagImage(pb.TagImageRequest(source=source, target=target), timeout=CALL_TIMEOUT_SECONDS)
@@ -107,11 +107,14 @@ class RuntimeClient:
     async def remove(self, reference: str, *, force: bool) -> tuple[list[str], list[str]]:
         """Remove a name, and the image with its last one; return (names untagged, digests deleted)."""
         request = pb.RemoveImageRequest(reference=reference, force=force)
-        answer = await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
-        return list(answer.untagged), list(answer.deleted)
+        response = await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
+        return list(response.untagged), list(response.deleted)
 
     async def volumes(self, filters: Filters | None = None) -> list[StoredVolume]:
-        return [_volume(message) for message in volume_json.chosen(await self.volume_details(), filters or Filters())]
+        return [
+            _volume(message)
+            for message in volume_json.filter_volumes(await self.volume_details(), filters or Filters())
+        ]
 
     async def volume_details(self) -> list[pb.Volume]:
         return list((await self._stub.ListVolumes(pb.ListVolumesRequest(), timeout=CALL_TIMEOUT_SECONDS)).volumes)

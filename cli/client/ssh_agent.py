@@ -48,27 +48,27 @@ async def converse(
     agent: Agent, heard: Callable[[], Awaitable[bytes]], say: Callable[[bytes], Awaitable[None]]
 ) -> None:
     """Serve one connection until `heard` returns no data or either end closes. Raises OSError."""
-    waiting = b""
-    async with _opened(agent) as ask:
+    buffer = b""
+    async with _open_agent(agent) as ask:
         while data := await heard():
-            waiting += data
-            while len(waiting) >= 4:
-                size = int.from_bytes(waiting[:4])
+            buffer += data
+            while len(buffer) >= 4:
+                size = int.from_bytes(buffer[:4])
                 if size > _MESSAGE_BYTES_MAX:
                     return
-                if len(waiting) < 4 + size:
+                if len(buffer) < 4 + size:
                     break
-                message, waiting = _cut(waiting)
-                answer = await ask(message) if message[:1] in (_LIST, _SIGN) else _FAILURE
-                if not answer:
+                message, buffer = _split_string(buffer)
+                reply = await ask(message) if message[:1] in (_LIST, _SIGN) else _FAILURE
+                if not reply:
                     return
-                await say(_string(answer))
+                await say(_string(reply))
 
 
 @asynccontextmanager
-async def _opened(agent: Agent) -> AsyncIterator[Ask]:
+async def _open_agent(agent: Agent) -> AsyncIterator[Ask]:
     async def of_keys(message: bytes) -> bytes:
-        return _answer(agent, message)
+        return _reply_from_keys(agent, message)
 
     async def of_the_agent(message: bytes) -> bytes:
         writer.write(_string(message))
@@ -87,19 +87,19 @@ async def _opened(agent: Agent) -> AsyncIterator[Ask]:
         writer.close()
 
 
-def _answer(keys: Sequence[Any], message: bytes) -> bytes:
+def _reply_from_keys(keys: Sequence[Any], message: bytes) -> bytes:
     known = {_public(key): key for key in keys}
     if message[:1] == _LIST:
         return _LISTED + len(known).to_bytes(4) + b"".join(_string(public) + _string(b"") for public in known)
-    public, rest = _cut(message[1:])
-    data, flags = _cut(rest)
+    public, rest = _split_string(message[1:])
+    data, flags = _split_string(rest)
     if public not in known:
         return _FAILURE
-    kind, signature = _signed(known[public], _cut(public)[0], data, int.from_bytes(flags[:4]))
+    kind, signature = _sign(known[public], _split_string(public)[0], data, int.from_bytes(flags[:4]))
     return _SIGNED + _string(_string(kind) + _string(signature)) if signature else _FAILURE
 
 
-def _signed(key: Any, kind: bytes, data: bytes, flags: int) -> tuple[bytes, bytes]:
+def _sign(key: Any, kind: bytes, data: bytes, flags: int) -> tuple[bytes, bytes]:
     """Return the signature's algorithm name and its bytes. The bytes are empty for RSA with SHA-1, which is refused."""
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding, utils
@@ -127,7 +127,7 @@ def _string(data: bytes) -> bytes:
     return len(data).to_bytes(4) + data
 
 
-def _cut(data: bytes) -> tuple[bytes, bytes]:
+def _split_string(data: bytes) -> tuple[bytes, bytes]:
     """Return the first string and the rest."""
     end = 4 + int.from_bytes(data[:4])
     return data[4:end], data[end:]

@@ -44,7 +44,7 @@ async def ask(
     """
     must_be_here(settings)
 
-    def heard(text: str) -> None:
+    def on_progress(text: str) -> None:
         limit.reschedule(asyncio.get_running_loop().time() + timeout_seconds)
         say(text)
 
@@ -56,7 +56,7 @@ async def ask(
             try:
                 writer.write(json.dumps({"op": op, **arguments}).encode() + b"\n")
                 await writer.drain()
-                return await _answer(reader, heard)
+                return await _read_reply(reader, on_progress)
             finally:
                 writer.close()
                 with contextlib.suppress(OSError):
@@ -75,17 +75,17 @@ async def ask(
         raise not_running(settings) from error
 
 
-async def _answer(reader: asyncio.StreamReader, say: Callable[[str], None]) -> dict[str, Any]:
+async def _read_reply(reader: asyncio.StreamReader, on_progress: Callable[[str], None]) -> dict[str, Any]:
     while line := await reader.readline():
         try:
             message = json.loads(line)
         except ValueError as error:
             raise Internal(f"pyswarmd answered {line[:80]!r}, which is not JSON") from error
         if "progress" in message:
-            say(str(message["progress"]))
+            on_progress(str(message["progress"]))
         elif message.get("ok"):
-            answer: dict[str, Any] = message
-            return answer
+            reply: dict[str, Any] = message
+            return reply
         else:
             cls = _ERRORS.get(message.get("code", ""), Internal)
             raise cls(str(message.get("message", "pyswarmd refused")), remedy=message.get("remedy"))

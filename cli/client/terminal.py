@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 
 _READ_BYTES = 64 * 1024
-_MOST_SIGNALS = 64
+_SIGNALS_MAX = 64
 
 
 @contextmanager
@@ -51,7 +51,7 @@ async def resizes() -> AsyncIterator[tuple[int, int]]:
 
 async def caught_signals(numbers: Sequence[int]) -> AsyncIterator[int]:
     """Catch these signals and yield them, instead of taking their default action."""
-    caught: asyncio.Queue[int] = asyncio.Queue(_MOST_SIGNALS)
+    caught: asyncio.Queue[int] = asyncio.Queue(_SIGNALS_MAX)
     loop = asyncio.get_running_loop()
 
     def note(number: int) -> None:

@@ -21,7 +21,7 @@ from pyswarm.cli.view.disk_usage import (
     kind_rows,
     volume_usage_rows,
 )
-from pyswarm.cli.view.leaving import LEAVING_COLUMNS, Leaving, leaving_note, leaving_rows
+from pyswarm.cli.view.leaving import GC_COLUMNS, GcPlan, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.proto.clock import SYSTEM_CLOCK
 
@@ -31,11 +31,11 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 @format_option
 @pass_settings
 def disk_usage(settings: Settings, verbose: bool, format_: str) -> None:
-    (usage, leaving), cache = run(_usage(settings)), run(cache_records(settings))
+    (usage, gc_plan), cache = run(_usage(settings)), run(cache_records(settings))
     if not verbose:
         echo_list([*kind_rows(usage), cache_row(cache)], KIND_COLUMNS, format_=format_, quiet=False)
-        if leaving is not None and not format_:
-            click.echo(f"\n{leaving_note(leaving)}", err=True)
+        if gc_plan is not None and not format_:
+            click.echo(f"\n{gc_note(gc_plan)}", err=True)
         return
     now = SYSTEM_CLOCK.now()
     containers = container_rows(usage.containers, now=now, sizes=usage.container_bytes)
@@ -45,30 +45,32 @@ def disk_usage(settings: Settings, verbose: bool, format_: str) -> None:
         ("Volumes", "Local Volumes", volume_usage_rows(usage), VOLUME_COLUMNS),
         ("BuildCache", "Build cache", cache_rows(cache, now=now), CACHE_COLUMNS),
     ]
-    if leaving is not None:
-        parts.append(("Leaving", "Old images", leaving_rows(leaving, usage.images, now=now), LEAVING_COLUMNS))
+    if gc_plan is not None:
+        parts.append(("Leaving", "Old images", gc_rows(gc_plan, usage.images, now=now), GC_COLUMNS))
     if format_:
         echo_objects([{key: rows for key, _, rows, _ in parts}], "{{json .}}" if format_ == "json" else format_)
         return
     click.echo("\n\n".join(f"{name} space usage:\n\n{render_list(rows, columns)}" for _, name, rows, columns in parts))
-    if leaving is not None:
-        click.echo(f"\n{leaving_note(leaving)}", err=True)
+    if gc_plan is not None:
+        click.echo(f"\n{gc_note(gc_plan)}", err=True)
 
 
-async def _usage(settings: Settings) -> tuple[Usage, Leaving | None]:
+async def _usage(settings: Settings) -> tuple[Usage, GcPlan | None]:
     async with connect_runtime(settings) as runtime, connect_containers(settings) as containers:
-        found = await runtime.disk_usage()
+        response = await runtime.disk_usage()
         usage = Usage(
             await runtime.images(),
             await containers.containers(),
             await runtime.volumes(),
-            {image.id: list(image.layers) for image in found.images},
-            dict(found.layers),
-            dict(found.containers),
-            dict(found.volumes),
+            {image.id: list(image.layers) for image in response.images},
+            dict(response.layers),
+            dict(response.containers),
+            dict(response.volumes),
         )
-    if not found.HasField("leaving"):
+    if not response.HasField("leaving"):
         return usage, None
-    told = found.leaving
-    turns = {turn.id: turn.frees_bytes for turn in told.turns}
-    return usage, Leaving(told.mark_percent, told.used_bytes, told.free_bytes, turns, told.stays, told.used_at)
+    gc_plan = response.leaving
+    freed_bytes = {turn.id: turn.frees_bytes for turn in gc_plan.turns}
+    return usage, GcPlan(
+        gc_plan.mark_percent, gc_plan.used_bytes, gc_plan.free_bytes, freed_bytes, gc_plan.stays, gc_plan.used_at
+    )

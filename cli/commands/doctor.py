@@ -9,7 +9,7 @@ import click
 from pyswarm.cli.client.here import must_be_here
 from pyswarm.cli.client.run import run
 from pyswarm.cli.doctor.facts import Finding
-from pyswarm.cli.doctor.of_cluster import node_findings, way_findings
+from pyswarm.cli.doctor.of_cluster import connectivity_findings, node_findings
 from pyswarm.cli.doctor.of_machine import machine_findings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.noun import Command
@@ -48,7 +48,7 @@ def doctor(
     from pyswarm.cli.doctor.look_node import gather_facts
 
     facts = run(gather_facts(settings, remotes, data_path_port=data_path_port))
-    findings = [*machine_findings(facts), *node_findings(facts), *way_findings(facts)]
+    findings = [*machine_findings(facts), *node_findings(facts), *connectivity_findings(facts)]
     levels = Counter(finding.level for finding in findings)
     for finding in findings:
         click.echo(_as_json(finding) if format_ else _as_text(finding))

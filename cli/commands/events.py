@@ -12,11 +12,11 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.commands.shared import (
     echo_event,
+    echo_stderr,
     event_bounds_options,
     filter_option,
     format_option,
     parse_filters,
-    say,
 )
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
@@ -51,12 +51,12 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
     wanted = parse_filters(filters, EVENT_FILTERS)
     now = SYSTEM_CLOCK.now()
     ends_at = parse_since(until, now=now)
-    told = _tell(settings, since=parse_since(since, now=now), until=ends_at, wanted=wanted, format_=format_)
-    run(told)
+    printing = _print_events(settings, since=parse_since(since, now=now), until=ends_at, wanted=wanted, format_=format_)
+    run(printing)
 
 
-async def _tell(settings: Settings, *, since: float, until: float, wanted: Filters, format_: str) -> None:
-    left = until - SYSTEM_CLOCK.now() if until else None
+async def _print_events(settings: Settings, *, since: float, until: float, wanted: Filters, format_: str) -> None:
+    seconds_left = until - SYSTEM_CLOCK.now() if until else None
     async with connect(settings) as client:
         ask = partial(client.events, until=until, kinds=wanted.values("type"))
         now = SYSTEM_CLOCK.now()
@@ -64,10 +64,10 @@ async def _tell(settings: Settings, *, since: float, until: float, wanted: Filte
         stream = follow_events(lambda at: ask(since=at), since=since, now=now, is_event=lambda event: bool(event.type))
         try:
             # If `until` is in the past, the manager ends the stream: it knows when it has sent everything.
-            async with asyncio.timeout(left if left is not None and left > 0 else None):
+            async with asyncio.timeout(seconds_left if seconds_left is not None and seconds_left > 0 else None):
                 async for event in stream:
                     if not event.type:
-                        _warn_of_a_gap(event.at, since)
+                        _warn_about_gap(event.at, since)
                     elif _is_wanted(event, wanted):
                         echo_event(cluster_event_json(event) | {"Index": event.index}, event.at, format_)
         except TimeoutError:
@@ -78,9 +78,9 @@ async def _task_id(client: ControlClient, reference: str) -> str:
     return (await one_task(client, reference)).tasks[0].id
 
 
-def _warn_of_a_gap(remembered_since: float, since: float) -> None:
+def _warn_about_gap(remembered_since: float, since: float) -> None:
     if since and remembered_since > since:
-        say(f"Warning: this manager remembers what happened since {rfc3339(remembered_since)} only")
+        echo_stderr(f"Warning: this manager remembers what happened since {rfc3339(remembered_since)} only")
 
 
 def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
@@ -89,18 +89,18 @@ def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
     for key, values in wanted.given.items():
         if key == "task" and event.type == "task":
             task = named_candidate(event.id, f"{attributes['name']}.{event.id}", nodes=[attributes.get("node", "")])
-            found = {value for value in values if any_refers_to([value], task)}
+            actual = {value for value in values if any_refers_to([value], task)}
         elif key == "event":
-            found = {event.action}
+            actual = {event.action}
         elif key == "id":
-            found = {value for value in values if event.id.startswith(value)}
+            actual = {value for value in values if event.id.startswith(value)}
         elif key == "name":
-            found = {attributes["name"]}
+            actual = {attributes["name"]}
         elif key == "type":
-            found = {event.type}
+            actual = {event.type}
         else:
-            own = {event.id, attributes["name"]} if key in _BY_TYPE and event.type == key else set()
-            found = own | ({attributes[key]} if key in attributes else set())
-        if found.isdisjoint(values):
+            identifiers = {event.id, attributes["name"]} if key in _BY_TYPE and event.type == key else set()
+            actual = identifiers | ({attributes[key]} if key in attributes else set())
+        if actual.isdisjoint(values):
             return False
     return True

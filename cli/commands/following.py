@@ -16,31 +16,31 @@ from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 
 
-class _LeftAlone(Exception):
+class _InterruptedWhileWaiting(Exception):
     """The command was interrupted while it was only waiting for the result."""
 
 
-def run_and_follow(command: Coroutine[Any, Any, None], *, look: str) -> None:
+def run_and_follow(command: Coroutine[Any, Any, None], *, status_command: str) -> None:
     """Run the command. If it is interrupted while waiting, print that the work continues and `status_command`."""
     try:
         run(command)
-    except _LeftAlone:
-        click.echo(f"Operation continuing in background.\nUse `{look}` to check progress.", err=True)
+    except _InterruptedWhileWaiting:
+        click.echo(f"Operation continuing in background.\nUse `{status_command}` to check progress.", err=True)
         raise click.exceptions.Exit(EXIT_FAILURE) from None
 
 
 @contextmanager
-def looking_on() -> Iterator[None]:
+def continues_in_background() -> Iterator[None]:
     """Mark a wait for work that continues without the CLI. After an earlier interrupt, it may not have started."""
     try:
         yield
     except asyncio.CancelledError:
-        raise _LeftAlone from None
+        raise _InterruptedWhileWaiting from None
 
 
-async def follow_unless(
+async def follow_unless_detached(
     client: ControlClient, goals: Sequence[Goal], *, detach: bool, quiet: bool, stack: str = ""
 ) -> None:
     if goals and not detach:
-        with looking_on():
+        with continues_in_background():
             await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack)

@@ -12,7 +12,7 @@ T = TypeVar("T")
 ATTEMPTS = 5
 
 
-async def in_sequence(read: Callable[[], Awaitable[Changed]], write: Callable[[Changed], Awaitable[T]]) -> T:
+async def update_with_retry(read: Callable[[], Awaitable[Changed]], write: Callable[[Changed], Awaitable[T]]) -> T:
     """Read, modify and write; retry on a version conflict if the spec has not changed.
 
     The managers write whenever an update starts or ends, which would otherwise break scripts that change a service
@@ -20,12 +20,12 @@ async def in_sequence(read: Callable[[], Awaitable[Changed]], write: Callable[[C
 
     Raises OutOfSequence if another client has changed the spec, so that its change is not silently overwritten.
     """
-    found = await read()
+    current = await read()
     for _ in range(ATTEMPTS - 1):
         try:
-            return await write(found)
+            return await write(current)
         except OutOfSequence:
-            before, found = found, await read()
-            if found.spec != before.spec:
+            before, current = current, await read()
+            if current.spec != before.spec:
                 raise
-    return await write(found)
+    return await write(current)

@@ -11,7 +11,7 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_dockers_names
+from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_docker_fields
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
 from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.settings_file import settings_in_force
@@ -28,13 +28,13 @@ LEADER_SECONDS = 2.0
 @object_format_option
 @pass_settings
 def info(settings: Settings, format_: str) -> None:
-    found = run(_info(settings))
+    details = run(_info(settings))
     if format_ == "json":
-        click.echo(json.dumps(with_dockers_names(found), ensure_ascii=False))
+        click.echo(json.dumps(with_docker_fields(details), ensure_ascii=False))
     elif format_:
-        echo_template(format_, with_dockers_names(found))
+        echo_template(format_, with_docker_fields(details))
     else:
-        click.echo(info_text(found))
+        click.echo(info_text(details))
 
 
 async def _info(settings: Settings) -> dict[str, Any]:
@@ -42,43 +42,43 @@ async def _info(settings: Settings) -> dict[str, Any]:
     if settings.host:
         return await _manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
-    in_force = settings_in_force(settings.paths)
-    found = {**node_info(status), "Settings": in_force.settings, "Warnings": list(in_force.warnings)}
-    found["Warnings"] += (status.get("docker_api") or {}).get("troubles") or ()
-    if (trouble := status.get("trouble") or {}).get("message"):
-        found["Error"] = "\n".join(filter(None, (trouble["message"], trouble["remedy"])))
+    effective = settings_in_force(settings.paths)
+    details = {**node_info(status), "Settings": effective.settings, "Warnings": list(effective.warnings)}
+    details["Warnings"] += (status.get("docker_api") or {}).get("troubles") or ()
+    if (problem := status.get("trouble") or {}).get("message"):
+        details["Error"] = "\n".join(filter(None, (problem["message"], problem["remedy"])))
     if status.get("role") == "manager":
         try:
-            found.update(await _manager(settings))
+            details.update(await _manager(settings))
         except SwarmError as error:
-            found["Error"] = error.message if not isinstance(error, Locked) else f"{error.message}. {error.remedy}"
+            details["Error"] = error.message if not isinstance(error, Locked) else f"{error.message}. {error.remedy}"
     for daemon in status.get("daemons") or ():
         # The daemon is in a restart loop: its last error is the root cause of any other.
-        if said := daemon.get("says"):
-            found["Error"] = said
+        if last_error := daemon.get("says"):
+            details["Error"] = last_error
     if (full := full_disk(settings.paths)) is not None:
-        others = [line for line in found.get("Error", "").splitlines() if full.message not in line]
-        found["Error"] = "\n".join((str(full), *others))
-    return found
+        others = [line for line in details.get("Error", "").splitlines() if full.message not in line]
+        details["Error"] = "\n".join((str(full), *others))
+    return details
 
 
 async def _manager(settings: Settings) -> dict[str, Any]:
     from pyswarm.cli.client.control import connect
 
     async with connect(settings) as client:
-        told = await client.info()
-        networks = await _network_settings(client) if told.leader_node_id else {}
+        response = await client.info()
+        networks = await _network_settings(client) if response.leader_node_id else {}
     return networks | manager_info(
-        node_id=told.node_id,
-        cluster_id=told.cluster_id,
-        leader_node_id=told.leader_node_id,
-        leader_addr=told.leader_addr,
-        is_leader=told.is_leader,
-        term=told.term,
-        applied_version=told.applied_version,
-        managers=told.managers,
-        nodes=told.nodes,
-        server_version=told.server_version,
+        node_id=response.node_id,
+        cluster_id=response.cluster_id,
+        leader_node_id=response.leader_node_id,
+        leader_addr=response.leader_addr,
+        is_leader=response.is_leader,
+        term=response.term,
+        applied_version=response.applied_version,
+        managers=response.managers,
+        nodes=response.nodes,
+        server_version=response.server_version,
     )
 
 

@@ -12,7 +12,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.commands.networks.network_inspect import described_network, with_its_networks
-from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option
+from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.images import find_image, image_json
@@ -40,10 +40,10 @@ async def _image(settings: Settings, name: str) -> Json:
 
 async def _volume(settings: Settings, name: str) -> Json:
     async with connect_runtime(settings) as runtime:
-        found = [volume for volume in await runtime.volumes() if volume.name == name]
-    if not found:
+        matches = [volume for volume in await runtime.volumes() if volume.name == name]
+    if not matches:
         raise NotFound(f"no such volume: {name}")
-    return volume_json(found[0])
+    return volume_json(matches[0])
 
 
 async def _service(settings: Settings, name: str) -> Json:
@@ -100,14 +100,14 @@ _ON_THIS_NODE = ("container", "image", "volume")
 @pass_settings
 def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[str]) -> None:
     kinds = [kind] if kind else [k for k in _KINDS if not settings.host or k not in _ON_THIS_NODE]
-    found, failures = run(each_of(names, lambda name: _find(settings, name, kinds)))
-    echo_objects(found, format_)
+    objects, failures = run(run_for_each(names, lambda name: _find(settings, name, kinds)))
+    echo_objects(objects, format_)
     echo_each_failure(failures)
 
 
 async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
     """Return the first object with this name. Raises NotFound, or the error that prevented searching a type."""
-    unseen: SwarmError | None = None
+    search_error: SwarmError | None = None
     elsewhere: TaskNotHere | None = None
     for kind in kinds:
         try:
@@ -118,9 +118,9 @@ async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
             continue
         except SwarmError as error:
             # An ambiguous name is the more useful error, compared with a type that could not be searched.
-            unseen = unseen if isinstance(unseen, InvalidArgument) else error
+            search_error = search_error if isinstance(search_error, InvalidArgument) else error
     raise (
         elsewhere
-        or unseen
+        or search_error
         or NotFound(f"no such object: {name}", remedy="See `pyswarm --help` for the object types that can be listed.")
     )

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 
 STOP_SLACK_SECONDS = 60.0
 """How long a node may take to stop a task, beyond the task's own drain delay and stop grace period."""
@@ -20,12 +20,12 @@ MOVE_SECONDS_MAX = 600.0
 """Managers abandon a move after half of this, so it is reached only if they fail to do so."""
 
 
-async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
+async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Report) -> None:
     """Wait until a drained node has no tasks; report how many remain and what they are waiting for.
 
     Raises FailedPrecondition if the node is made active again meanwhile, or does not stop its tasks in time.
     """
-    report = _without_repeats(say)
+    report = _without_repeats(notify)
 
     async def is_left() -> Remaining | None:
         node = await client.node(node_id)
@@ -35,30 +35,30 @@ async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
                 f"node {name} is not drained any more", remedy=f"`pyswarm node ps {name}` shows what runs there."
             )
         if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED):
-            say(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
+            notify(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
             return None
         listed = await client.tasks(node_ids=[node_id])
-        left = _held(listed)
+        left = _active_tasks(listed)
         report(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
-        for line in await _waiting_for(client, left):
+        for line in await _wait_reasons(client, left):
             report(line)
         return _not_stopped(listed, left, node.spec.drain_timeout_seconds)
 
     await wait_until(client, is_left, kinds=("task", "node"))
 
 
-async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Say) -> None:
+async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
     """Return once every one of these tasks has been moved.
 
     Raises FailedPrecondition when some could not be moved in time and stay where they are.
     """
-    report = _without_repeats(say)
+    report = _without_repeats(notify)
 
     async def are_moved() -> Remaining | None:
-        found = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
-        moving = [t for t in found if t.is_live and t.move is not None]
+        tasks = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
+        moving = [t for t in tasks if t.is_live and t.move is not None]
         report(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
-        reasons = await _waiting_for(client, moving)
+        reasons = await _wait_reasons(client, moving)
         for line in reasons:
             report(line)
         if moving:
@@ -67,7 +67,7 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
                 remedy=f"Run `pyswarm why {moving[0].id[:12]}` for details.",
             )
             return Remaining(len(moving), MOVE_SECONDS_MAX, error)
-        stayed = [t for t in found if t.is_live]
+        stayed = [t for t in tasks if t.is_live]
         if stayed:
             raise FailedPrecondition(
                 f"{len(stayed)} tasks could not be moved in time and stay where they are",
@@ -78,13 +78,13 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
     await wait_until(client, are_moved, kinds=("task",))
 
 
-async def until_ended(client: ControlClient, task_ids: Sequence[str], *, say: Say) -> None:
+async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
     """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
-    report = _without_repeats(say)
+    report = _without_repeats(notify)
 
     async def are_over() -> Remaining | None:
         listed = await client.tasks(ids=task_ids)
-        left = _held(listed)
+        left = _active_tasks(listed)
         for line in _reason_lines(listed, left):
             report(line)
         return _not_stopped(listed, left, 0.0)
@@ -93,15 +93,15 @@ async def until_ended(client: ControlClient, task_ids: Sequence[str], *, say: Sa
         await wait_until(client, are_over, kinds=("task",))
 
 
-def _without_repeats(say: Say) -> Say:
+def _without_repeats(notify: Report) -> Report:
     printed: set[str] = set()
 
-    def say_once(text: str) -> None:
+    def notify_once(text: str) -> None:
         if text not in printed:
             printed.add(text)
-            say(text)
+            notify(text)
 
-    return say_once
+    return notify_once
 
 
 def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> Remaining | None:
@@ -124,11 +124,11 @@ def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -
     return Remaining(len(left), limit, error)
 
 
-def _held(listed: TaskList) -> list[Task]:
+def _active_tasks(listed: TaskList) -> list[Task]:
     return [t for t in listed.tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
 
 
-async def _waiting_for(client: ControlClient, left: Sequence[Task]) -> list[str]:
+async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str]:
     """Return what these tasks and their replacements are waiting for."""
     if not left:
         return []

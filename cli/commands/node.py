@@ -7,33 +7,33 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.following import looking_on, run_and_follow
-from pyswarm.cli.commands.in_sequence import in_sequence
+from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.in_sequence import update_with_retry
 from pyswarm.cli.commands.membership.readdress import readdress
-from pyswarm.cli.commands.moving import until_left
+from pyswarm.cli.commands.moving import wait_until_drained
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
-    each_of,
+    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
-    failures_of,
+    echo_stderr,
+    echo_warnings,
     filter_option,
     format_option,
     no_trunc_option,
     object_format_option,
     parse_filters,
     quiet_option,
-    say,
-    warn_of,
+    run_for_each,
 )
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.filters import keep_nodes
-from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, trouble_warnings
+from pyswarm.cli.view.filters import filter_nodes
+from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, node_warnings
 from pyswarm.proto.addresses import advertise_address, machine_addresses
 from pyswarm.proto.codec.docker.cluster.node_json import node_json
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -45,7 +45,7 @@ NODE_FILTERS = ("id", "name", "role", "membership", "node.label", "label")
 _CHOICES = {"role": ("worker", "manager"), "membership": ("accepted", "pending")}
 
 
-@click.group(cls=Noun, help="Manage the cluster's nodes.")
+@click.group(cls=CommandGroup, help="Manage the cluster's nodes.")
 def node() -> None:
     pass
 
@@ -60,11 +60,11 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 
     async def find() -> tuple[str, list[Node]]:
         async with connect(settings) as client:
-            return (await client.info()).node_id, keep_nodes(await client.nodes(), wanted)
+            return (await client.info()).node_id, filter_nodes(await client.nodes(), wanted)
 
     self_id, nodes = run(find())
     echo_list([node_row(n, self_id=self_id) for n in nodes], node_columns(nodes), format_=format_, quiet=quiet)
-    warn_of(trouble_warnings(nodes))
+    echo_warnings(node_warnings(nodes))
 
 
 @node.command(help="Display detailed information on one or more nodes. `self` is the connected manager.")
@@ -75,13 +75,13 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
     async def find() -> tuple[list[Node], list[SwarmError]]:
         async with connect(settings) as client:
-            return await each_of(names, client.node)
+            return await run_for_each(names, client.node)
 
-    found, failures = run(find())
+    nodes, failures = run(find())
     if pretty:
-        click.echo("\n\n".join(node_pretty(n) for n in found))
+        click.echo("\n\n".join(node_pretty(n) for n in nodes))
     else:
-        echo_objects([node_json(n) for n in found], format_)
+        echo_objects([node_json(n) for n in nodes], format_)
     echo_each_failure(failures)
 
 
@@ -106,8 +106,8 @@ def ps(
 
     async def find() -> tuple[TaskList | None, list[SwarmError]]:
         async with connect(settings) as client:
-            found, failures = await each_of(names or ("self",), client.node)
-            return await client.tasks(node_ids=[n.id for n in found]) if found else None, failures
+            nodes, failures = await run_for_each(names or ("self",), client.node)
+            return await client.tasks(node_ids=[n.id for n in nodes]) if nodes else None, failures
 
     listed, failures = run(find())
     if listed is not None:
@@ -157,8 +157,8 @@ def update(
 
     def changed(spec: NodeSpec) -> NodeSpec:
         if missing := [key for key in label_rm if key not in spec.labels]:
-            there = ", ".join(spec.labels) or "nothing"
-            raise NotFound(f"--label-rm {', '.join(missing)}: there is none", remedy=f"There is {there}.")
+            existing = ", ".join(spec.labels) or "nothing"
+            raise NotFound(f"--label-rm {', '.join(missing)}: there is none", remedy=f"There is {existing}.")
         kept = {key: value for key, value in spec.labels.items() if key not in label_rm}
         return replace(
             spec,
@@ -170,12 +170,12 @@ def update(
 
     async def write() -> None:
         async with connect(settings) as client:
-            found = await _change(client, name, changed)
+            updated_node = await _change(client, name, changed)
             if wait:
-                with looking_on():
-                    await until_left(client, found.id, say=say)
+                with continues_in_background():
+                    await wait_until_drained(client, updated_node.id, notify=echo_stderr)
 
-    run_and_follow(write(), look=f"pyswarm node ps {name}")
+    run_and_follow(write(), status_command=f"pyswarm node ps {name}")
     click.echo(name)
 
 
@@ -205,7 +205,7 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
                 await client.remove_node((await client.node(name)).id, force=force)
                 click.echo(name)
 
-            return await failures_of(names, remove_one)
+            return await collect_failures(names, remove_one)
 
     echo_each_failure(run(remove_all()))
 
@@ -217,8 +217,8 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role) -> None:
             async def write_one(name: str) -> None:
                 click.echo(await _change_role(client, name, role))
 
-            in_turn = await _own_manager_last(client, names) if role is Role.WORKER else names
-            return await failures_of(in_turn, write_one)
+            ordered = await _own_manager_last(client, names) if role is Role.WORKER else names
+            return await collect_failures(ordered, write_one)
 
     echo_each_failure(run(write()))
 
@@ -253,4 +253,4 @@ async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec],
             await client.update_node(found, spec)
         return found
 
-    return await in_sequence(lambda: client.node(name), write)
+    return await update_with_retry(lambda: client.node(name), write)

@@ -10,8 +10,6 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.payload_versions import add_version_commands
 from pyswarm.cli.commands.shared import (
-    content_of,
-    each_of,
     echo_each_failure,
     echo_list,
     echo_objects,
@@ -20,16 +18,18 @@ from pyswarm.cli.commands.shared import (
     object_format_option,
     parse_filters,
     quiet_option,
+    read_bytes,
+    run_for_each,
 )
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.payloads import (
     CONFIG_COLUMNS,
     SECRET_COLUMNS,
     Payload,
-    keep_payloads,
+    filter_payloads,
     payload_pretty,
     payload_row,
 )
@@ -42,7 +42,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
 Find = Callable[[ControlClient, Sequence[str]], Awaitable[Sequence[Payload]]]
-Make = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Payload]]
+Create = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Payload]]
 Remove = Callable[[ControlClient, str], Awaitable[None]]
 
 
@@ -54,20 +54,20 @@ async def _find_configs(client: ControlClient, names: Sequence[str]) -> Sequence
     return await client.configs(names)
 
 
-async def _make_secret(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
+async def _create_secret(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
     spec = SecretSpec(name, labels, data, driver)
     validate_payload(spec)
     return await client.create_secret(spec)
 
 
-async def _make_config(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
+async def _create_config(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
     spec = ConfigSpec(name, labels, data, driver)
     validate_payload(spec)
     return await client.create_config(spec)
 
 
-def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove: Remove) -> click.Group:
-    group = Noun(kind, help=f"Manage {kind}s.")
+def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remove: Remove) -> click.Group:
+    group = CommandGroup(kind, help=f"Manage {kind}s.")
 
     @group.command(help=f"Create a {kind} from a file, or from standard input (`-`).")
     @click.option("-l", "--label", "labels", multiple=True, metavar="NAME=VALUE", help=f"Labels of the {kind}")
@@ -82,7 +82,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
     @pass_settings
     def create(settings: Settings, labels: Sequence[str], template_driver: str, name: str, file: str) -> None:
         parsed = parse_labels(labels)
-        data = content_of(file, most=BYTES_MAX[kind])
+        data = read_bytes(file, max_bytes=BYTES_MAX[kind])
 
         async def make_it() -> Payload:
             async with connect(settings) as client:
@@ -103,7 +103,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
                 return await find(client, ())
 
         now = SYSTEM_CLOCK.now()
-        rows = [payload_row(payload, now=now) for payload in keep_payloads(run(found()), wanted)]
+        rows = [payload_row(payload, now=now) for payload in filter_payloads(run(found()), wanted)]
         echo_list(rows, columns, format_=format_, quiet=quiet)
 
     @group.command(
@@ -144,8 +144,8 @@ async def _each(
     settings: Settings, names: Sequence[str], do: Callable[[ControlClient, str], Awaitable[Any]]
 ) -> tuple[list[Any], list[SwarmError]]:
     async with connect(settings) as client:
-        return await each_of(names, partial(do, client))
+        return await run_for_each(names, partial(do, client))
 
 
-secret = _group("secret", SECRET_COLUMNS, _find_secrets, _make_secret, ControlClient.remove_secret)
-config = _group("config", CONFIG_COLUMNS, _find_configs, _make_config, ControlClient.remove_config)
+secret = _group("secret", SECRET_COLUMNS, _find_secrets, _create_secret, ControlClient.remove_secret)
+config = _group("config", CONFIG_COLUMNS, _find_configs, _create_config, ControlClient.remove_config)

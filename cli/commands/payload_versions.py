@@ -4,8 +4,8 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.following import follow_unless, run_and_follow
-from pyswarm.cli.commands.shared import content_of
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.shared import read_bytes
 from pyswarm.cli.progress.follow import goal_before
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.codec.validate_payload import BYTES_MAX
@@ -27,9 +27,10 @@ def add_version_commands(group: click.Group, kind: str) -> None:
     @click.argument("file", metavar="FILE|-")
     @pass_settings
     def rotate(settings: Settings, detach: bool, quiet: bool, name: str, file: str) -> None:
-        data = content_of(file, most=BYTES_MAX[kind])
+        data = read_bytes(file, max_bytes=BYTES_MAX[kind])
         run_and_follow(
-            _rotate(settings, kind, name, data, detach=detach, quiet=quiet), look=f"pyswarm {kind} inspect {name}"
+            _rotate(settings, kind, name, data, detach=detach, quiet=quiet),
+            status_command=f"pyswarm {kind} inspect {name}",
         )
 
     @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
@@ -51,11 +52,11 @@ def add_version_commands(group: click.Group, kind: str) -> None:
 async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
         before = {} if detach else {row.service.id: row.service.spec.name for row in await client.services()}
-        known = {id: await goal_before(client, id, service) for id, service in before.items()}
-        told = await client.rotate_payload(kind, name, data)
-        if not told.is_new:
-            click.echo(f"{told.name}: the content is the same, nothing changes")
+        goals_by_id = {id: await goal_before(client, id, service) for id, service in before.items()}
+        response = await client.rotate_payload(kind, name, data)
+        if not response.is_new:
+            click.echo(f"{response.name}: the content is the same, nothing changes")
             return
-        click.echo(told.name)
-        goals = [known[id] for id in told.service_ids if id in known]
-        await follow_unless(client, goals, detach=detach, quiet=quiet)
+        click.echo(response.name)
+        goals = [goals_by_id[id] for id in response.service_ids if id in goals_by_id]
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet)

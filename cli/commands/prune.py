@@ -12,7 +12,7 @@ from pyswarm.cli.client.runtime import report_event
 from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.images.image_prune import remove_images
 from pyswarm.cli.commands.networks.network import remove_unused_networks
-from pyswarm.cli.commands.shared import echo_each_failure, failures_of, parse_filters
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters
 from pyswarm.cli.commands.volume import remove_volumes, unused_volumes
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
@@ -56,7 +56,7 @@ async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, 
             await client.remove(container_id, force=False)
             removed.append(container_id)
 
-        failures = await failures_of(ended, remove)
+        failures = await collect_failures(ended, remove)
     if removed:
         click.echo("\n".join(["Deleted Containers:", *removed, ""]))
     freed = sum(sizes.get(container_id, 0) for container_id in removed)

@@ -16,7 +16,7 @@ from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.table import Column, Row, render_list
 from pyswarm.cli.view.templates import compile_escaping
 from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.template import compiled, unescape
+from pyswarm.proto.codec.template import compile_template, unescape
 from pyswarm.proto.codec.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.printable import escape_line, escape_message
@@ -68,7 +68,7 @@ def details_option(command: Command) -> Command:
     return click.option("--details", is_flag=True, help=text)(command)
 
 
-def stopping_options(command: Command) -> Command:
+def stop_options(command: Command) -> Command:
     """`seconds` and `signal`: how a container is stopped."""
     grace_help = "Seconds to wait before killing the container; -1 waits forever"
     seconds = click.option("-t", "--timeout", "--time", "seconds", type=click.IntRange(min=-1), help=grace_help)
@@ -99,7 +99,7 @@ def echo_list(rows: Sequence[Row], columns: Sequence[Column], *, format_: str, q
 
 def echo_template(format_: str, value: Mapping[str, Any]) -> None:
     """Print a value by a `--format` template: escaped on a terminal, and exactly for a script."""
-    render = (compile_escaping if sys.stdout.isatty() else compiled)(unescape(format_))
+    render = (compile_escaping if sys.stdout.isatty() else compile_template)(unescape(format_))
     write_raw(sys.stdout, f"{render(value)}\n")
 
 
@@ -144,22 +144,22 @@ def parse_filters(
     return Filters({key: tuple(dict.fromkeys(values)) for key, values in filters.items()})
 
 
-def content_of(file: str, *, most: int) -> bytes:
+def read_bytes(file: str, *, max_bytes: int) -> bytes:
     """Read a file, or standard input (`-`). Raises InvalidArgument, OSError.
 
     Stops reading at the limit, so that a wrong file name cannot exhaust memory.
     """
     with nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb") as source:
-        content = source.read(most + 1)
-    if len(content) > most:
+        content = source.read(max_bytes + 1)
+    if len(content) > max_bytes:
         name = "<stdin>" if file == "-" else file
-        raise InvalidArgument(f"{name} has more than {most:,} bytes", remedy="Check that it is the right file.")
+        raise InvalidArgument(f"{name} has more than {max_bytes:,} bytes", remedy="Check that it is the right file.")
     return content
 
 
-def text_of(file: str) -> str:
+def read_text(file: str) -> str:
     """Read a UTF-8 file, without the byte order mark that Windows editors add. Raises InvalidArgument, OSError."""
-    content = content_of(file, most=TEXT_BYTES_MAX)
+    content = read_bytes(file, max_bytes=TEXT_BYTES_MAX)
     try:
         return content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -170,22 +170,22 @@ def text_of(file: str) -> str:
         ) from error
 
 
-def word_in(content: bytes) -> str:
+def decode_token(content: bytes) -> str:
     """Decode the token or key in a file's content, replacing bytes that cannot be decoded."""
     return content.decode(encoding_of(content), errors="replace").strip()
 
 
-def say(text: str) -> None:
+def echo_stderr(text: str) -> None:
     """Print a status message to standard error, so that standard output has only the result."""
     click.echo(text, err=True)
 
 
-def warn_of(warnings: Iterable[str]) -> None:
+def echo_warnings(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        say(f"Warning: {escape_message(warning)}")
+        echo_stderr(f"Warning: {escape_message(warning)}")
 
 
-async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
+async def run_for_each(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
     """Call `do` for each name in order, continuing after failures. Return the results and the failures."""
     done: list[T] = []
     failures: list[SwarmError] = []
@@ -197,15 +197,15 @@ async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tu
     return done, failures
 
 
-async def failures_of(names: Sequence[str], do: Callable[[str], Awaitable[None]]) -> list[SwarmError]:
+async def collect_failures(names: Sequence[str], do: Callable[[str], Awaitable[None]]) -> list[SwarmError]:
     """Like `run_for_each`, for actions without a result."""
-    _, failures = await each_of(names, do)
+    _, failures = await run_for_each(names, do)
     return failures
 
 
 def echo_each_failure(failures: Sequence[SwarmError]) -> None:
     """Print all failures but the last, and raise the last one."""
     for error in failures[:-1]:
-        say(error_text(error))
+        echo_stderr(error_text(error))
     if failures:
         raise failures[-1]

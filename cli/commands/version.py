@@ -9,7 +9,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.facts import render_facts
+from pyswarm.cli.view.facts import render_fields
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 
@@ -25,13 +25,13 @@ def version(settings: Settings, format_: str) -> None:
         "Arch": platform.machine(),
     }
     server, reason = run(_server(settings))
-    found = {"Client": client, "Server": {"Version": server} if server else None}
+    versions = {"Client": client, "Server": {"Version": server} if server else None}
     if format_ == "json":
-        click.echo(json.dumps(found))
+        click.echo(json.dumps(versions))
     elif format_:
-        echo_template(format_, found)
+        echo_template(format_, versions)
     else:
-        click.echo(render_facts([("Client", client), ("Server", {"Version": server or f"unknown: {reason}"})]))
+        click.echo(render_fields([("Client", client), ("Server", {"Version": server or f"unknown: {reason}"})]))
 
 
 async def _server(settings: Settings) -> tuple[str, str]:

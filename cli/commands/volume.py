@@ -8,16 +8,16 @@ import click
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime, report_event
 from pyswarm.cli.commands.shared import (
+    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
-    failures_of,
     filter_option,
     format_option,
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes import VOLUME_COLUMNS, StoredVolume, volume_json, volume_rows
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -32,7 +32,7 @@ from pyswarm.proto.kept_volumes import read_kept_volumes
 from pyswarm.proto.model.spec import VolumeSpec
 
 
-@click.group(cls=Noun, help="Manage the volumes on this node.")
+@click.group(cls=CommandGroup, help="Manage the volumes on this node.")
 def volume() -> None:
     pass
 
@@ -43,8 +43,8 @@ def volume() -> None:
 @quiet_option
 @pass_settings
 def list_volumes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-    found = run(_all(settings, parse_filters(filters, FILTERS)))
-    echo_list(volume_rows(found), VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
+    volumes = run(_all(settings, parse_filters(filters, FILTERS)))
+    echo_list(volume_rows(volumes), VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
 
 @volume.command(help="Create a volume. Services create the volumes that they name automatically.")
@@ -58,16 +58,18 @@ def list_volumes(settings: Settings, filters: Sequence[str], format_: str, quiet
 @click.argument("name", required=False)
 @pass_settings
 def create(settings: Settings, driver: str, options: Sequence[str], labels: Sequence[str], name: str | None) -> None:
-    made = name or SYSTEM_ENTROPY.bytes(32).hex()
-    chosen, named = ({key: value for key, _, value in (t.partition("=") for t in texts)} for texts in (options, labels))
-    raise_if_any(f"volume {made}", volume_problems(driver, chosen))
+    volume_name = name or SYSTEM_ENTROPY.bytes(32).hex()
+    driver_options, volume_labels = (
+        {key: value for key, _, value in (t.partition("=") for t in texts)} for texts in (options, labels)
+    )
+    raise_if_any(f"volume {volume_name}", volume_problems(driver, driver_options))
 
     async def make() -> None:
         async with connect_runtime(settings, starts=True) as runtime:
-            await runtime.create_volume(made, VolumeSpec(driver, chosen, named))
+            await runtime.create_volume(volume_name, VolumeSpec(driver, driver_options, volume_labels))
 
     run(make())
-    click.echo(made)
+    click.echo(volume_name)
 
 
 @volume.command(help="Display detailed information on one or more volumes.")
@@ -75,11 +77,11 @@ def create(settings: Settings, driver: str, options: Sequence[str], labels: Sequ
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
-    known = {each.name: each for each in run(_all(settings))}
-    found = [volume_json(known[name]) for name in names if name in known]
-    echo_objects(found, format_)
+    by_name = {each.name: each for each in run(_all(settings))}
+    objects = [volume_json(by_name[name]) for name in names if name in by_name]
+    echo_objects(objects, format_)
     remedy = "Run `pyswarm volume ls` to list this node's volumes."
-    echo_each_failure([NotFound(f"no such volume: {name}", remedy=remedy) for name in names if name not in known])
+    echo_each_failure([NotFound(f"no such volume: {name}", remedy=remedy) for name in names if name not in by_name])
 
 
 @volume.command(
@@ -150,7 +152,7 @@ def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]
                 removed.append(name)
                 click.echo(name)
 
-            failures = await failures_of(names, remove_one)
+            failures = await collect_failures(names, remove_one)
         await report_event(settings, prune_event("volume", sum(sizes.get(name, 0) for name in removed)))
         return failures
 
@@ -167,4 +169,4 @@ async def _each(
     settings: Settings, names: Sequence[str], do: Callable[[RuntimeClient, str], Awaitable[None]]
 ) -> list[SwarmError]:
     async with connect_runtime(settings) as runtime:
-        return await failures_of(names, partial(do, runtime))
+        return await collect_failures(names, partial(do, runtime))

@@ -30,11 +30,11 @@ def why(settings: Settings, format_: str, name: str) -> None:
         async with connect(settings) as client:
             return await client.explain(name)
 
-    found = run(ask())
-    fields = MessageToDict(found, preserving_proto_field_name=True)
+    explanation = run(ask())
+    fields = MessageToDict(explanation, preserving_proto_field_name=True)
     if format_ == "json":
         click.echo(json.dumps(fields, ensure_ascii=False))
     elif format_:
         echo_template(format_, fields)
     else:
-        click.echo(explanation_text(found, now=SYSTEM_CLOCK.now()))
+        click.echo(explanation_text(explanation, now=SYSTEM_CLOCK.now()))

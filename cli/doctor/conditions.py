@@ -9,18 +9,18 @@ from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
 from pyswarm.proto.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
 from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.proto.settings_file import settings_to_begin_with
+from pyswarm.proto.settings_file import peek_startup_settings
 from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 
 
 async def probe_node(paths: NodePaths, *, has_runtime: bool) -> tuple[NodeCondition, ...]:
     """Run the agent's probes once. That needs no cluster and no worker, and finds what is not reported yet."""
-    cgroups = container_cgroups(paths, settings_to_begin_with(paths).cgroup_parent)
+    cgroups = container_cgroups(paths, peek_startup_settings(paths).cgroup_parent)
     disks, runtime = await asyncio.gather(_probe_disks(paths), _probe_runtime(paths, is_expected=has_runtime))
     return (*runtime, *disks, *memory_conditions(sample_memory(cgroups)), *pid_conditions(sample_pids(cgroups)))
 
@@ -39,7 +39,7 @@ async def other_nodes_conditions(settings: Settings, own_node_id: str) -> tuple[
 async def _probe_disks(paths: NodePaths) -> tuple[NodeCondition, ...]:
     try:
         async with asyncio.timeout(ANSWER_SECONDS):
-            disks = await in_own_thread(partial(sample_disks, paths, try_writing=True), name="disk-probe")
+            disks = await run_in_dedicated_thread(partial(sample_disks, paths, try_writing=True), name="disk-probe")
     except TimeoutError:
         return (disk_unresponsive(str(paths.state)),)
     return tuple(disk_conditions(disks))

@@ -20,7 +20,7 @@ class Finding(NamedTuple):
     remedy: str = ""
 
 
-class Trouble(NamedTuple):
+class Problem(NamedTuple):
     """An error message and its remedy, as reported by the component that hit the error."""
 
     message: str
@@ -53,13 +53,13 @@ class Machine(Struct, frozen=True, kw_only=True):
     libraries: frozenset[str] | None
     controllers: frozenset[str]
     disks: tuple[Disk, ...]
-    name_servers: tuple[str, ...]
+    dns_servers: tuple[str, ...]
     addresses: tuple[str, ...]
     programs: frozenset[str]
     tcp_ports: frozenset[int]
     udp_ports: frozenset[int]
     dropping: tuple[Chain, ...] | None
-    settings_mistake: Trouble | None = None
+    settings_error: Problem | None = None
     starts_at_boot: bool | None = None
 
 
@@ -73,7 +73,7 @@ class Reply(Enum):
     TOO_LONG = auto()
 
 
-class Way(Struct, frozen=True, kw_only=True):
+class ManagerProbe(Struct, frozen=True, kw_only=True):
     """Connectivity from this machine to one manager, whose API is at `port`. No `address`: its name did not resolve.
 
     `full_*` are results for packets of `mtu` bytes, tried only if small packets pass. `ahead_seconds` is a lower bound
@@ -95,12 +95,12 @@ class Way(Struct, frozen=True, kw_only=True):
     is_certificate_valid: bool | None = None
 
 
-class Standing(Struct, frozen=True, kw_only=True):
+class StoredNodeStatus(Struct, frozen=True, kw_only=True):
     """This node's status as the managers have stored it."""
 
     state: str
     data_path_port: int
-    troubles: tuple[Trouble, ...] = ()
+    problems: tuple[Problem, ...] = ()
     lacks: str = ""
     conditions: tuple[NodeCondition, ...] = ()
 
@@ -116,8 +116,8 @@ class Node(Struct, frozen=True, kw_only=True):
     advertise_addr: str = ""
     daemons: Mapping[str, bool] | None = None
     is_locked: bool = False
-    troubles: tuple[Trouble, ...] = ()
-    standing: Standing | None = None
+    problems: tuple[Problem, ...] = ()
+    stored_status: StoredNodeStatus | None = None
     conditions: tuple[NodeCondition, ...] = ()
     """What this command's own probes found."""
 
@@ -128,6 +128,6 @@ class Facts(Struct, frozen=True, kw_only=True):
     data_path_port: int
     raft_port: int
     layers_port: int
-    ways: tuple[Way, ...] = ()
+    manager_probes: tuple[ManagerProbe, ...] = ()
     other_nodes: tuple[tuple[str, NodeCondition], ...] = ()
     """On a manager: the conditions of the other nodes, each with the node's name."""

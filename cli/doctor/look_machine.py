@@ -9,9 +9,9 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Trouble
+from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Problem
 from pyswarm.proto.addresses import candidates_of, machine_addresses
-from pyswarm.proto.codec.name_servers import name_servers
+from pyswarm.proto.codec.name_servers import parse_nameservers
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.settings_file import check_settings
@@ -32,7 +32,7 @@ _LISTENING, _UNCONNECTED = "0A", "07"
 """States of sockets in /proc/net (include/net/tcp_states.h)."""
 
 
-def look_at_machine(paths: NodePaths) -> Machine:
+def probe_machine(paths: NodePaths) -> Machine:
     kernel = os.uname().release
     mounts = [line.split() for line in _text("/proc/self/mounts").splitlines()]
     listed = _output("ldconfig", "-p")
@@ -44,13 +44,13 @@ def look_at_machine(paths: NodePaths) -> Machine:
         libraries=None if listed is None else frozenset(listed.split()),
         controllers=_controllers(mounts),
         disks=_disks(paths, mounts),
-        name_servers=tuple(name_servers(_text("/etc/resolv.conf"))),
+        dns_servers=tuple(parse_nameservers(_text("/etc/resolv.conf"))),
         addresses=tuple(each.address for each in candidates_of(machine_addresses())),
         programs=_programs(),
         tcp_ports=_ports("tcp", _LISTENING),
         udp_ports=_ports("udp", _UNCONNECTED),
-        dropping=_dropping(kernel),
-        settings_mistake=_settings_mistake(paths),
+        dropping=_default_drop_chains(kernel),
+        settings_error=_settings_error(paths),
         starts_at_boot=_starts_at_boot(paths),
     )
 
@@ -78,13 +78,13 @@ def _features(kernel: str) -> dict[str, bool | None]:
 
 def _controllers(mounts: list[list[str]]) -> frozenset[str]:
     """Return the available cgroup controllers, ignoring mounts that are hidden by another mount."""
-    found: set[str] = set()
+    controllers: set[str] = set()
     for _, point, kind, options, *_ in mounts:
         if kind == "cgroup2":
-            found.update(_text(f"{point}/cgroup.controllers").split())
+            controllers.update(_text(f"{point}/cgroup.controllers").split())
         elif kind == "cgroup" and os.path.exists(f"{point}/cgroup.procs"):
-            found.update(options.split(","))
-    return frozenset(found)
+            controllers.update(options.split(","))
+    return frozenset(controllers)
 
 
 def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
@@ -95,17 +95,17 @@ def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
     kinds = {Path(point.replace("\\040", " ")): kind for _, point, kind, *_ in mounts}
     disks: dict[int, Disk] = {}
     for folder in (paths.state, paths.logs, paths.run):
-        there = next(each for each in (folder, *folder.parents) if os.path.exists(each)).resolve()
-        room = os.statvfs(there)
+        existing = next(each for each in (folder, *folder.parents) if os.path.exists(each)).resolve()
+        usage = os.statvfs(existing)
         disk = Disk(
             str(folder),
-            next((kinds[each] for each in (there, *there.parents) if each in kinds), ""),
+            next((kinds[each] for each in (existing, *existing.parents) if each in kinds), ""),
             # Count the blocks reserved for root, since the daemons run as root.
-            free_bytes=room.f_bfree * room.f_frsize,
-            free_inodes=room.f_ffree if room.f_files else None,
-            is_read_only=bool(room.f_flag & os.ST_RDONLY),
+            free_bytes=usage.f_bfree * usage.f_frsize,
+            free_inodes=usage.f_ffree if usage.f_files else None,
+            is_read_only=bool(usage.f_flag & os.ST_RDONLY),
         )
-        disks.setdefault(there.stat().st_dev, disk)
+        disks.setdefault(existing.stat().st_dev, disk)
     return tuple(disks.values())
 
 
@@ -126,7 +126,7 @@ def _ports(protocol: str, state: str) -> frozenset[int]:
     return frozenset(int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == state)
 
 
-def _dropping(kernel: str) -> tuple[Chain, ...] | None:
+def _default_drop_chains(kernel: str) -> tuple[Chain, ...] | None:
     if "/nf_tables.ko" in _text(f"/lib/modules/{kernel}/modules.dep") and not Path("/sys/module/nf_tables").exists():
         return ()  # there can be no rules, and asking would load the module
     try:
@@ -141,11 +141,11 @@ def _dropping(kernel: str) -> tuple[Chain, ...] | None:
     )
 
 
-def _settings_mistake(paths: NodePaths) -> Trouble | None:
+def _settings_error(paths: NodePaths) -> Problem | None:
     try:
         check_settings(paths)
     except SwarmError as error:
-        return Trouble(error.message, error.remedy or "")
+        return Problem(error.message, error.remedy or "")
     return None
 
 

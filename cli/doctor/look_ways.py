@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from cryptography import x509
 from msgspec.structs import replace
 
-from pyswarm.cli.doctor.facts import Reply, Way
+from pyswarm.cli.doctor.facts import ManagerProbe, Reply
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import LAYERS_PORT, RAFT_PORT
 from pyswarm.proto.roles import MANAGER_NAME
@@ -40,48 +40,48 @@ _NEVER_FRAGMENT = 2
 """From linux/in.h and linux/in6.h; Python does not define all of them."""
 
 
-async def look_at_way(remote: str, *, data_path_port: int, with_raft: bool) -> Way:
+async def probe_manager(remote: str, *, data_path_port: int, with_raft: bool) -> ManagerProbe:
     """`remote` is HOST:PORT."""
     host, _, number = remote.rpartition(":")
     name, port = host.strip("[]"), int(number)
     began = time.monotonic()
-    address = await _address_of(name)
-    way = Way(name=name, port=port, address=address, lookup_seconds=time.monotonic() - began)
+    address = await _resolve(name)
+    result = ManagerProbe(name=name, port=port, address=address, lookup_seconds=time.monotonic() - began)
     if not address:
-        return way
+        return result
     mtu = _mtu_towards(address, port)
     ports = (port, port + 1, *([RAFT_PORT] if with_raft else []))
     async with asyncio.TaskGroup() as group:
         tcp = {each: group.create_task(_connect(address, each)) for each in ports}
         layers = group.create_task(_connect(address, LAYERS_PORT))
-        plain = group.create_task(_small_and_full(address, data_path_port, mtu))
+        plain = group.create_task(_probe_udp_sizes(address, data_path_port, mtu))
         encrypted = group.create_task(_datagram(address, data_path_port + 1, 0))
         if await tcp[port + 1] is Reply.ANSWERED:
-            way = await _greet(way, mtu)
+            result = await _probe_tls(result, mtu)
     small, full = plain.result()
     udp = {data_path_port: small, data_path_port + 1: encrypted.result()}
-    way = replace(way, layers=layers.result())
-    return replace(way, mtu=mtu, tcp={each: task.result() for each, task in tcp.items()}, udp=udp, full_udp=full)
+    result = replace(result, layers=layers.result())
+    return replace(result, mtu=mtu, tcp={each: task.result() for each, task in tcp.items()}, udp=udp, full_udp=full)
 
 
-async def _address_of(name: str) -> str:
+async def _resolve(name: str) -> str:
     """Prefer IPv4: managers listen on it by default."""
     with suppress(ValueError):
         return str(ip_address(name))
-    found: Future[str] = Future()
-    found.set_running_or_notify_cancel()
+    resolved: Future[str] = Future()
+    resolved.set_running_or_notify_cancel()
 
     def look_up() -> None:
         try:
             entries = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-            found.set_result(str(min(entries, key=lambda entry: entry[0] != socket.AF_INET)[4][0]))
+            resolved.set_result(str(min(entries, key=lambda entry: entry[0] != socket.AF_INET)[4][0]))
         except (OSError, UnicodeError):
-            found.set_result("")
+            resolved.set_result("")
 
     # Not an asyncio executor thread: the command could not exit while the resolver hangs.
     threading.Thread(target=look_up, daemon=True).start()
     try:
-        return await asyncio.wait_for(asyncio.wrap_future(found), LOOKUP_SECONDS)
+        return await asyncio.wait_for(asyncio.wrap_future(resolved), LOOKUP_SECONDS)
     except TimeoutError:
         return ""
 
@@ -91,9 +91,9 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _mtu_towards(address: str, port: int) -> int:
-    with suppress(OSError), socket.socket(_family(address), socket.SOCK_DGRAM) as asking:
-        asking.connect((address, port))  # chooses a route, and sends nothing
-        return min(asking.getsockopt(*_MTU[asking.family]), _MTU_MAX)
+    with suppress(OSError), socket.socket(_family(address), socket.SOCK_DGRAM) as udp_socket:
+        udp_socket.connect((address, port))  # chooses a route, and sends nothing
+        return min(udp_socket.getsockopt(*_MTU[udp_socket.family]), _MTU_MAX)
     return 0
 
 
@@ -111,7 +111,7 @@ async def _connect(address: str, port: int) -> Reply:
     return Reply.ANSWERED
 
 
-async def _small_and_full(address: str, port: int, mtu: int) -> tuple[Reply, Reply | None]:
+async def _probe_udp_sizes(address: str, port: int, mtu: int) -> tuple[Reply, Reply | None]:
     small = await _datagram(address, port, 0)
     return small, await _datagram(address, port, mtu) if small is Reply.ANSWERED else None
 
@@ -138,24 +138,24 @@ async def _datagram(address: str, port: int, packet_bytes: int) -> Reply:
     return Reply.SILENT
 
 
-async def _greet(way: Way, mtu: int) -> Way:
+async def _probe_tls(result: ManagerProbe, mtu: int) -> ManagerProbe:
     """Add the results of TLS handshakes on the join port."""
-    shown = await _certificate(way, padding_bytes=0)
-    if shown is None:
-        return replace(way, speaks_tls=False)
-    certificate = x509.load_der_x509_certificate(shown)
+    certificate_der = await _certificate(result, padding_bytes=0)
+    if certificate_der is None:
+        return replace(result, speaks_tls=False)
+    certificate = x509.load_der_x509_certificate(certificate_der)
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     is_valid = begin <= time.time() <= end
     return replace(
-        way,
+        result,
         speaks_tls=True,
         is_certificate_valid=is_valid,
-        ahead_seconds=await _ahead_seconds(way, shown) if is_valid else None,
-        full_tcp_passes=await _certificate(way, padding_bytes=mtu) is not None,
+        ahead_seconds=await _ahead_seconds(result, certificate_der) if is_valid else None,
+        full_tcp_passes=await _certificate(result, padding_bytes=mtu) is not None,
     )
 
 
-async def _certificate(way: Way, *, padding_bytes: int) -> bytes | None:
+async def _certificate(result: ManagerProbe, *, padding_bytes: int) -> bytes | None:
     """Return the manager's certificate. Dummy ALPN names pad the ClientHello to a full segment."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -165,27 +165,27 @@ async def _certificate(way: Way, *, padding_bytes: int) -> bytes | None:
     try:
         async with asyncio.timeout(ANSWER_SECONDS):
             _, writer = await asyncio.open_connection(
-                way.address, way.port + 1, ssl=context, server_hostname=MANAGER_NAME
+                result.address, result.port + 1, ssl=context, server_hostname=MANAGER_NAME
             )
     except OSError:
         return None
-    shown: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    certificate_der: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     writer.transport.abort()
-    return shown
+    return certificate_der
 
 
-async def _ahead_seconds(way: Way, shown: bytes) -> float | None:
+async def _ahead_seconds(result: ManagerProbe, certificate_der: bytes) -> float | None:
     """The manager read its clock at some point during the call, so only a time outside the call counts as skew."""
-    host = f"[{way.address}]" if ":" in way.address else way.address
-    anchor = pinned_root_credentials(ssl.DER_cert_to_PEM_cert(shown).encode())
+    host = f"[{result.address}]" if ":" in result.address else result.address
+    anchor = pinned_root_credentials(ssl.DER_cert_to_PEM_cert(certificate_der).encode())
     try:
-        async with open_channel(f"{host}:{way.port + 1}", anchor) as channel:
+        async with open_channel(f"{host}:{result.port + 1}", anchor) as channel:
             before = time.time()
-            answer = await ca_pb2_grpc.BootstrapStub(channel).GetRootCertificate(
+            response = await ca_pb2_grpc.BootstrapStub(channel).GetRootCertificate(
                 ca_pb2.GetRootCertificateRequest(), timeout=ANSWER_SECONDS
             )
             after = time.time()
     except SwarmError:
         return None
-    theirs: float = answer.time
+    theirs: float = response.time
     return min(max(theirs, before), after) - theirs if theirs else None

@@ -28,7 +28,7 @@ FEATURES: dict[str, tuple[Level, str]] = {
 _PACKAGES = {"libnftables.so.1": "libnftables1", "libseccomp.so.2": "libseccomp2"}
 _NO_UPPER_LAYER = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
 """Overlayfs cannot write a container's changes to these."""
-_TIME_KEEPERS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
+_TIME_DAEMONS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
 """Process names as the kernel reports them: at most 15 characters."""
 
 
@@ -37,21 +37,24 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
     machine = facts.machine
     if not machine.is_root:
         yield Finding("root", "warning", "this is not root: the node and firewalls were not looked at", "Use sudo.")
-    for fine, found in (
+    for ok_finding, problems in (
         (Finding("kernel", "ok", f"Linux {machine.kernel}"), _kernel(machine)),
         (Finding("cgroups", "ok", "memory, cpu and pids can be limited"), _cgroups(machine)),
-        (Finding("disk", "ok", _room(machine)), (each for disk in machine.disks for each in _disk(disk, machine))),
-        (Finding("names", "ok", f"{machine.hostname} asks {', '.join(machine.name_servers)}"), _names(machine)),
+        (
+            Finding("disk", "ok", _free_space(machine)),
+            (each for disk in machine.disks for each in _disk(disk, machine)),
+        ),
+        (Finding("names", "ok", f"{machine.hostname} asks {', '.join(machine.dns_servers)}"), _names(machine)),
         (Finding("ports", "ok", "no other program has the cluster's ports"), _ports(facts)),
         (Finding("neighbours", "ok", "no other container engine runs"), _neighbours(machine)),
         (Finding("firewall", "ok", "no chain of nftables drops by default"), _firewalls(facts)),
     ):
-        yield from list(found) or [fine]
-    if machine.programs.isdisjoint(_TIME_KEEPERS):
+        yield from list(problems) or [ok_finding]
+    if machine.programs.isdisjoint(_TIME_DAEMONS):
         remedy = "Install chrony or systemd-timesyncd, unless this machine has the clock of its host."
         yield Finding("clock", "note", "no program keeps the clock right", remedy)
-    if machine.settings_mistake is not None:
-        yield Finding("settings", "error", *machine.settings_mistake)
+    if machine.settings_error is not None:
+        yield Finding("settings", "error", *machine.settings_error)
 
 
 def _kernel(machine: Machine) -> Iterator[Finding]:
@@ -82,7 +85,7 @@ def _cgroups(machine: Machine) -> Iterator[Finding]:
         )
 
 
-def _room(machine: Machine) -> str:
+def _free_space(machine: Machine) -> str:
     return "; ".join(f"{disk.free_bytes / 1024**3:.1f} GiB free at {disk.path}" for disk in machine.disks)
 
 
@@ -108,7 +111,7 @@ def _disk(disk: Disk, machine: Machine) -> Iterator[Finding]:
 
 
 def _names(machine: Machine) -> Iterator[Finding]:
-    if not machine.name_servers:
+    if not machine.dns_servers:
         message = "/etc/resolv.conf names no name server: registries, and containers' names outside, are not found"
         yield Finding("names", "warning", message, "Add a line `nameserver ADDRESS`, or have DHCP do so.")
     if machine.hostname.partition(".")[0] in ("", "localhost", "(none)"):

@@ -15,7 +15,7 @@ from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
 SECRET_BYTES_MAX = 500 * 1024
-_PACKED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\x00")
+_COMPRESSION_MAGIC = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\x00")
 _OUTPUTS = {"local": (), "tar": (), "image": ("name", "push"), "docker": ("name",), "cacheonly": ()}
 
 
@@ -30,16 +30,16 @@ class Output(NamedTuple):
 
 def arguments_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
     """A name alone takes the value of that variable, if there is one."""
-    found = {}
+    arguments = {}
     for name, equals, value in (text.partition("=") for text in ("SOURCE_DATE_EPOCH", *texts)):
         if equals or name in environment:
-            found[name] = value if equals else environment[name]
-    return found
+            arguments[name] = value if equals else environment[name]
+    return arguments
 
 
 def secrets_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, bytes]:
     """Raises InvalidArgument, NotFound, OSError."""
-    found = {}
+    secrets = {}
     for given in map(fields, texts):
         name, source = given.get("id", ""), given.get("src") or given.get("source", "")
         if not name or given.keys() - {"id", "type", "src", "source", "env"}:
@@ -48,38 +48,40 @@ def secrets_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str
             variable = given.get("env") or source or name
             if variable not in environment:
                 raise NotFound(f"secret {name}: there is no variable {variable}", remedy="Export it; sudo needs -E.")
-            found[name] = os.fsencode(environment[variable])
+            secrets[name] = os.fsencode(environment[variable])
         else:
             with Path(source or name).expanduser().open("rb") as file:
-                found[name] = file.read(SECRET_BYTES_MAX + 1)
-        if len(found[name]) > SECRET_BYTES_MAX:
+                secrets[name] = file.read(SECRET_BYTES_MAX + 1)
+        if len(secrets[name]) > SECRET_BYTES_MAX:
             raise InvalidArgument(f"secret {name} has more than 500 KiB", remedy="Mount it from a --build-context.")
-    return found
+    return secrets
 
 
 def agents_of(texts: Sequence[str], environment: Mapping[str, str]) -> dict[str, Agent]:
     """Raises InvalidArgument, OSError."""
-    found: dict[str, Agent] = {}
+    agents: dict[str, Agent] = {}
     for name, _, named in (text.partition("=") for text in texts):
         paths = [Path(os.path.expanduser(each)) for each in named.split(",")]
         socket = str(paths[0]) if named else environment.get("SSH_AUTH_SOCK", "")
         if len(paths) == 1 and Path(socket).is_socket():
-            found[name] = socket
+            agents[name] = socket
         elif named and all(path.is_file() or path.is_fifo() for path in paths):
-            found[name] = [key_in(path) for path in paths]
+            agents[name] = [key_in(path) for path in paths]
         else:
             raise InvalidArgument(
                 f"--ssh {name}: {named or 'SSH_AUTH_SOCK'} is neither the socket of an agent nor files of keys",
                 remedy="Write ID=KEYFILE or ID=SOCKET; sudo keeps SSH_AUTH_SOCK only with -E.",
             )
-    return found
+    return agents
 
 
 def outputs_of(texts: Sequence[str]) -> list[Output]:
     """Raises InvalidArgument."""
     outputs = [_output(text) for text in texts] or [Output()]
-    places = [each.destination for each in outputs if each.destination]
-    if len({place if place == "-" else os.path.abspath(place) for place in places}) < len(places):
+    destinations = [each.destination for each in outputs if each.destination]
+    if len({destination if destination == "-" else os.path.abspath(destination) for destination in destinations}) < len(
+        destinations
+    ):
         raise InvalidArgument("two --output have the same destination", remedy="Give each its own dest=.")
     return outputs
 
@@ -109,7 +111,7 @@ def is_address(context: str) -> bool:
 
 
 def is_archive(beginning: bytes) -> bool:
-    return beginning.startswith(_PACKED) or beginning[257:262] == b"ustar"
+    return beginning.startswith(_COMPRESSION_MAGIC) or beginning[257:262] == b"ustar"
 
 
 def directory_of(context: str, dockerfile: Path | None = None) -> Directory:

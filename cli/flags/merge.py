@@ -13,19 +13,19 @@ def merged(
 
     A replaced value keeps its position, so adding a value that is already present changes nothing and restarts no task.
     """
-    new, gone = list(added), set(removed)
-    fresh = {identity(value): value for value in new}
+    new, removed_keys = list(added), set(removed)
+    added_by_key = {identity(value): value for value in new}
     placed: set[Hashable] = set()
-    kept: list[T] = []
+    result: list[T] = []
     for value in values:
         key = identity(value)
-        if key in fresh:
+        if key in added_by_key:
             if key not in placed:
-                kept.append(fresh[key])
+                result.append(added_by_key[key])
             placed.add(key)
-        elif key not in gone:
-            kept.append(value)
-    return (*kept, *(value for value in new if identity(value) not in placed))
+        elif key not in removed_keys:
+            result.append(value)
+    return (*result, *(value for value in new if identity(value) not in placed))
 
 
 def merged_versions(

@@ -96,13 +96,13 @@ def parse_subnets(
 
 def _one_each(flag: str, parts: Sequence[str], subnets: Mapping[int, AnySubnet]) -> dict[int, str]:
     """Return ranges or addresses by the IP version of the subnets that they lie in."""
-    found: dict[int, str] = {}
+    by_version: dict[int, str] = {}
     for part in parts:
         version = _version_of(flag, part, subnets)
-        if found.setdefault(version, part) != part:
-            message = f"{flag} {part}: {subnets[version]} has {found[version]} already"
+        if by_version.setdefault(version, part) != part:
+            message = f"{flag} {part}: {subnets[version]} has {by_version[version]} already"
             raise InvalidArgument(message, remedy="Give one of them.")
-    return found
+    return by_version
 
 
 def _version_of(flag: str, part: str, subnets: Mapping[int, AnySubnet]) -> int:
@@ -149,8 +149,8 @@ def long_form_fields(text: str) -> list[tuple[str, str]]:
 def name_among(networks: Sequence[NetworkReference], wanted: str) -> str:
     """Return the name of the network that has this name or id, whole or as lists show it; else `wanted` itself."""
     named = [use.network_name for use in networks if use.network_name.casefold() == wanted.casefold()]
-    found = named or [use.network_name for use in networks if is_short_id(wanted, use.network_id)]
-    return found[0] if len(found) == 1 else wanted
+    matches = named or [use.network_name for use in networks if is_short_id(wanted, use.network_id)]
+    return matches[0] if len(matches) == 1 else wanted
 
 
 def is_short_id(wanted: str, network_id: str) -> bool:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.cli.flags.merge import merged
 from pyswarm.cli.flags.types import BYTES, COUNT, Parsed
 from pyswarm.proto.codec.device_text import merged_limits, parse_devices, parse_gpus
-from pyswarm.proto.codec.gpu_shares import gpus_counted, with_gpus_reserved
+from pyswarm.proto.codec.gpu_shares import requested_gpu_count, with_gpus_reserved
 from pyswarm.proto.codec.powers import with_records
 from pyswarm.proto.codec.security_options import names_a_file, parse_security_options
 from pyswarm.proto.codec.units import parse_bytes, whole_number
@@ -23,17 +23,17 @@ from pyswarm.proto.model.spec import TaskSpec
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 Flags = Mapping[str, Any]
 
-_OWN = Parsed("mode", lambda text: "" if text == "private" else text)
+_NAMESPACE_MODE = Parsed("mode", lambda text: "" if text == "private" else text)
 _CONFINEMENT: dict[str, tuple[str, Any, str]] = {
     "shm-size": ("shm_size_bytes", BYTES, "Size of /dev/shm (default 64MiB)"),
-    "pid": ("pid_namespace", _OWN, "PID namespace; host shares the node's (default private)"),
+    "pid": ("pid_namespace", _NAMESPACE_MODE, "PID namespace; host shares the node's (default private)"),
     "ipc": (
         "ipc_namespace",
-        _OWN,
+        _NAMESPACE_MODE,
         "IPC mode; host shares the node's namespace and /dev/shm, none has no /dev/shm (default private)",
     ),
-    "uts": ("uts_namespace", _OWN, "UTS namespace; host shares the node's hostname (default private)"),
-    "cgroupns": ("cgroup_namespace", _OWN, "Cgroup namespace; host shares the node's (default private)"),
+    "uts": ("uts_namespace", _NAMESPACE_MODE, "UTS namespace; host shares the node's hostname (default private)"),
+    "cgroupns": ("cgroup_namespace", _NAMESPACE_MODE, "Cgroup namespace; host shares the node's (default private)"),
 }
 _TUNING: dict[str, tuple[str, Any, str]] = {
     "cpu-shares": ("cpu_shares", COUNT, "CPU shares (relative weight; default 1024)"),
@@ -65,11 +65,11 @@ _LISTS = (
 )
 
 
-def _many(name: str, metavar: str, text: str) -> Decorator:
+def _repeatable(name: str, metavar: str, text: str) -> Decorator:
     return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
 
 
-SHARED_POWERS: tuple[Decorator, ...] = (
+SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
     click.option("--privileged/--no-privileged", default=None, help="Give extended privileges to the containers"),
     click.option(
         "--gpus",
@@ -81,12 +81,14 @@ SHARED_POWERS: tuple[Decorator, ...] = (
     click.option(
         "--oom-kill-disable/--no-oom-kill-disable", default=None, help="Disable the OOM killer (cgroup v1 only)"
     ),
-    *(_many(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
+    *(_repeatable(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
 )
-CREATE_POWERS: tuple[Decorator, ...] = tuple(_many(name, form, f"Add a {what}") for name, form, what, _ in _LISTS)
-UPDATE_POWERS: tuple[Decorator, ...] = (
-    *(_many(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
-    *(_many(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
+CREATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = tuple(
+    _repeatable(name, form, f"Add a {what}") for name, form, what, _ in _LISTS
+)
+UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
+    *(_repeatable(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
+    *(_repeatable(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
 )
 
 
@@ -98,7 +100,7 @@ def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) 
     )
 
 
-def with_powers(task: TaskSpec, flags: Flags) -> TaskSpec:
+def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
     """Apply the flags of create or update to a task spec. Raises InvalidArgument."""
     container = task.container_spec
     options = parse_security_options(flags.get("security_opt", ()))
@@ -106,7 +108,7 @@ def with_powers(task: TaskSpec, flags: Flags) -> TaskSpec:
         raise InvalidArgument(
             f"--security-opt label={options.labels[0]} is not supported", remedy="Containers have no SELinux labels."
         )
-    confinement = options.over(_with_devices(container.confinement or Confinement(), flags))
+    confinement = options.apply_to(_with_devices(container.confinement or Confinement(), flags))
     confinement = replace(confinement, **_given(flags, _CONFINEMENT, "privileged"))
     tuning = replace(container.tuning or Tuning(), **_given(flags, _TUNING, "oom_kill_disable"))
     container = replace(
@@ -117,7 +119,7 @@ def with_powers(task: TaskSpec, flags: Flags) -> TaskSpec:
     changed = replace(task, container_spec=container)
     if flags.get("gpus") is None:
         return changed
-    return with_gpus_reserved(changed, before=gpus_counted(task.container_spec.confinement))
+    return with_gpus_reserved(changed, before=requested_gpu_count(task.container_spec.confinement))
 
 
 def device_names(confinement: Confinement | None) -> tuple[str, ...]:
@@ -128,8 +130,8 @@ def device_names(confinement: Confinement | None) -> tuple[str, ...]:
 
 
 def _given(flags: Flags, table: Mapping[str, tuple[str, Any, str]], switch: str) -> dict[str, Any]:
-    members = {switch: switch} | {name.replace("-", "_"): member for name, (member, _, _) in table.items()}
-    return {member: flags[flag] for flag, member in members.items() if flags.get(flag) is not None}
+    fields = {switch: switch} | {name.replace("-", "_"): field for name, (field, _, _) in table.items()}
+    return {field: flags[flag] for flag, field in fields.items() if flags.get(flag) is not None}
 
 
 def _with_devices(old: Confinement, flags: Flags) -> Confinement:

@@ -19,28 +19,30 @@ from pyswarm.proto.codec.validate_surroundings import parse_host
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.spec import ServiceSpec
 
-Spelling = Callable[[str], Hashable]
+Normalize = Callable[[str], Hashable]
 
 
-def with_found_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, Any]:
+def resolve_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, Any]:
     """Return the flags with each removed value spelled as in `spec`. Raises NotFound, listing all that are missing."""
-    found = dict(flags)
+    resolved = dict(flags)
     missing: list[str] = []
-    there: list[str] = []
-    for flag, (keys, spelling) in _removables(spec).items():
-        called = {spelling(key): key for key in reversed(keys)}
+    existing: list[str] = []
+    for flag, (keys, normalize) in _removables(spec).items():
+        keys_by_form = {normalize(key): key for key in reversed(keys)}
         texts = flags.get(flag, ())
-        gone = [text for text in texts if spelling(text) not in called]
-        missing += [f"--{flag.replace('_', '-')} {text}: there is none" for text in gone]
-        there += [f"--{flag.replace('_', '-')}: there is {', '.join(dict.fromkeys(keys)) or 'nothing'}."] * bool(gone)
+        unmatched = [text for text in texts if normalize(text) not in keys_by_form]
+        missing += [f"--{flag.replace('_', '-')} {text}: there is none" for text in unmatched]
+        existing += [f"--{flag.replace('_', '-')}: there is {', '.join(dict.fromkeys(keys)) or 'nothing'}."] * bool(
+            unmatched
+        )
         if texts:
-            found[flag] = tuple(called.get(spelling(text), text) for text in texts)
+            resolved[flag] = tuple(keys_by_form.get(normalize(text), text) for text in texts)
     if missing:
-        raise NotFound("\n".join(missing), remedy="\n".join(there))
-    return found
+        raise NotFound("\n".join(missing), remedy="\n".join(existing))
+    return resolved
 
 
-def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Spelling]]:
+def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Normalize]]:
     """Return, by flag, the removable entries and a function that normalizes their spelling."""
     template, container = spec.task_template, spec.task_template.container_spec
     placement = template.placement
@@ -49,13 +51,13 @@ def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Spelling
         "container_label_rm": (tuple(container.labels), _name),
         "env_rm": (tuple(map(_name, container.env)), _name),
         "mount_rm": (tuple(mount.target for mount in container.mounts), posixpath.normpath),
-        "secret_rm": _payloads([(use.secret_id, use.secret_name) for use in container.secrets]),
-        "config_rm": _payloads([(use.config_id, use.config_name) for use in container.configs]),
-        "constraint_rm": (placement.constraints, _read_by(constraint.parse_constraint)),
-        "affinity_rm": (placement.affinities, _read_by(parse_affinity)),
+        "secret_rm": _secrets_or_configs([(use.secret_id, use.secret_name) for use in container.secrets]),
+        "config_rm": _secrets_or_configs([(use.config_id, use.config_name) for use in container.configs]),
+        "constraint_rm": (placement.constraints, _normalized_by(constraint.parse_constraint)),
+        "affinity_rm": (placement.affinities, _normalized_by(parse_affinity)),
         "placement_pref_rm": (
             tuple(f"spread={key}" for key in placement.preferences),
-            _read_by(constraint.parse_preference),
+            _normalized_by(constraint.parse_preference),
         ),
         "generic_resource_rm": (tuple(need.kind for need in template.resources.reservations.generic), _name),
         "publish_rm": (tuple(f"{port.target_port}/{port.protocol}" for port in spec.endpoint_spec.ports), _target),
@@ -81,7 +83,7 @@ def _target(text: str) -> Hashable:
     return tuple((port.target_port, port.protocol) for port in parse_publish(text))
 
 
-def _read_by(parse: Callable[[str], Hashable]) -> Spelling:
+def _normalized_by(parse: Callable[[str], Hashable]) -> Normalize:
     def read(text: str) -> Hashable:
         try:
             return parse(text)
@@ -91,7 +93,7 @@ def _read_by(parse: Callable[[str], Hashable]) -> Spelling:
     return read
 
 
-def _payloads(uses: Sequence[tuple[str, str]]) -> tuple[Sequence[str], Spelling]:
+def _secrets_or_configs(uses: Sequence[tuple[str, str]]) -> tuple[Sequence[str], Normalize]:
     """`uses` are (id, name). A secret matches by its name, its name without the version suffix, or its id."""
     names = [name for _, name in uses]
     others = {other: name for id, name in uses for other in (id, version_of(name)) if other and other not in names}

@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from pyswarm.cli.flags.health import HEALTH_OPTIONS
-from pyswarm.cli.flags.powers import CREATE_POWERS, SHARED_POWERS, UPDATE_POWERS
-from pyswarm.cli.flags.surroundings import CREATE_SURROUNDINGS, UPDATE_SURROUNDINGS
+from pyswarm.cli.flags.powers import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
+from pyswarm.cli.flags.surroundings import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
 from pyswarm.cli.flags.types import (
     BYTES,
     CANARY,
@@ -41,11 +41,11 @@ _NETWORK_USE = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
-def _many(*names: str, text: str, metavar: str = "TEXT") -> Decorator:
+def _repeatable(*names: str, text: str, metavar: str = "TEXT") -> Decorator:
     return click.option(*names, multiple=True, metavar=metavar, help=text)
 
 
-def _one(*names: str, text: str, kind: Any = str) -> Decorator:
+def _single(*names: str, text: str, kind: Any = str) -> Decorator:
     return click.option(*names, type=kind, help=text)
 
 
@@ -54,105 +54,109 @@ def _switch(name: str, text: str, *short: str) -> Decorator:
 
 
 _SHARED: tuple[Decorator, ...] = (
-    _one("--replicas", kind=COUNT, text="Number of tasks"),
-    _one("--entrypoint", text="Overwrite the image's default entrypoint"),
-    _one("-w", "--workdir", text="Working directory inside the container"),
-    _one("-u", "--user", text="Username or UID (format: <name|uid>[:<group|gid>])"),
-    _one("--hostname", text="Container hostname"),
+    _single("--replicas", kind=COUNT, text="Number of tasks"),
+    _single("--entrypoint", text="Overwrite the image's default entrypoint"),
+    _single("-w", "--workdir", text="Working directory inside the container"),
+    _single("-u", "--user", text="Username or UID (format: <name|uid>[:<group|gid>])"),
+    _single("--hostname", text="Container hostname"),
     click.option("-t", "--tty/--no-tty", default=None, help="Allocate a pseudo-TTY"),
     _switch("--init", "Run an init inside each container that forwards signals and reaps processes"),
     _switch("--read-only", "Mount the container's root filesystem read-only"),
-    _one("--oom-score-adj", kind=OOM_SCORE, text="Tune the host's OOM preferences (-1000 to 1000)"),
-    _one("--stop-signal", text="Signal to stop the container"),
-    _one("--stop-grace-period", kind=DURATION, text="Time to wait before force killing a container (default 10s)"),
+    _single("--oom-score-adj", kind=OOM_SCORE, text="Tune the host's OOM preferences (-1000 to 1000)"),
+    _single("--stop-signal", text="Signal to stop the container"),
+    _single("--stop-grace-period", kind=DURATION, text="Time to wait before force killing a container (default 10s)"),
     *HEALTH_OPTIONS,
-    _many("--cap-add", text="Add Linux capabilities"),
-    _many("--cap-drop", text="Drop Linux capabilities"),
-    _many(
+    _repeatable("--cap-add", text="Add Linux capabilities"),
+    _repeatable("--cap-drop", text="Drop Linux capabilities"),
+    _repeatable(
         "--security-opt",
         text="Security options: no-new-privileges=false (for sudo), seccomp=FILE|unconfined, apparmor=NAME",
     ),
-    *SHARED_POWERS,
-    _one("--limit-cpu", kind=CPUS, text="Limit CPUs"),
-    _one("--limit-memory", kind=BYTES, text="Limit memory"),
-    _one("--memory-swap", kind=SWAP, text="Swap limit, in addition to the memory limit (default 0; -1: unlimited)"),
-    _one("--limit-pids", kind=COUNT, text="Limit the number of processes (0: no limit)"),
-    _one("--reserve-cpu", kind=CPUS, text="Reserve CPUs"),
-    _one("--reserve-memory", kind=BYTES, text="Reserve memory"),
-    _one("--reserve-pids", kind=COUNT, text="Reserve a number of processes"),
-    _one(
+    *SHARED_PRIVILEGE_OPTIONS,
+    _single("--limit-cpu", kind=CPUS, text="Limit CPUs"),
+    _single("--limit-memory", kind=BYTES, text="Limit memory"),
+    _single("--memory-swap", kind=SWAP, text="Swap limit, in addition to the memory limit (default 0; -1: unlimited)"),
+    _single("--limit-pids", kind=COUNT, text="Limit the number of processes (0: no limit)"),
+    _single("--reserve-cpu", kind=CPUS, text="Reserve CPUs"),
+    _single("--reserve-memory", kind=BYTES, text="Reserve memory"),
+    _single("--reserve-pids", kind=COUNT, text="Reserve a number of processes"),
+    _single(
         "--strategy",
         kind=PLACEMENT_STRATEGY,
         text="Placement strategy: prefer the emptiest or the fullest node that fits (default spread)",
     ),
-    _one(
+    _single(
         "--priority",
         kind=PRIORITY,
         text="Scheduling priority: pending tasks with a higher one are placed first (default 0)",
     ),
-    _one("--replicas-max-per-node", kind=COUNT, text="Maximum number of tasks per node (0: no limit)"),
-    _one("--restart-condition", kind=RESTART_CONDITION, text="Restart when the condition is met (default any)"),
-    _one("--restart-delay", kind=DURATION, text="Delay between restart attempts (default 5s)"),
-    _one("--restart-max-attempts", kind=COUNT, text="Maximum number of restarts before giving up (0: no limit)"),
-    _one(
+    _single("--replicas-max-per-node", kind=COUNT, text="Maximum number of tasks per node (0: no limit)"),
+    _single("--restart-condition", kind=RESTART_CONDITION, text="Restart when the condition is met (default any)"),
+    _single("--restart-delay", kind=DURATION, text="Delay between restart attempts (default 5s)"),
+    _single("--restart-max-attempts", kind=COUNT, text="Maximum number of restarts before giving up (0: no limit)"),
+    _single(
         "--restart-max-delay", kind=DURATION, text="Maximum restart delay in a crash loop (default 1m; 0: no back-off)"
     ),
-    _one("--restart-window", kind=DURATION, text="Window used to evaluate the restart policy (0: unbounded)"),
-    _one(
+    _single("--restart-window", kind=DURATION, text="Window used to evaluate the restart policy (0: unbounded)"),
+    _single(
         "--update-parallelism",
         kind=COUNT,
         text="Maximum number of tasks updated simultaneously (default 1; 0: all at once)",
     ),
-    _one("--update-delay", kind=DURATION, text="Delay between updates (default 0s)"),
-    _one("--update-failure-action", kind=UPDATE_FAILURE_ACTION, text="Action on update failure (default pause)"),
-    _one("--update-monitor", kind=DURATION, text="Duration after each task update to monitor for failure (default 5s)"),
-    _one("--update-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during an update (default 0)"),
-    _one("--update-order", kind=UPDATE_ORDER, text="Update order (default stop-first)"),
-    _one(
+    _single("--update-delay", kind=DURATION, text="Delay between updates (default 0s)"),
+    _single("--update-failure-action", kind=UPDATE_FAILURE_ACTION, text="Action on update failure (default pause)"),
+    _single(
+        "--update-monitor", kind=DURATION, text="Duration after each task update to monitor for failure (default 5s)"
+    ),
+    _single("--update-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during an update (default 0)"),
+    _single("--update-order", kind=UPDATE_ORDER, text="Update order (default stop-first)"),
+    _single(
         "--update-progress-deadline",
         kind=DURATION,
         text="Fail a task after this long without progress (default 10m; 0: never)",
     ),
-    _one(
+    _single(
         "--update-canary",
         kind=CANARY,
         text="Canary steps: how many tasks are updated and verified before the rest, as in 1,25%",
     ),
-    _one(
+    _single(
         "--rollback-parallelism",
         kind=COUNT,
         text="Maximum number of tasks rolled back simultaneously (default 1; 0: all at once)",
     ),
-    _one("--rollback-delay", kind=DURATION, text="Delay between task rollbacks (default 0s)"),
-    _one("--rollback-failure-action", kind=ROLLBACK_FAILURE_ACTION, text="Action on rollback failure (default pause)"),
-    _one(
+    _single("--rollback-delay", kind=DURATION, text="Delay between task rollbacks (default 0s)"),
+    _single(
+        "--rollback-failure-action", kind=ROLLBACK_FAILURE_ACTION, text="Action on rollback failure (default pause)"
+    ),
+    _single(
         "--rollback-monitor",
         kind=DURATION,
         text="Duration after each task rollback to monitor for failure (default 5s)",
     ),
-    _one("--rollback-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during a rollback (default 0)"),
-    _one("--rollback-order", kind=UPDATE_ORDER, text="Rollback order (default stop-first)"),
-    _one(
+    _single("--rollback-max-failure-ratio", kind=RATIO, text="Failure rate to tolerate during a rollback (default 0)"),
+    _single("--rollback-order", kind=UPDATE_ORDER, text="Rollback order (default stop-first)"),
+    _single(
         "--rollback-progress-deadline",
         kind=DURATION,
         text="Fail a task after this long without progress (default 10m; 0: never)",
     ),
-    _one(
+    _single(
         "--move-parallelism",
         kind=COUNT,
         text="Maximum number of tasks moved off drained nodes simultaneously (default 0: a quarter of them)",
     ),
-    _one(
+    _single(
         "--move-order",
         kind=UPDATE_ORDER,
         text="Order in which a task is moved (default start-first; stop-first with a writable mount)",
     ),
-    _one(
+    _single(
         "--rebalance",
         kind=REBALANCE,
         text="Whether to rebalance the service when a node joins or returns (default manual)",
     ),
-    _one(
+    _single(
         "--volume-policy",
         kind=VOLUME_POLICY,
         text=(
@@ -160,24 +164,26 @@ _SHARED: tuple[Decorator, ...] = (
             "(default wait)"
         ),
     ),
-    _one("--cron", text='Cron schedule of a job: minute hour day-of-month month day-of-week ("" removes it)'),
-    _one("--cron-time-zone", text="Time zone of the schedule (default UTC)"),
-    _one(
+    _single("--cron", text='Cron schedule of a job: minute hour day-of-month month day-of-week ("" removes it)'),
+    _single("--cron-time-zone", text="Time zone of the schedule (default UTC)"),
+    _single(
         "--cron-concurrency",
         kind=CONCURRENCY,
         text="What to do when a run is due while another is active (default forbid)",
     ),
-    _one("--cron-missed-run-window", kind=DURATION, text="How late a missed run may still start (default 5m)"),
-    _one("--cron-keep-completed", kind=COUNT, text="Number of completed runs to keep besides the last run (default 3)"),
-    _one("--cron-keep-failed", kind=COUNT, text="Number of failed runs to keep besides the last run (default 1)"),
+    _single("--cron-missed-run-window", kind=DURATION, text="How late a missed run may still start (default 5m)"),
+    _single(
+        "--cron-keep-completed", kind=COUNT, text="Number of completed runs to keep besides the last run (default 3)"
+    ),
+    _single("--cron-keep-failed", kind=COUNT, text="Number of failed runs to keep besides the last run (default 1)"),
     _switch("--cron-suspend", "Suspend the schedule"),
-    _one("--max-concurrent", kind=COUNT, text="Number of job tasks to run concurrently (default all)"),
-    _one(
+    _single("--max-concurrent", kind=COUNT, text="Number of job tasks to run concurrently (default all)"),
+    _single(
         "--log-driver",
         text=f"Logging driver for the service: {', '.join(LOG_DRIVERS)} (default {JSON_FILE})",
     ),
-    _many("--log-opt", text="Logging driver options", metavar="NAME=VALUE"),
-    _one(
+    _repeatable("--log-opt", text="Logging driver options", metavar="NAME=VALUE"),
+    _single(
         "--endpoint-mode",
         kind=click.Choice(["vip", "dnsrr"]),
         text="Endpoint mode: the name resolves to one virtual IP, or to the IPs of all tasks (default vip)",
@@ -191,64 +197,64 @@ _SHARED: tuple[Decorator, ...] = (
 )
 
 _CREATE: tuple[Decorator, ...] = (
-    _one("--name", text="Service name"),
-    _many("-l", "--label", text="Service labels", metavar="NAME=VALUE"),
-    _many("--container-label", text="Container labels", metavar="NAME=VALUE"),
-    _one("--mode", kind=click.Choice(MODES), text="Service mode (default replicated)"),
-    _many("-e", "--env", text="Set environment variables", metavar="NAME[=VALUE]"),
+    _single("--name", text="Service name"),
+    _repeatable("-l", "--label", text="Service labels", metavar="NAME=VALUE"),
+    _repeatable("--container-label", text="Container labels", metavar="NAME=VALUE"),
+    _single("--mode", kind=click.Choice(MODES), text="Service mode (default replicated)"),
+    _repeatable("-e", "--env", text="Set environment variables", metavar="NAME[=VALUE]"),
     click.option(
         "--env-file", multiple=True, type=click.Path(dir_okay=False), help="Read in a file of environment variables"
     ),
-    *CREATE_SURROUNDINGS,
-    *CREATE_POWERS,
-    _many("--mount", text="Attach a filesystem mount to the service", metavar="type=…,source=…,target=…"),
-    _many("--secret", text="Specify secrets to expose to the service", metavar=_FILE_USE),
-    _many("--config", text="Specify configurations to expose to the service", metavar=_FILE_USE),
-    _many("--network", text="Network attachments", metavar=_NETWORK_USE),
-    _many("-p", "--publish", text="Publish a port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
-    _many("--constraint", text="Placement constraints", metavar="node.labels.NAME==VALUE"),
-    _many(
+    *CREATE_HOST_CONFIG_OPTIONS,
+    *CREATE_PRIVILEGE_OPTIONS,
+    _repeatable("--mount", text="Attach a filesystem mount to the service", metavar="type=…,source=…,target=…"),
+    _repeatable("--secret", text="Specify secrets to expose to the service", metavar=_FILE_USE),
+    _repeatable("--config", text="Specify configurations to expose to the service", metavar=_FILE_USE),
+    _repeatable("--network", text="Network attachments", metavar=_NETWORK_USE),
+    _repeatable("-p", "--publish", text="Publish a port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
+    _repeatable("--constraint", text="Placement constraints", metavar="node.labels.NAME==VALUE"),
+    _repeatable(
         "--affinity",
         text="Place tasks near (==) or away from (!=) another service",
         metavar="service!=NAME[@node.labels.NAME]",
     ),
-    _many("--generic-resource", text="Reserve generic resources", metavar="KIND=NUMBER"),
-    _many("--placement-pref", text="Placement preferences", metavar="spread=node.labels.NAME"),
+    _repeatable("--generic-resource", text="Reserve generic resources", metavar="KIND=NUMBER"),
+    _repeatable("--placement-pref", text="Placement preferences", metavar="spread=node.labels.NAME"),
 )
 
 _UPDATE: tuple[Decorator, ...] = (
-    _one("--image", text="Service image"),
-    _one("--args", text="Command arguments"),
+    _single("--image", text="Service image"),
+    _single("--args", text="Command arguments"),
     click.option("--force", is_flag=True, help="Force update even if no changes require it"),
     click.option("--rollback", is_flag=True, help="Roll back to the previous specification"),
     click.option("--pause", is_flag=True, help="Pause the update in progress"),
     click.option("--resume", is_flag=True, help="Resume a paused update"),
-    _many("--label-add", text="Add or update a service label", metavar="NAME=VALUE"),
-    _many("--label-rm", text="Remove a service label", metavar="NAME"),
-    _many("--container-label-add", text="Add or update a container label", metavar="NAME=VALUE"),
-    _many("--container-label-rm", text="Remove a container label", metavar="NAME"),
-    _many("--env-add", text="Add or update an environment variable", metavar="NAME[=VALUE]"),
-    _many("--env-rm", text="Remove an environment variable", metavar="NAME"),
-    *UPDATE_SURROUNDINGS,
-    *UPDATE_POWERS,
-    _many("--mount-add", text="Add or update a mount on a service", metavar="type=…,source=…,target=…"),
-    _many("--secret-add", text="Add or update a secret on a service", metavar=_FILE_USE),
-    _many("--secret-rm", text="Remove a secret", metavar="NAME"),
-    _many("--config-add", text="Add or update a config file on a service", metavar=_FILE_USE),
-    _many("--config-rm", text="Remove a configuration file", metavar="NAME"),
-    _many("--mount-rm", text="Remove a mount by its target path", metavar="TARGET"),
-    _many("--network-add", text="Add a network, or update the service's aliases on it", metavar=_NETWORK_USE),
-    _many("--network-rm", text="Remove a network", metavar="NAME|ID"),
-    _many("--publish-add", text="Add or update a published port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
-    _many("--publish-rm", text="Remove a published port by its target port", metavar="TARGET[/PROTOCOL]"),
-    _many("--constraint-add", text="Add a placement constraint", metavar="CONSTRAINT"),
-    _many("--constraint-rm", text="Remove a placement constraint", metavar="CONSTRAINT"),
-    _many("--affinity-add", text="Add an affinity", metavar="AFFINITY"),
-    _many("--affinity-rm", text="Remove an affinity", metavar="AFFINITY"),
-    _many("--generic-resource-add", text="Add or update a reserved generic resource", metavar="KIND=NUMBER"),
-    _many("--generic-resource-rm", text="Remove a reserved generic resource", metavar="KIND"),
-    _many("--placement-pref-add", text="Add a placement preference", metavar="spread=…"),
-    _many("--placement-pref-rm", text="Remove a placement preference", metavar="spread=…"),
+    _repeatable("--label-add", text="Add or update a service label", metavar="NAME=VALUE"),
+    _repeatable("--label-rm", text="Remove a service label", metavar="NAME"),
+    _repeatable("--container-label-add", text="Add or update a container label", metavar="NAME=VALUE"),
+    _repeatable("--container-label-rm", text="Remove a container label", metavar="NAME"),
+    _repeatable("--env-add", text="Add or update an environment variable", metavar="NAME[=VALUE]"),
+    _repeatable("--env-rm", text="Remove an environment variable", metavar="NAME"),
+    *UPDATE_HOST_CONFIG_OPTIONS,
+    *UPDATE_PRIVILEGE_OPTIONS,
+    _repeatable("--mount-add", text="Add or update a mount on a service", metavar="type=…,source=…,target=…"),
+    _repeatable("--secret-add", text="Add or update a secret on a service", metavar=_FILE_USE),
+    _repeatable("--secret-rm", text="Remove a secret", metavar="NAME"),
+    _repeatable("--config-add", text="Add or update a config file on a service", metavar=_FILE_USE),
+    _repeatable("--config-rm", text="Remove a configuration file", metavar="NAME"),
+    _repeatable("--mount-rm", text="Remove a mount by its target path", metavar="TARGET"),
+    _repeatable("--network-add", text="Add a network, or update the service's aliases on it", metavar=_NETWORK_USE),
+    _repeatable("--network-rm", text="Remove a network", metavar="NAME|ID"),
+    _repeatable("--publish-add", text="Add or update a published port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
+    _repeatable("--publish-rm", text="Remove a published port by its target port", metavar="TARGET[/PROTOCOL]"),
+    _repeatable("--constraint-add", text="Add a placement constraint", metavar="CONSTRAINT"),
+    _repeatable("--constraint-rm", text="Remove a placement constraint", metavar="CONSTRAINT"),
+    _repeatable("--affinity-add", text="Add an affinity", metavar="AFFINITY"),
+    _repeatable("--affinity-rm", text="Remove an affinity", metavar="AFFINITY"),
+    _repeatable("--generic-resource-add", text="Add or update a reserved generic resource", metavar="KIND=NUMBER"),
+    _repeatable("--generic-resource-rm", text="Remove a reserved generic resource", metavar="KIND"),
+    _repeatable("--placement-pref-add", text="Add a placement preference", metavar="spread=…"),
+    _repeatable("--placement-pref-rm", text="Remove a placement preference", metavar="spread=…"),
 )
 
 

@@ -12,9 +12,9 @@ from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.log_driver import with_log_driver
 from pyswarm.cli.flags.merge import merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
-from pyswarm.cli.flags.powers import with_powers
-from pyswarm.cli.flags.removal import with_found_removals
-from pyswarm.cli.flags.surroundings import with_surroundings
+from pyswarm.cli.flags.powers import with_privileges
+from pyswarm.cli.flags.removal import resolve_removals
+from pyswarm.cli.flags.surroundings import with_host_config
 from pyswarm.cli.flags.values import (
     parse_config,
     parse_env,
@@ -25,7 +25,7 @@ from pyswarm.cli.flags.values import (
     parse_secret,
 )
 from pyswarm.cli.flags.words import words_of
-from pyswarm.proto.codec.constraint import over_labels
+from pyswarm.proto.codec.constraint import label_preferences
 from pyswarm.proto.codec.generic_resources import parse_reservation
 from pyswarm.proto.codec.ports import parse_short_port
 from pyswarm.proto.errors import InvalidArgument
@@ -72,7 +72,7 @@ def new_spec(
     )
     placement = Placement(
         constraints=tuple(flags.get("constraint", ())),
-        preferences=over_labels(map(parse_preference, flags.get("placement_pref", ()))),
+        preferences=label_preferences(map(parse_preference, flags.get("placement_pref", ()))),
         affinities=tuple(flags.get("affinity", ())),
     )
     generic = tuple(parse_reservation(text) for text in flags.get("generic_resource", ()))
@@ -90,7 +90,7 @@ def new_spec(
 
 def changed_spec(spec: ServiceSpec, flags: Flags, environment: Mapping[str, str]) -> ServiceSpec:
     """Apply the flags of `service update` to `spec`. Raises InvalidArgument, and NotFound for removals."""
-    flags = with_found_removals(flags, spec)
+    flags = resolve_removals(flags, spec)
     template, container = spec.task_template, spec.task_template.container_spec
     image, args = flags.get("image"), flags.get("args")
     container = replace(
@@ -126,7 +126,7 @@ def changed_spec(spec: ServiceSpec, flags: Flags, environment: Mapping[str, str]
         affinities=_listed(template.placement.affinities, flags, "affinity"),
         preferences=merged(
             template.placement.preferences,
-            over_labels(map(parse_preference, flags.get("placement_pref_add", ()))),
+            label_preferences(map(parse_preference, flags.get("placement_pref_add", ()))),
             [parse_preference(text) for text in flags.get("placement_pref_rm", ())],
             lambda key: key,
         ),
@@ -231,7 +231,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         )
     elif flags.get("replicas") is not None:
         spec = scaled(spec, flags["replicas"])
-    template = with_powers(spec.task_template, flags)
+    template = with_privileges(spec.task_template, flags)
     entrypoint = flags.get("entrypoint")
     container = _given(
         template.container_spec,
@@ -273,7 +273,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         spec,
         task_template=replace(
             template,
-            container_spec=with_surroundings(with_health(container, flags), flags),
+            container_spec=with_host_config(with_health(container, flags), flags),
             resources=resources,
             log_driver=with_log_driver(template.log_driver, flags),
             networks=with_networks(template.networks, flags),

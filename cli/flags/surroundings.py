@@ -12,7 +12,7 @@ from pyswarm.proto.model.spec import ContainerSpec
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
-_WHAT = (
+_OPTIONS = (
     ("dns", "ADDRESS", "custom DNS server", "ADDRESS"),
     ("dns-option", "OPTION", "DNS option", "OPTION"),
     ("dns-search", "DOMAIN", "custom DNS search domain", "DOMAIN"),
@@ -23,18 +23,20 @@ _WHAT = (
 )
 
 
-def _many(name: str, metavar: str, text: str) -> Decorator:
+def _repeatable(name: str, metavar: str, text: str) -> Decorator:
     return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
 
 
-CREATE_SURROUNDINGS: tuple[Decorator, ...] = tuple(_many(n, form, f"Set a {what}") for n, form, what, _ in _WHAT)
-UPDATE_SURROUNDINGS: tuple[Decorator, ...] = (
-    *(_many(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _WHAT),
-    *(_many(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _WHAT),
+CREATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = tuple(
+    _repeatable(n, form, f"Set a {what}") for n, form, what, _ in _OPTIONS
+)
+UPDATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = (
+    *(_repeatable(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _OPTIONS),
+    *(_repeatable(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _OPTIONS),
 )
 
 
-def with_surroundings(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
+def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
     """Apply the flags of create (`dns`) or update (`dns_add`, `dns_rm`) to a container spec."""
 
     def added(what: str) -> Sequence[str]:

@@ -101,8 +101,8 @@ def _volume(fields: Mapping[str, str]) -> VolumeSpec | None:
         for name in ("volume-opt=", "volume-label=")
     )
     driver = fields.get("volume-driver", "")
-    is_usual = driver in ("", LOCAL) and not options and not labels
-    return None if is_usual else VolumeSpec(driver, options, labels)
+    is_default = driver in ("", LOCAL) and not options and not labels
+    return None if is_default else VolumeSpec(driver, options, labels)
 
 
 def _is_set(text: str, fields: Mapping[str, str], *names: str) -> bool:

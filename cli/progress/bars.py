@@ -35,11 +35,11 @@ def bars(progresses: Sequence[ServiceProgress], *, width: int, height: int) -> l
     return [line[: width - 1] for line in with_slots]
 
 
-def news(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
+def change_lines(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
     """Return the lines that describe what changed, for output that is not a terminal."""
     lines = []
     if before is None or (before.done, before.desired) != (now.done, now.desired):
-        lines.append(f"{now.name}: {now.done}/{now.desired} {now.aim}")
+        lines.append(f"{now.name}: {now.done}/{now.desired} {now.target_state}")
     errors = {slot.error for slot in before.slots} if before is not None else set()
     for slot in now.slots:
         if slot.error and slot.error not in errors:
@@ -49,8 +49,8 @@ def news(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
     waits = {slot.wait: slot.name for slot in reversed(now.slots) if slot.wait and slot.wait not in earlier}
     lines += [f"{now.name}.{name}: {wait}" for wait, name in reversed(waits.items())][:WAITS_SHOWN_MAX]
     if now.outcome is Convergence.CONVERGED:
-        is_news = before is None or before.outcome is not Convergence.CONVERGED
-        lines += [f"verify: {now.note}"] if is_news else []
+        is_new = before is None or before.outcome is not Convergence.CONVERGED
+        lines += [f"verify: {now.note}"] if is_new else []
     elif now.outcome is Convergence.WORKING and now.note and not _same_note(before, now):
         lines.append(f"{now.name}: {now.note}")
     return lines

@@ -9,7 +9,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 _LINE_BYTES_MAX = 1 << 16
 _KEPT_LINES, _SHOWN_LINES = 10, 6
 _CONTROLS = re.compile(r"\x1b\[[0-9;?]*+[A-Za-z]|[\x00-\x1f\x7f]")
-_News = pb.BuildNews
+_Update = pb.BuildNews
 
 
 @dataclass
@@ -20,66 +20,68 @@ class _Step:
     ended_at: float | None = None
     mark: str = ""
     last: deque[str] = field(default_factory=lambda: deque(maxlen=_KEPT_LINES))
-    rests: dict[bool, bytes] = field(default_factory=dict)
+    partial_lines: dict[bool, bytes] = field(default_factory=dict)
     """By stream, the output after the last newline."""
 
 
 class BuildLines:
     def __init__(self) -> None:
         self._steps: dict[int, _Step] = {}
-        self._speaking: _Step | None = None
+        self._current: _Step | None = None
         self._failed: _Step | None = None
 
-    def plain(self, news: pb.BuildNews) -> list[str]:
+    def plain(self, update: pb.BuildNews) -> list[str]:
         """Record a progress update and return the lines to print for it."""
-        if news.kind == _News.BEGUN and news.name:
-            self._steps[news.step] = _Step(len(self._steps) + 1, news.name, news.at)
-        step = self._steps.get(news.step)
+        if update.kind == _Update.BEGUN and update.name:
+            self._steps[update.step] = _Step(len(self._steps) + 1, update.name, update.at)
+        step = self._steps.get(update.step)
         if step is None:
             return []
-        said, lines = self._said(step, news), []
-        if self._speaking is not step and (said or news.kind == _News.BEGUN):
-            if self._speaking is not None:
-                lines += [f"#{self._speaking.number} ...", ""]
+        step_lines, lines = self._step_lines(step, update), []
+        if self._current is not step and (step_lines or update.kind == _Update.BEGUN):
+            if self._current is not None:
+                lines += [f"#{self._current.number} ...", ""]
             lines.append(f"#{step.number} {step.name}")
-            self._speaking = step
-        lines += [f"#{step.number} {line}" for line in said]
+            self._current = step
+        lines += [f"#{step.number} {line}" for line in step_lines]
         if step.ended_at is not None:
-            self._speaking = None
+            self._current = None
             lines.append("")
         return lines
 
-    def _said(self, step: _Step, news: pb.BuildNews) -> list[str]:
-        seconds = max(0.0, news.at - step.begun_at)
-        if news.kind == _News.BEGUN:
+    def _step_lines(self, step: _Step, update: pb.BuildNews) -> list[str]:
+        seconds = max(0.0, update.at - step.begun_at)
+        if update.kind == _Update.BEGUN:
             return []
-        if news.kind == _News.STATUS:
-            step.last.append(news.text)
-            return [news.text]
-        if news.kind == _News.OUTPUT:
-            *whole, rest = (step.rests.get(news.is_stderr, b"") + news.data).split(b"\n")
-            whole, step.rests[news.is_stderr] = ([*whole, rest], b"") if len(rest) > _LINE_BYTES_MAX else (whole, rest)
+        if update.kind == _Update.STATUS:
+            step.last.append(update.text)
+            return [update.text]
+        if update.kind == _Update.OUTPUT:
+            *whole, rest = (step.partial_lines.get(update.is_stderr, b"") + update.data).split(b"\n")
+            whole, step.partial_lines[update.is_stderr] = (
+                ([*whole, rest], b"") if len(rest) > _LINE_BYTES_MAX else (whole, rest)
+            )
             return self._timed(step, whole, seconds)
-        step.ended_at = news.at
+        step.ended_at = update.at
         end = f"DONE {seconds:.1f}s"
-        if news.kind == _News.CACHED:
+        if update.kind == _Update.CACHED:
             step.mark, end = "CACHED ", "CACHED"
-        elif news.kind == _News.FAILED:
-            step.mark, end, self._failed = "ERROR ", f"ERROR: {news.text}", self._failed or step
-        return [*self._timed(step, list(filter(None, step.rests.values())), seconds), end]
+        elif update.kind == _Update.FAILED:
+            step.mark, end, self._failed = "ERROR ", f"ERROR: {update.text}", self._failed or step
+        return [*self._timed(step, list(filter(None, step.partial_lines.values())), seconds), end]
 
     def _timed(self, step: _Step, lines: list[bytes], seconds: float) -> list[str]:
-        moment = f"{seconds:.{3 if seconds < 10 else 2 if seconds < 100 else 1}f}"
-        timed = [f"{moment} {line.decode(errors='replace')}" for line in lines]
+        timestamp = f"{seconds:.{3 if seconds < 10 else 2 if seconds < 100 else 1}f}"
+        timed = [f"{timestamp} {line.decode(errors='replace')}" for line in lines]
         step.last.extend(timed)
         return timed
 
-    def last_words(self) -> list[str]:
+    def failure_tail(self) -> list[str]:
         """Return the last output lines of the failed step."""
         step = self._failed
         return ["------", f" > {step.name}:", *step.last, "------"] if step and step.last else []
 
-    def picture(self, now: float, *, columns: int, rows: int, has_ended: bool) -> list[str]:
+    def tty_frame(self, now: float, *, columns: int, rows: int, has_ended: bool) -> list[str]:
         """Return the display: all steps, or the last ones that fit. Running steps include their latest output."""
         steps = list(self._steps.values())
         done = sum(step.ended_at is not None for step in steps)

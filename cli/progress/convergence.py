@@ -25,7 +25,7 @@ FAILURES_MAX = 3
 UNPLACED_SECONDS_MAX = 20.0
 """How long a task may fit on no node; allows for a node that is just joining."""
 
-IN_VAIN_SECONDS_MAX = 3.0
+BLOCKED_SECONDS_MAX = 3.0
 """How long a service may wait for a dependency that cannot start: the current request may have just fixed it."""
 
 
@@ -49,7 +49,7 @@ class Observation(Struct, frozen=True):
     lost_node_ids: frozenset[str] = frozenset()
 
 
-class Memory(Struct, frozen=True):
+class Timers(Struct, frozen=True):
     """The monotonic times since which a condition has held without interruption."""
 
     stable_since: float | None = None
@@ -80,73 +80,80 @@ class ServiceProgress(Struct, frozen=True):
     note: str = ""
     outcome: Convergence = Convergence.WORKING
     remedy: str = ""
-    aim: str = "running"
+    target_state: str = "running"
     """The state that counts as done: running, updated, rolled back, or complete."""
 
 
-class Finding(Struct, frozen=True):
+class Verdict(Struct, frozen=True):
     progress: ServiceProgress
-    memory: Memory
-    look_again_at: float | None = None
+    memory: Timers
+    recheck_at: float | None = None
 
 
-def judge(goal: Goal, seen: Observation, memory: Memory, now: float) -> Finding:
+def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -> Verdict:
     """Return the service's progress; `now` is in monotonic seconds."""
-    service = seen.service
+    service = observation.service
     if service is None:
         return _failed(ServiceProgress(goal.name, 0, 0), f"service {goal.name} was removed", "")
     if service.hold is not None and service.hold.why:
-        return _judge_held(ServiceProgress(goal.name, 0, seen.desired), service.hold, memory, now)
+        return _evaluate_held(ServiceProgress(goal.name, 0, observation.desired), service.hold, timers, now)
     if service.spec.mode.is_job:
-        return _judge_job(goal, service, seen, memory, now)
+        return _evaluate_job(goal, service, observation, timers, now)
     update = _fresh_update(service, goal)
     is_updated = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
-    slots = _slots(service, seen, goal, is_updated=is_updated)
+    slots = _slots(service, observation, goal, is_updated=is_updated)
     done = sum(slot.is_done for slot in slots)
     progress = ServiceProgress(
-        goal.name, done, seen.desired, slots, aim=_aim(service, seen, update, is_updated=is_updated)
+        goal.name,
+        done,
+        observation.desired,
+        slots,
+        target_state=_target_state(service, observation, update, is_updated=is_updated),
     )
     message = service.update_status.message
     if update is UpdateState.ROLLBACK_COMPLETED:
-        message = _last_failure(seen, goal)
-    why = _update_failure(update, message, goal) or _task_failure(service, seen, goal, slots)
+        message = _last_failure(observation, goal)
+    why = _update_failure(update, message, goal) or _task_failure(service, observation, goal, slots)
     if why:
         return _failed(progress, why, _remedy(goal.name))
-    if (unplaced := _unplaced(seen)) is not None:
-        return _wait_for_a_node(progress, unplaced, memory, now, goal)
-    is_settled = progress.done >= seen.desired and update not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-    if not is_settled and _is_held(service, seen, slots):
+    if (unplaced := _unplaced(observation)) is not None:
+        return _wait_for_a_node(progress, unplaced, timers, now, goal)
+    is_settled = progress.done >= observation.desired and update not in (
+        UpdateState.UPDATING,
+        UpdateState.ROLLBACK_STARTED,
+    )
+    if not is_settled and _is_held(service, observation, slots):
         held = _update_failure(service.update_status.state, service.update_status.message, goal)
         return _failed(progress, held, f"Resume it: `pyswarm service update --resume {goal.name}`.")
     if not is_settled:
-        return Finding(_with(progress, _rollback_note(update, service.update_status.message)), Memory())
-    since = now if memory.stable_since is None else memory.stable_since
-    monitored = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED) or seen.desired == 0
+        return Verdict(_with(progress, _rollback_note(update, service.update_status.message)), Timers())
+    since = now if timers.stable_since is None else timers.stable_since
+    monitored = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED) or observation.desired == 0
     period = 0.0 if monitored else service.spec.update_config.monitor_seconds
     if now - since >= period:
         # If no task had to be replaced, running tasks may violate the new spec.
         _, also, broken = message.partition("no task had to be replaced; ") if is_updated else ("", "", "")
         note = f"Service {goal.name} converged{'; ' if also else ''}{broken}"
-        return Finding(_with(progress, note, Convergence.CONVERGED), Memory(since))
+        return Verdict(_with(progress, note, Convergence.CONVERGED), Timers(since))
     left = f"{max(1, round(period - (now - since)))}"
     note = f"Waiting {left} second{'s' * (left != '1')} to verify that tasks are stable..."
     # Once a second for the countdown, and exactly at the end.
-    return Finding(_with(progress, note), Memory(since), min(since + period, now + 1.0))
+    return Verdict(_with(progress, note), Timers(since), min(since + period, now + 1.0))
 
 
-def _judge_held(progress: ServiceProgress, hold: Hold, memory: Memory, now: float) -> Finding:
+def _evaluate_held(progress: ServiceProgress, hold: Hold, timers: Timers, now: float) -> Verdict:
     """Evaluate a service that is held until the services it depends on are up, which may never happen."""
     if not hold.remedy:
-        return Finding(_with(progress, hold.why), Memory())
-    since = now if memory.unplaced_since is None else memory.unplaced_since
-    if now - since >= IN_VAIN_SECONDS_MAX:
+        return Verdict(_with(progress, hold.why), Timers())
+    since = now if timers.unplaced_since is None else timers.unplaced_since
+    if now - since >= BLOCKED_SECONDS_MAX:
         return _failed(progress, hold.why, hold.remedy)
-    return Finding(_with(progress, hold.why), Memory(unplaced_since=since), since + IN_VAIN_SECONDS_MAX)
+    return Verdict(_with(progress, hold.why), Timers(unplaced_since=since), since + BLOCKED_SECONDS_MAX)
 
 
-def _aim(service: Service, seen: Observation, update: UpdateState, *, is_updated: bool) -> str:
+def _target_state(service: Service, observation: Observation, update: UpdateState, *, is_updated: bool) -> str:
     """Return the word for the tasks that count as done. "running" would mislead while old tasks also run."""
-    if is_updated or not any(t.is_live and t.spec_version < service.spec_version for t in seen.tasks):
+    if is_updated or not any(t.is_live and t.spec_version < service.spec_version for t in observation.tasks):
         return "running"
     return "rolled back" if update is UpdateState.ROLLBACK_STARTED else "updated"
 
@@ -157,8 +164,8 @@ def _rollback_note(update: UpdateState, message: str) -> str:
     return f"rolling back: {message}" if message else "rolling back"
 
 
-def _failed(progress: ServiceProgress, why: str, remedy: str) -> Finding:
-    return Finding(_with(progress, why, Convergence.FAILED, remedy), Memory())
+def _failed(progress: ServiceProgress, why: str, remedy: str) -> Verdict:
+    return Verdict(_with(progress, why, Convergence.FAILED, remedy), Timers())
 
 
 def _with(
@@ -174,83 +181,84 @@ def _remedy(name: str) -> str:
 # -- jobs
 
 
-def _judge_job(goal: Goal, service: Service, seen: Observation, memory: Memory, now: float) -> Finding:
+def _evaluate_job(goal: Goal, service: Service, observation: Observation, timers: Timers, now: float) -> Verdict:
     """A job is done when its current run has ended; the job status says whether it succeeded."""
     status = service.job_status
     if service.spec.schedule is not None:
         # A scheduled job runs later; `service ls` and `inspect` report failed runs.
         note = "its schedule is suspended" if service.spec.schedule.suspended else "scheduled"
-        return Finding(
-            ServiceProgress(goal.name, 0, 0, (), aim="complete", note=note, outcome=Convergence.CONVERGED), Memory()
+        return Verdict(
+            ServiceProgress(goal.name, 0, 0, (), target_state="complete", note=note, outcome=Convergence.CONVERGED),
+            Timers(),
         )
-    slots = _job_slots(service, seen)
+    slots = _job_slots(service, observation)
     done = sum(slot.is_done for slot in slots)
     job = service.spec.mode.replicated_job
     # Services and tasks are read one after the other: what has completed in between is not to be counted twice.
-    total = job.total_completions if job is not None else max(len(slots), seen.desired)
-    progress = ServiceProgress(goal.name, done, total, slots, aim="complete")
+    total = job.total_completions if job is not None else max(len(slots), observation.desired)
+    progress = ServiceProgress(goal.name, done, total, slots, target_state="complete")
     if status.state is JobState.FAILED:
         return _failed(progress, f"the job failed: {status.message}", _remedy(goal.name))
     if status.state is JobState.COMPLETE:
-        return Finding(_with(progress, "job complete", Convergence.CONVERGED), Memory())
+        return Verdict(_with(progress, "job complete", Convergence.CONVERGED), Timers())
     # A pending task may get the capacity that a running task frees.
-    is_busy = any(task.is_live and task.state >= TaskState.ASSIGNED for task in seen.tasks)
-    if not is_busy and (unplaced := _unplaced(seen)) is not None:
-        return _wait_for_a_node(progress, unplaced, memory, now, goal)
-    return Finding(progress, Memory())
+    is_busy = any(task.is_live and task.state >= TaskState.ASSIGNED for task in observation.tasks)
+    if not is_busy and (unplaced := _unplaced(observation)) is not None:
+        return _wait_for_a_node(progress, unplaced, timers, now, goal)
+    return Verdict(progress, Timers())
 
 
-def _job_slots(service: Service, seen: Observation) -> tuple[Slot, ...]:
+def _job_slots(service: Service, observation: Observation) -> tuple[Slot, ...]:
     by_slot: dict[str, list[Task]] = defaultdict(list)
-    for task in seen.tasks:
+    for task in observation.tasks:
         if task.job_iteration == service.job_status.iteration:
-            by_slot[slot_name(task, seen)].append(task)
-    found = []
+            by_slot[slot_name(task, observation)].append(task)
+    slots = []
     for name in sorted(by_slot, key=natural):
         tasks = sorted(by_slot[name], key=lambda t: (t.created_at, t.id))
         is_done = any(t.state is TaskState.COMPLETE for t in tasks)
         error = next((task_error(t) for t in reversed(tasks) if task_error(t)), "")
-        found.append(Slot(name, TaskState.COMPLETE if is_done else tasks[-1].state, is_done, "" if is_done else error))
-    return tuple(found)
+        slots.append(Slot(name, TaskState.COMPLETE if is_done else tasks[-1].state, is_done, "" if is_done else error))
+    return tuple(slots)
 
 
 # -- slots
 
 
-def _slots(service: Service, seen: Observation, goal: Goal, *, is_updated: bool) -> tuple[Slot, ...]:
+def _slots(service: Service, observation: Observation, goal: Goal, *, is_updated: bool) -> tuple[Slot, ...]:
     """Return every slot that is filled or should be, sorted by name.
 
     `is_updated`: the managers report the update as complete, so a task of an earlier version needs no replacement.
     """
     by_slot: dict[str, list[Task]] = defaultdict(list)
-    for task in seen.tasks:
-        by_slot[slot_name(task, seen)].append(task)
-    found = []
+    for task in observation.tasks:
+        by_slot[slot_name(task, observation)].append(task)
+    slots = []
     for name in sorted(by_slot, key=natural):
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
         wanted = [task for task in tasks if task.is_wanted]
         newest = wanted[-1] if wanted else tasks[-1]
-        news = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
+        recent = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
         # A task is expected to lack capacity until its predecessor has stopped.
-        is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, seen) for task in tasks)
-        error = next((task_error(t) for t in news if task_error(t) and not (is_queued and t is newest)), "")
+        is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, observation) for task in tasks)
+        error = next((task_error(t) for t in recent if task_error(t) and not (is_queued and t is newest)), "")
         if wanted:
             is_current = newest.spec_version == service.spec_version or is_updated
             is_done = is_current and newest.state is TaskState.RUNNING and newest.desired_state is TaskState.RUNNING
-            found.append(Slot(name, newest.state, is_done, "" if is_done else error))
+            slots.append(Slot(name, newest.state, is_done, "" if is_done else error))
         elif _has_finished(service, newest):
-            found.append(Slot(name, newest.state, True))
-    return tuple(found)
+            slots.append(Slot(name, newest.state, True))
+    return tuple(slots)
 
 
-def slot_name(task: Task, seen: Observation) -> str:
-    return str(task.slot) if task.slot else seen.hostnames.get(task.node_id, task.node_id)
+def slot_name(task: Task, observation: Observation) -> str:
+    return str(task.slot) if task.slot else observation.hostnames.get(task.node_id, task.node_id)
 
 
-def is_stopping(task: Task, seen: Observation) -> bool:
+def is_stopping(task: Task, observation: Observation) -> bool:
     """Whether a task is being stopped and still holds resources on a node that can be expected to stop it."""
     is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
-    return not task.is_wanted and is_on_node and task.node_id not in seen.lost_node_ids
+    return not task.is_wanted and is_on_node and task.node_id not in observation.lost_node_ids
 
 
 def _has_finished(service: Service, task: Task) -> bool:
@@ -270,48 +278,52 @@ def _fresh_update(service: Service, goal: Goal) -> UpdateState:
     return UpdateState.UNSET if is_old else status.state
 
 
-def _is_held(service: Service, seen: Observation, slots: Sequence[Slot]) -> bool:
+def _is_held(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
     """Whether the only remaining work belongs to an update that was paused before our request."""
     is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
-    return is_paused and len(slots) >= seen.desired and all(s.is_done or s.state is TaskState.RUNNING for s in slots)
+    return (
+        is_paused
+        and len(slots) >= observation.desired
+        and all(s.is_done or s.state is TaskState.RUNNING for s in slots)
+    )
 
 
 def _update_failure(update: UpdateState, message: str, goal: Goal) -> str:
-    told = f": {message}" if message else ""
+    detail = f": {message}" if message else ""
     if update is UpdateState.PAUSED:
-        return f"the update is paused{told}"
+        return f"the update is paused{detail}"
     if update is UpdateState.ROLLBACK_PAUSED:
-        return f"the rollback is paused{told}"
+        return f"the rollback is paused{detail}"
     if update is UpdateState.ROLLBACK_COMPLETED and not goal.is_rollback:
-        return f"the update failed and was rolled back{told}"
+        return f"the update failed and was rolled back{detail}"
     return ""
 
 
-def _last_failure(seen: Observation, goal: Goal) -> str:
+def _last_failure(observation: Observation, goal: Goal) -> str:
     """Return the error of the newest task that failed since the request. A rollback may finish before we see it."""
-    broken = [task for task in seen.tasks if task.id not in goal.dead_before and task_error(task)]
+    broken = [task for task in observation.tasks if task.id not in goal.dead_before and task_error(task)]
     return task_error(max(broken, key=lambda t: (t.status.timestamp, t.id))) if broken else ""
 
 
-def _task_failure(service: Service, seen: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
+def _task_failure(service: Service, observation: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
     """Return why tasks will never run, or "" while they still may."""
     policy = service.spec.task_template.restart_policy
     ends = {TaskState.FAILED, TaskState.REJECTED}
     if policy.condition is RestartCondition.ANY:
         ends.add(TaskState.COMPLETE)
     failures: dict[str, list[Task]] = defaultdict(list)
-    for task in seen.tasks:
+    for task in observation.tasks:
         if task.status.node_condition:
             continue  # its node was at fault, and the restart policy does not apply
         if task.state in ends and task.spec_version == service.spec_version and task.id not in goal.dead_before:
-            failures[slot_name(task, seen)].append(task)
+            failures[slot_name(task, observation)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
     for name in sorted(failures, key=natural):
         tasks = failures[name]
         gives_up_after = 1 if policy.condition is RestartCondition.NONE else FAILURES_MAX
         if policy.max_attempts:
             gives_up_after = min(gives_up_after, policy.max_attempts + 1)
-        if name in done or len(tasks) < gives_up_after or len(slots) > seen.desired:
+        if name in done or len(tasks) < gives_up_after or len(slots) > observation.desired:
             continue
         last = max(tasks, key=lambda t: (t.status.timestamp, t.id))
         times = f"{len(tasks)} times" if len(tasks) > 1 else "once and is not restarted"
@@ -323,19 +335,19 @@ def _end_of(task: Task) -> str:
     return task_error(task) or task.status.message or f"it is {task.state.name.lower()}"
 
 
-def _unplaced(seen: Observation) -> str | None:
+def _unplaced(observation: Observation) -> str | None:
     """Return why some task fits on no node, or None when every task has one or may still get one."""
-    if any(is_stopping(task, seen) for task in seen.tasks):
+    if any(is_stopping(task, observation) for task in observation.tasks):
         return None
-    for task in seen.tasks:
+    for task in observation.tasks:
         if task.is_wanted and task.state is TaskState.PENDING and not task.node_id and task.status.err:
             return task.status.err
     return None
 
 
-def _wait_for_a_node(progress: ServiceProgress, why: str, memory: Memory, now: float, goal: Goal) -> Finding:
-    since = now if memory.unplaced_since is None else memory.unplaced_since
+def _wait_for_a_node(progress: ServiceProgress, why: str, timers: Timers, now: float, goal: Goal) -> Verdict:
+    since = now if timers.unplaced_since is None else timers.unplaced_since
     if now - since >= UNPLACED_SECONDS_MAX:
         remedy = f"Change what the service asks for, or the nodes: `pyswarm service ps --no-trunc {goal.name}`."
         return _failed(progress, why, remedy)
-    return Finding(_with(progress, why), Memory(unplaced_since=since), since + UNPLACED_SECONDS_MAX)
+    return Verdict(_with(progress, why), Timers(unplaced_since=since), since + UNPLACED_SECONDS_MAX)

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import Convergence, Finding, Observation, ServiceProgress, is_stopping, slot_name
+from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
 from pyswarm.proto.codec.task_waits import (
     current_update_config,
     pulled_bytes,
@@ -52,31 +52,31 @@ class Clocks(Struct, frozen=True):
 
 
 def apply_deadline(
-    finding: Finding,
+    verdict: Verdict,
     observation: Observation,
     clocks: Clocks | None,
     now: float,
     *,
     unfinished: frozenset[str] = frozenset(),
-) -> tuple[Finding, Clocks | None]:
+) -> tuple[Verdict, Clocks | None]:
     """Return the verdict with wait reasons, or a failure once the deadline has passed, and the new clocks.
 
     `unfinished` names the services that the same command still follows. Each has its own deadline, so the clocks of a
     service that depends on one do not run yet (None).
     """
-    service, progress = observation.service, finding.progress
+    service, progress = observation.service, verdict.progress
     if service is None or progress.outcome is not Convergence.WORKING:
-        return finding, clocks
+        return verdict, clocks
     slots = _tasks_by_slot(service, observation)
     if service.hold is not None and any(each.service in unfinished for each in service.spec.depends_on):
-        return finding, None
+        return verdict, None
     clocks = _advance(clocks or Clocks(now), service, progress, slots, now)
     progress, shown_at = _with_wait_reasons(progress, service, observation, slots, clocks, now)
     due = _due_times(service, progress, slots, clocks)
     if overdue := [name for name, due_at in due.items() if due_at <= now]:
-        return Finding(_timed_out(progress, service, slots, overdue), finding.memory), clocks
-    wakeups = [at for at in (finding.look_again_at, *shown_at, *due.values()) if at is not None]
-    return Finding(progress, finding.memory, min(wakeups, default=None)), clocks
+        return Verdict(_timed_out(progress, service, slots, overdue), verdict.memory), clocks
+    wakeups = [at for at in (verdict.recheck_at, *shown_at, *due.values()) if at is not None]
+    return Verdict(progress, verdict.memory, min(wakeups, default=None)), clocks
 
 
 def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:

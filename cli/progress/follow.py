@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.convergence import Convergence, Goal, Memory, Observation, ServiceProgress, judge
+from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import ServiceRow
@@ -51,9 +51,9 @@ class _Follower:
         self._goals = goals
         self._reporter = reporter
         self._stack = stack
-        self._memories = {goal.service_id: Memory() for goal in goals}
-        self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._memories)
-        self._patience = Patience()
+        self._timers = {goal.service_id: Timers() for goal in goals}
+        self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
+        self._retry = Patience()
 
     async def run(self) -> None:
         """Follow over one connection. Raises Unavailable when it is lost."""
@@ -71,10 +71,10 @@ class _Follower:
             raise failure
 
     async def _until_all_converged(self, changes: "_Changes") -> None:
-        look_again_at: float | None = None
+        recheck_at: float | None = None
         while True:
-            await changes.wait_until(look_again_at)
-            progresses, look_again_at = await self._look()
+            await changes.wait_until(recheck_at)
+            progresses, recheck_at = await self._check()
             self._reporter.show(progresses)
             _raise_first_failure(progresses)
             if all(progress.outcome is Convergence.CONVERGED for progress in progresses):
@@ -89,27 +89,29 @@ class _Follower:
                 "The operation continues in the background. Check it with `pyswarm service ps` once a manager responds."
             ),
         )
-        await self._patience.after(lost)
+        await self._retry.after(lost)
 
     def _watch(self) -> AsyncIterator[object]:
         only = self._goals[0].service_id if len(self._goals) == 1 else ""
         return self._client.watch(kinds=["service", "task"], service_id=only, stack="" if only else self._stack)
 
-    async def _look(self) -> tuple[list[ServiceProgress], float | None]:
+    async def _check(self) -> tuple[list[ServiceProgress], float | None]:
         """Read and evaluate the goals' services and tasks. Also return the latest time for the next check."""
-        seen = await observe(self._client, self._goals, self._stack)
-        self._patience.answered()
+        observations = await observe(self._client, self._goals, self._stack)
+        self._retry.answered()
         now = SYSTEM_CLOCK.monotonic()
-        verdicts = [judge(goal, seen[goal.service_id], self._memories[goal.service_id], now) for goal in self._goals]
+        verdicts = [
+            evaluate(goal, observations[goal.service_id], self._timers[goal.service_id], now) for goal in self._goals
+        ]
         unfinished = frozenset(v.progress.name for v in verdicts if v.progress.outcome is Convergence.WORKING)
         for index, goal in enumerate(self._goals):
             key = goal.service_id
-            self._memories[key] = verdicts[index].memory
+            self._timers[key] = verdicts[index].memory
             verdicts[index], self._clocks[key] = apply_deadline(
-                verdicts[index], seen[key], self._clocks[key], now, unfinished=unfinished
+                verdicts[index], observations[key], self._clocks[key], now, unfinished=unfinished
             )
-        moments = [verdict.look_again_at for verdict in verdicts if verdict.look_again_at is not None]
-        return [verdict.progress for verdict in verdicts], min(moments, default=None)
+        recheck_times = [verdict.recheck_at for verdict in verdicts if verdict.recheck_at is not None]
+        return [verdict.progress for verdict in verdicts], min(recheck_times, default=None)
 
 
 class _Changes:
@@ -130,9 +132,9 @@ class _Changes:
             self._lost = error
         self._changed.set()
 
-    async def wait_until(self, moment: float | None) -> None:
+    async def wait_until(self, deadline: float | None) -> None:
         """Return at the next change, or at `deadline` (monotonic seconds). Raises the error that ended the stream."""
-        delay = None if moment is None else max(0.0, moment - SYSTEM_CLOCK.monotonic())
+        delay = None if deadline is None else max(0.0, deadline - SYSTEM_CLOCK.monotonic())
         with suppress(TimeoutError):
             async with asyncio.timeout(delay):
                 await self._changed.wait()

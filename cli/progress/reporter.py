@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.progress.bars import bars, news
+from pyswarm.cli.progress.bars import bars, change_lines
 from pyswarm.cli.progress.convergence import ServiceProgress
 from pyswarm.proto.printable import escape_line
 
@@ -16,7 +16,7 @@ class Reporter:
         self._is_quiet = is_quiet
         self._is_terminal = out.isatty()
         self._lines: list[str] = []
-        self._told: dict[str, ServiceProgress] = {}
+        self._last_shown: dict[str, ServiceProgress] = {}
 
     def show(self, progresses: Sequence[ServiceProgress]) -> None:
         """Show each service's current progress. An unchanged state prints nothing."""
@@ -26,9 +26,9 @@ class Reporter:
             self._redraw(progresses)
         else:
             for progress in progresses:
-                for line in news(self._told.get(progress.name), progress):
+                for line in change_lines(self._last_shown.get(progress.name), progress):
                     self._out.write(f"{escape_line(line)}\n")
-                self._told[progress.name] = progress
+                self._last_shown[progress.name] = progress
         self._out.flush()
 
     def _redraw(self, progresses: Sequence[ServiceProgress]) -> None:

@@ -12,7 +12,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.rpc.patience import Patience
 
-LOOK_GAP_SECONDS = 0.2
+CHECK_GAP_SECONDS = 0.2
 """Minimum time between two checks, so that a burst of commits does not become a burst of reads."""
 
 
@@ -28,7 +28,7 @@ async def wait_until(
     client: ControlClient, check: Callable[[], Awaitable[Remaining | None]], *, kinds: Sequence[str]
 ) -> None:
     """Return once `check()` returns None. Raises its error, or Unavailable when no manager answers for too long."""
-    patience = Patience()
+    retry = Patience()
     now = asyncio.get_running_loop().time
     fewest: int | None = None
     progressed_at = now()
@@ -40,20 +40,20 @@ async def wait_until(
                     timeout.reschedule(None)
                     if (remaining := await check()) is None:
                         return
-                    patience.answered()
+                    retry.answered()
                     if fewest is None or remaining.count < fewest:
                         fewest, progressed_at = remaining.count, now()
                     if remaining.limit_seconds is not None:
                         if now() >= progressed_at + remaining.limit_seconds:
                             break
                         timeout.reschedule(progressed_at + remaining.limit_seconds)
-                    await asyncio.sleep(LOOK_GAP_SECONDS)
+                    await asyncio.sleep(CHECK_GAP_SECONDS)
                 else:
                     raise Unavailable("the manager ended the watch")
         except TimeoutError:
             if not timeout.expired():
                 raise
         except Unavailable as failure:
-            await patience.after(failure)
+            await retry.after(failure)
         else:
             raise remaining.error

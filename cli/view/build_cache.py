@@ -40,10 +40,10 @@ def cache_row(records: Sequence[pb.BuildCacheRecord]) -> Row:
         "TotalCount": str(len(records)),
         "Active": str(sum(each.is_in_use for each in records)),
         "Size": size(sum(each.size_bytes for each in records), 4),
-        "Reclaimable": size(own_bytes(each for each in records if not each.is_in_use), 4),
+        "Reclaimable": size(unshared_bytes(each for each in records if not each.is_in_use), 4),
     }
 
 
-def own_bytes(records: Iterable[pb.BuildCacheRecord]) -> int:
+def unshared_bytes(records: Iterable[pb.BuildCacheRecord]) -> int:
     """Return the bytes that removing these records frees, which excludes layers shared with images."""
     return sum(each.size_bytes for each in records if not each.is_shared)

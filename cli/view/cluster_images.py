@@ -18,25 +18,27 @@ COLUMNS = (
 )
 
 
-def cluster_image_rows(images: Sequence[pb.KeptImage], *, now: float, whole: bool) -> list[Row]:
+def cluster_image_rows(images: Sequence[pb.KeptImage], *, now: float, full_digest: bool) -> list[Row]:
     """Return a row for each image, the latest first. Its id is what `image rm --cluster` takes."""
-    return [_row(image, now, whole) for image in sorted(images, key=lambda each: (-each.pushed_at, each.reference))]
+    return [
+        _row(image, now, full_digest) for image in sorted(images, key=lambda each: (-each.pushed_at, each.reference))
+    ]
 
 
-def _row(image: pb.KeptImage, now: float, whole: bool) -> Row:
+def _row(image: pb.KeptImage, now: float, full_digest: bool) -> Row:
     repository, tag = split_reference(image.reference)
     digest = image.reference.partition("@")[2]
     return {
         "ID": image.reference,
         "Repository": repository,
         "Tag": f"{tag} (former)" if image.is_former else tag,
-        "Digest": digest if whole else digest.removeprefix("sha256:")[:12],
+        "Digest": digest if full_digest else digest.removeprefix("sha256:")[:12],
         "PushedAt": rfc3339(image.pushed_at),
         "PushedSince": ago(image.pushed_at, now),
         "Size": size(image.size_bytes),
-        "Keepers": ", ".join(map(_keeper, image.keepers)),
+        "Keepers": ", ".join(map(_holder, image.keepers)),
     }
 
 
-def _keeper(keeper: pb.ImageKeeper) -> str:
-    return keeper.name + (" (down)" if keeper.is_down else "" if keeper.has_it else " (fetching)")
+def _holder(holder: pb.ImageKeeper) -> str:
+    return holder.name + (" (down)" if holder.is_down else "" if holder.has_it else " (fetching)")

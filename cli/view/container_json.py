@@ -9,7 +9,7 @@ from typing import Any
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.volumes import StoredVolume
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.docker.container_state import ContainerView
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -29,18 +29,18 @@ def container_json(
     `state` is Docker's name for the state, `volumes` are the node's, and `image` is the image's config, which supplies
     defaults.
     """
-    config, told = container.config, inspect_json(Seen(container), image)
-    for part, members in _LISTS.items():
-        told[part] |= {member: told[part][member] or [] for member in members}
-    told |= {"Id": container.id, "Name": f"/{name}", "Created": rfc3339(container.created_at)}
-    told["Mounts"] = _mounts(container, volumes)
-    told["State"] |= {
+    config, result = container.config, inspect_json(ContainerView(container), image)
+    for part, fields in _LISTS.items():
+        result[part] |= {field: result[part][field] or [] for field in fields}
+    result |= {"Id": container.id, "Name": f"/{name}", "Created": rfc3339(container.created_at)}
+    result["Mounts"] = _mounts(container, volumes)
+    result["State"] |= {
         "Status": state,
         "StartedAt": rfc3339(container.started_at),
         "FinishedAt": rfc3339(container.finished_at),
     }
-    told["Config"] |= {"StopSignal": config.stop_signal, "StopTimeout": config.stop_grace_period_seconds}
-    host = told["HostConfig"]
+    result["Config"] |= {"StopSignal": config.stop_signal, "StopTimeout": config.stop_grace_period_seconds}
+    host = result["HostConfig"]
     options = [option for option in host["SecurityOpt"] or () if option != "no-new-privileges"]
     host |= {
         "PidsLimit": host["PidsLimit"] or 0,
@@ -48,34 +48,34 @@ def container_json(
         "Sysctls": dict(config.sysctls),
         "SecurityOpt": [*options, *(["no-new-privileges=false"] if config.new_privileges else ())],
     }
-    told["NetworkSettings"] |= {"IPAddress": own_address(config), "SandboxKey": config.network_namespace}
-    return told
+    result["NetworkSettings"] |= {"IPAddress": own_address(config), "SandboxKey": config.network_namespace}
+    return result
 
 
 def _mounts(container: pb.Container, volumes: Sequence[StoredVolume]) -> list[Json]:
     """Return the requested mounts, then the volumes that the image declares."""
     named = {volume.name: volume for volume in volumes if not volume.target}
-    own = {volume.target: volume for volume in volumes if volume.target and container.id in volume.containers}
-    told = [
-        _mount(mount, named.get(mount.source) if mount.source else own.pop(mount.target, None))
+    anonymous = {volume.target: volume for volume in volumes if volume.target and container.id in volume.containers}
+    requested = [
+        _mount(mount, named.get(mount.source) if mount.source else anonymous.pop(mount.target, None))
         for mount in container.config.mounts
     ]
-    declared = (types_pb2.Mount(type=types_pb2.VOLUME, target=target) for target in own)
-    return [*told, *(_mount(mount, own[mount.target]) for mount in declared)]
+    declared = (types_pb2.Mount(type=types_pb2.VOLUME, target=target) for target in anonymous)
+    return [*requested, *(_mount(mount, anonymous[mount.target]) for mount in declared)]
 
 
 def _mount(mount: types_pb2.Mount, volume: StoredVolume | None) -> Json:
-    told: Json = {
+    result: Json = {
         "Type": types_pb2.MountType.Name(mount.type).lower(),
         "Source": mount.source,
         "Destination": mount.target,
         "RW": not mount.read_only,
     }
     if mount.type != types_pb2.VOLUME:
-        return told
+        return result
     name, directory = (mount.source, "") if volume is None else (volume.name, volume.directory)
     driver = (volume.driver if volume is not None else "") or "local"
-    return {**told, "Name": name, "Source": directory, "Driver": driver}
+    return {**result, "Name": name, "Source": directory, "Driver": driver}
 
 
 def own_address(config: pb.ContainerConfig) -> str:

@@ -72,12 +72,12 @@ def _totals(sizes: Mapping[str, int], used: Collection[str]) -> tuple[int, int]:
     return sum(sizes.values()), sum(sizes.get(name, 0) for name in used)
 
 
-def _kind(name: str, there: Collection[object], used: Collection[object], total: int, needed: int) -> Row:
+def _kind(name: str, objects: Collection[object], used: Collection[object], total: int, needed: int) -> Row:
     free = total - needed
     share = f" ({100 * free // total}%)" if total else ""
     return {
         "Type": name,
-        "TotalCount": str(len(there)),
+        "TotalCount": str(len(objects)),
         "Active": str(len(used)),
         "Size": size(total, _DIGITS),
         "Reclaimable": f"{size(free, _DIGITS)}{share}",

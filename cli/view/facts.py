@@ -5,14 +5,14 @@ from datetime import UTC, datetime
 
 from pyswarm.proto.printable import escape_line
 
-Fact = tuple[str, str | Sequence[str] | Mapping[str, str]]
+Field = tuple[str, str | Sequence[str] | Mapping[str, str]]
 _WIDTH = 19
 
 
-def render_facts(facts: Sequence[Fact]) -> str:
+def render_fields(fields: Sequence[Field]) -> str:
     """Return `Name: value` lines with the values aligned. Newlines in values are escaped."""
     lines = []
-    for name, value in facts:
+    for name, value in fields:
         if isinstance(value, str):
             lines += [_line(name, value)] if value else []
         elif isinstance(value, Mapping):
@@ -23,11 +23,11 @@ def render_facts(facts: Sequence[Fact]) -> str:
     return "\n".join(map(escape_line, lines))
 
 
-def rfc3339(moment: float) -> str:
+def rfc3339(timestamp: float) -> str:
     """Format a timestamp (seconds since the epoch) as Docker does in JSON, in UTC."""
-    if not moment:
+    if not timestamp:
         return "0001-01-01T00:00:00Z"
-    return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def _line(name: str, value: str) -> str:

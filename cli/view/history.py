@@ -30,11 +30,11 @@ def history_rows(
     rows: list[Row] = []
     for step in steps:
         count = 0 if step.get("empty_layer") else next(layers, 0)
-        created, moment = _moment(step.get("created"))
+        created, timestamp = _parse_created(step.get("created"))
         words = str(step.get("created_by") or "").replace("\t", " ")
         if not no_trunc and len(words) > _WIDTH:
             words = f"{words[: _WIDTH - 1]}…"
-        since = (ago(moment, now) if moment else "N/A") if human else created
+        since = (ago(timestamp, now) if timestamp else "N/A") if human else created
         rows.append(
             {
                 "ID": _MISSING,
@@ -50,10 +50,10 @@ def history_rows(
     return [{**row, **newest} for row in rows[:1]] + rows[1:]
 
 
-def _moment(text: object) -> tuple[str, float]:
+def _parse_created(text: object) -> tuple[str, float]:
     """Return a step's time as Docker writes it, to the second, and in seconds since the epoch; 0 for one without."""
     try:
-        found = datetime.fromisoformat(str(text or ""))
+        parsed = datetime.fromisoformat(str(text or ""))
     except ValueError:
         return "0001-01-01T00:00:00Z", 0.0
-    return found.isoformat(timespec="seconds").replace("+00:00", "Z"), found.timestamp()
+    return parsed.isoformat(timespec="seconds").replace("+00:00", "Z"), parsed.timestamp()

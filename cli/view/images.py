@@ -49,7 +49,7 @@ def image_rows(images: Sequence[StoredImage], *, now: float, no_trunc: bool = Fa
     return list({(row["ID"], row["Repository"], row["Tag"], row["Digest"]): row for row in rows}.values())
 
 
-def keep_images(rows: Sequence[Row], filters: Filters) -> list[Row]:
+def filter_cluster_images(rows: Sequence[Row], filters: Filters) -> list[Row]:
     """Return the rows of the cluster's images that match. Each has a name, so none is dangling."""
     if filters.flag("dangling"):
         return []
@@ -68,17 +68,17 @@ def find_image(images: Sequence[StoredImage], name: str) -> StoredImage:
     An image pulled by a service has a name with a digest, but is listed and matched without it.
     """
     digits = name.removeprefix("sha256:")
-    found = [image for image in images if digits and image.id.removeprefix("sha256:").startswith(digits)]
-    if len(found) > 1:
-        raise InvalidArgument(f"{len(found)} ids begin with {name}", remedy="Write more of it.")
-    reference = "" if found else str(parse_reference(name))
-    found = found or [image for image in images if reference in image.references]
-    found = found or [image for image in images if any(r.startswith(f"{reference}@") for r in image.references)]
-    if len(found) > 1:
-        raise InvalidArgument(f"{name} has stood for {len(found)} images that are here", remedy="Name one by its id.")
-    if not found:
+    matches = [image for image in images if digits and image.id.removeprefix("sha256:").startswith(digits)]
+    if len(matches) > 1:
+        raise InvalidArgument(f"{len(matches)} ids begin with {name}", remedy="Write more of it.")
+    reference = "" if matches else str(parse_reference(name))
+    matches = matches or [image for image in images if reference in image.references]
+    matches = matches or [image for image in images if any(r.startswith(f"{reference}@") for r in image.references)]
+    if len(matches) > 1:
+        raise InvalidArgument(f"{name} has stood for {len(matches)} images that are here", remedy="Name one by its id.")
+    if not matches:
         raise NotFound(f"no such image: {name}", remedy="`pyswarm image ls` lists those on this node.")
-    return found[0]
+    return matches[0]
 
 
 def image_json(image: StoredImage, config: Mapping[str, Any]) -> dict[str, Any]:

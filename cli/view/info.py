@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.cli.view.facts import Fact, render_facts
+from pyswarm.cli.view.facts import Field, render_fields
 from pyswarm.proto.codec.node_settings.read import as_toml
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.spec import ClusterSpec
@@ -82,54 +82,54 @@ def network_info(spec: ClusterSpec) -> dict[str, Any]:
     }
 
 
-def with_dockers_names(found: Mapping[str, Any]) -> dict[str, Any]:
+def with_docker_fields(info: Mapping[str, Any]) -> dict[str, Any]:
     """Add the fields that scripts read from `docker info`: `{{.Swarm.LocalNodeState}}`, `{{.Swarm.NodeID}}`."""
     names = ("NodeID", "NodeAddr", "LocalNodeState", "ControlAvailable", "Error", "RemoteManagers", "Nodes", "Managers")
-    known = {name: found[name] for name in names if name in found}
-    networks = {name: found[name] for name in ("DefaultAddrPool", "SubnetSize", "DataPathPort") if name in found}
-    cluster = {"ID": found.get("ClusterID", ""), **networks}
-    return {**found, "Swarm": {"LocalNodeState": "active", **known, "Cluster": cluster}}
+    known = {name: info[name] for name in names if name in info}
+    networks = {name: info[name] for name in ("DefaultAddrPool", "SubnetSize", "DataPathPort") if name in info}
+    cluster = {"ID": info.get("ClusterID", ""), **networks}
+    return {**info, "Swarm": {"LocalNodeState": "active", **known, "Cluster": cluster}}
 
 
-def info_text(found: Mapping[str, Any]) -> str:
+def info_text(info: Mapping[str, Any]) -> str:
     """Render the info as human-readable text."""
-    state = str(found.get("LocalNodeState", "active"))
+    state = str(info.get("LocalNodeState", "active"))
     cluster = {
-        "NodeID": str(found.get("NodeID", "")),
-        "Is Manager": "true" if found.get("ControlAvailable") else "false" if found.get("NodeID") else "",
-        "ClusterID": str(found.get("ClusterID", "")),
-        "Managers": str(found.get("Managers", "")),
-        "Nodes": str(found.get("Nodes", "")),
-        "Default Address Pool": "  ".join(found.get("DefaultAddrPool", ())),
-        "SubnetSize": str(found.get("SubnetSize", "")),
-        "Data Path Port": str(found.get("DataPathPort", "")),
-        "Mesh Nodes": ", ".join(found.get("MeshNodes", ())),
-        "Leader": _leader(found),
-        "Term": str(found.get("Term", "")),
-        "Applied Version": str(found.get("AppliedVersion", "")),
-        "Node Address": str(found.get("NodeAddr", "")),
+        "NodeID": str(info.get("NodeID", "")),
+        "Is Manager": "true" if info.get("ControlAvailable") else "false" if info.get("NodeID") else "",
+        "ClusterID": str(info.get("ClusterID", "")),
+        "Managers": str(info.get("Managers", "")),
+        "Nodes": str(info.get("Nodes", "")),
+        "Default Address Pool": "  ".join(info.get("DefaultAddrPool", ())),
+        "SubnetSize": str(info.get("SubnetSize", "")),
+        "Data Path Port": str(info.get("DataPathPort", "")),
+        "Mesh Nodes": ", ".join(info.get("MeshNodes", ())),
+        "Leader": _leader(info),
+        "Term": str(info.get("Term", "")),
+        "Applied Version": str(info.get("AppliedVersion", "")),
+        "Node Address": str(info.get("NodeAddr", "")),
     }
-    facts: list[Fact] = [
-        ("Server Version", str(found.get("ServerVersion", ""))),
+    fields: list[Field] = [
+        ("Server Version", str(info.get("ServerVersion", ""))),
         ("Swarm", state),
-        ("Cluster", cluster if found.get("NodeID") else {}),
-        ("Manager Addresses", [manager["Addr"] for manager in found.get("RemoteManagers", ())]),
-        ("Daemons", _daemons(found.get("Daemons", ()))),
-        ("Docker API", found.get("DockerAPI", ())),
-        ("Error", " ".join(str(found.get("Error", "")).splitlines())),
-        ("Settings", [f"{name} = {as_toml(value)}" for name, value in found.get("Settings", {}).items()]),
-        ("Warnings", found.get("Warnings", ())),
+        ("Cluster", cluster if info.get("NodeID") else {}),
+        ("Manager Addresses", [manager["Addr"] for manager in info.get("RemoteManagers", ())]),
+        ("Daemons", _daemons(info.get("Daemons", ()))),
+        ("Docker API", info.get("DockerAPI", ())),
+        ("Error", " ".join(str(info.get("Error", "")).splitlines())),
+        ("Settings", [f"{name} = {as_toml(value)}" for name, value in info.get("Settings", {}).items()]),
+        ("Warnings", info.get("Warnings", ())),
     ]
-    return render_facts(facts)
+    return render_fields(fields)
 
 
-def _leader(found: Mapping[str, Any]) -> str:
-    if found.get("IsLeader"):
+def _leader(info: Mapping[str, Any]) -> str:
+    if info.get("IsLeader"):
         return "this node"
-    leader, address = found.get("LeaderNodeID", ""), found.get("LeaderAddr", "")
+    leader, address = info.get("LeaderNodeID", ""), info.get("LeaderAddr", "")
     if leader:
         return f"{leader} ({address})" if address else str(leader)
-    return "none is known" if "Managers" in found else ""
+    return "none is known" if "Managers" in info else ""
 
 
 def _daemons(daemons: Sequence[Mapping[str, Any]]) -> dict[str, str]:

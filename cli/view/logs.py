@@ -36,17 +36,17 @@ def origin_of(task_id: str, listed: TaskList, style: LogStyle) -> str:
     return f"{name if style.no_task_ids else f'{name}.{short_id}'}@{node}    | "
 
 
-def log_lines(piece: LogPiece, details: str, origin: str, style: LogStyle) -> bytes:
+def log_lines(chunk: LogPiece, details: str, origin: str, style: LogStyle) -> bytes:
     """Return `[time ]origin[details ]data` and a newline for each line; the data as it is."""
-    moment = f"{rfc3339(piece.timestamp)} " if style.timestamps else ""
-    head = escape_line(f"{moment}{origin}{f'{details} ' if style.details else ''}").encode()
+    timestamp = f"{rfc3339(chunk.timestamp)} " if style.timestamps else ""
+    head = escape_line(f"{timestamp}{origin}{f'{details} ' if style.details else ''}").encode()
     # No per-line Python code: there may be millions of lines.
-    return head + (piece.data.replace(b"\n", b"\n" + head) if head else piece.data) + b"\n"
+    return head + (chunk.data.replace(b"\n", b"\n" + head) if head else chunk.data) + b"\n"
 
 
-def write_pieces(pieces: Iterable[tuple[str, bytes]]) -> None:
+def write_chunks(chunks: Iterable[tuple[str, bytes]]) -> None:
     """Write each chunk to stdout or stderr, preserving the order even when both are the same terminal."""
-    for stream, written in groupby(pieces, key=itemgetter(0)):
+    for stream, written in groupby(chunks, key=itemgetter(0)):
         out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
         out.writelines(data for _, data in written)
         out.flush()

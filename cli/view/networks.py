@@ -20,11 +20,11 @@ NETWORK_COLUMNS = (
     column("DRIVER", "Driver"),
     column("SCOPE", "Scope"),
 )
-FURTHER_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "IPv6"))
+TEMPLATE_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "IPv6"))
 """Columns that only a template can select, and whose header cannot be derived from their key."""
 
 
-def keep_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
+def filter_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return those that match, in the order of names. A name or id matches by any part of it, as in Docker."""
     return sorted(passing(networks, filters, used=used), key=lambda network: natural(network.spec.name))
 
@@ -47,14 +47,14 @@ def network_row(network: Network, *, no_trunc: bool = False) -> Row:
 
 def memberships_json(networks: Iterable[Network], addresses: Collection[str]) -> Json:
     """Return by name the networks that a container's addresses lie in: no two stored subnets overlap."""
-    own = [IPv4Address(address) for address in addresses]
+    parsed = [IPv4Address(address) for address in addresses]
     subnets = [(n, IPv4Network(n.subnets[0].subnet)) for n in networks if n.subnets and not n.spec.config_only]
-    return {n.spec.name: membership_json(n, str(a)) for n, subnet in subnets for a in own if a in subnet}
+    return {n.spec.name: membership_json(n, str(a)) for n, subnet in subnets for a in parsed if a in subnet}
 
 
 def membership_json(network: Network, address: str) -> Json:
     """Return an entry of a container's `NetworkSettings.Networks`."""
-    (_, _, length), (twin, _, length6) = (each.partition("/") for each in (*with_prefix(address, network), "")[:2])
+    (_, _, length), (ipv6, _, length6) = (each.partition("/") for each in (*with_prefix(address, network), "")[:2])
     gateway, gateway6 = (*(subnet.gateway for subnet in network.subnets), "", "")[:2]
     return {
         "NetworkID": network.id,
@@ -62,6 +62,6 @@ def membership_json(network: Network, address: str) -> Json:
         "IPAddress": address,
         "IPPrefixLen": int(length or 0),
         "IPv6Gateway": gateway6,
-        "GlobalIPv6Address": twin,
+        "GlobalIPv6Address": ipv6,
         "GlobalIPv6PrefixLen": int(length6 or 0),
     }

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.facts import render_facts, rfc3339
+from pyswarm.cli.view.facts import render_fields, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.proto.codec.generic_resources import as_text
 from pyswarm.proto.codec.units import format_bytes, format_nano_cpus
@@ -19,7 +19,7 @@ NODE_COLUMNS = (
     column("MANAGER STATUS", "ManagerStatus"),
     column("ENGINE VERSION", "EngineVersion"),
 )
-_TROUBLES_SHOWN = 10
+_WARNINGS_SHOWN = 10
 
 
 def node_columns(nodes: Sequence[Node]) -> tuple[Column, ...]:
@@ -57,7 +57,7 @@ def node_pretty(node: Node) -> str:
     """Render one node as human-readable text."""
     description, status = node.description, node.status
     manager = node.manager_status
-    return render_facts(
+    return render_fields(
         [
             ("ID", node.id),
             ("Labels", dict(sorted(node.spec.labels.items()))),
@@ -91,23 +91,27 @@ def node_pretty(node: Node) -> str:
             ("Resources", _resources(description.resources)),
             ("Allocatable", {} if description.allocatable is None else _resources(description.allocatable)),
             ("Data Path", _data_path(description.data_path)),
-            ("Network Troubles", network_troubles(node)),
+            ("Network Troubles", network_problems(node)),
             ("Engine Version", description.engine_version),
             ("Engine Labels", dict(sorted(description.engine_labels.items()))),
         ]
     )
 
 
-def trouble_warnings(nodes: Sequence[Node]) -> list[str]:
+def node_warnings(nodes: Sequence[Node]) -> list[str]:
     """Return the first few conditions and network problems, with remedies. The latter only of ready nodes."""
     ready = [node for node in nodes if node.status.state is NodeState.READY]
-    told = [f"{node.description.hostname}: {each.with_remedy}" for node in nodes for each in node.status.conditions]
-    told += [f"{node.description.hostname}: {text}" for node in ready for text in network_troubles(node)]
-    more = len(told) - _TROUBLES_SHOWN
-    return told if more <= 0 else [*told[:_TROUBLES_SHOWN], f"and {more} more: `pyswarm node inspect` has each node's"]
+    warnings = [f"{node.description.hostname}: {each.with_remedy}" for node in nodes for each in node.status.conditions]
+    warnings += [f"{node.description.hostname}: {text}" for node in ready for text in network_problems(node)]
+    more = len(warnings) - _WARNINGS_SHOWN
+    return (
+        warnings
+        if more <= 0
+        else [*warnings[:_WARNINGS_SHOWN], f"and {more} more: `pyswarm node inspect` has each node's"]
+    )
 
 
-def network_troubles(node: Node) -> list[str]:
+def network_problems(node: Node) -> list[str]:
     """Return the network problems that the node reports, each with its remedy."""
     return [f"{each.what.rstrip('.')}. {each.remedy}".rstrip() for each in node.status.network_troubles]
 

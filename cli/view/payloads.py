@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.facts import Fact, render_facts, rfc3339
+from pyswarm.cli.view.facts import Field, render_fields, rfc3339
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.tasks import natural
-from pyswarm.proto.codec.docker.cluster.selection import is_payload_kept
+from pyswarm.proto.codec.docker.cluster.selection import payload_matches
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.human import ago
 from pyswarm.proto.model.objects import Config, Secret
@@ -39,21 +39,21 @@ def payload_row(payload: Payload, *, now: float) -> Row:
     return {**row, "Driver": ""} if isinstance(payload, Secret) else row
 
 
-def keep_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
+def filter_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
     """Return those that match every filter (the start of an id or a name, a label), in the order of names."""
-    kept = [payload for payload in payloads if is_payload_kept(payload, filters)]
-    return sorted(kept, key=lambda payload: natural(payload.spec.name))
+    matching = [payload for payload in payloads if payload_matches(payload, filters)]
+    return sorted(matching, key=lambda payload: natural(payload.spec.name))
 
 
 def payload_pretty(payload: Payload) -> str:
-    facts: list[Fact] = [
+    fields: list[Field] = [
         ("ID", payload.id),
         ("Name", payload.spec.name),
         ("Labels", dict(sorted(payload.spec.labels.items()))),
         ("Created at", rfc3339(payload.created_at)),
         ("Updated at", rfc3339(payload.updated_at)),
     ]
-    text = render_facts(facts)
+    text = render_fields(fields)
     if isinstance(payload, Config):
         text += f"\nData:\n{payload.spec.data.decode(errors='backslashreplace')}"
     return text

@@ -9,7 +9,7 @@ from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
 from pyswarm.proto.model.spec import ContainerSpec
 
 
-def powers_told(container: ContainerSpec) -> dict[str, str]:
+def privilege_fields(container: ContainerSpec) -> dict[str, str]:
     """Return the values by heading; unset ones are empty."""
     wanted, tuning = container.confinement or Confinement(), container.tuning or Tuning()
     requests = [(request.driver == CDI, request_text(request)) for request in wanted.device_requests]

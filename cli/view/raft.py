@@ -26,9 +26,9 @@ RAFT_COLUMNS = (
 )
 
 
-def raft_json(told: pb.RaftStatusResponse) -> dict[str, Any]:
+def raft_json(response: pb.RaftStatusResponse) -> dict[str, Any]:
     """Return the whole status; unknown values are None."""
-    group = told.group
+    group = response.group
     return {
         "Quorum": _QUORUM.get(group.quorum, "unknown"),
         "Voters": group.voters,
@@ -37,21 +37,21 @@ def raft_json(told: pb.RaftStatusResponse) -> dict[str, Any]:
         "FaultTolerance": group.fault_tolerance,
         "Term": group.term,
         "LeaderNodeID": group.leader.node_id,
-        "LeaderHostname": told.hostnames.get(group.leader.node_id, ""),
-        "Members": [_row(standing, told) for standing in group.standings],
+        "LeaderHostname": response.hostnames.get(group.leader.node_id, ""),
+        "Members": [_row(member_status, response) for member_status in group.standings],
     }
 
 
-def _row(standing: pb.RaftStanding, told: pb.RaftStatusResponse) -> Row:
-    member = standing.member
-    report = standing.report if standing.HasField("report") else None
+def _row(member_status: pb.RaftStanding, response: pb.RaftStatusResponse) -> Row:
+    member = member_status.member
+    report = member_status.report if member_status.HasField("report") else None
     return {
         "NodeID": member.node_id,
-        "Hostname": told.hostnames.get(member.node_id, ""),
+        "Hostname": response.hostnames.get(member.node_id, ""),
         "RaftID": member.raft_id,
         "RaftAddr": member.raft_addr,
         "Addr": member.api_addr,
-        "Self": member.node_id == told.node_id,
+        "Self": member.node_id == response.node_id,
         "Role": pb.RaftRole.Name(report.role).title() if report else "Unreachable",
         "Voter": report.is_voter if report else None,
         "Term": report.term if report else None,
@@ -59,33 +59,33 @@ def _row(standing: pb.RaftStanding, told: pb.RaftStatusResponse) -> Row:
         "AppliedIndex": report.applied_index if report else None,
         "LastIndex": report.last_index if report else None,
         "DurableIndex": report.durable_index if report else None,
-        "Lag": standing.lag if standing.HasField("lag") else None,
-        "LastContactSeconds": standing.contact_seconds if standing.HasField("contact_seconds") else None,
+        "Lag": member_status.lag if member_status.HasField("lag") else None,
+        "LastContactSeconds": member_status.contact_seconds if member_status.HasField("contact_seconds") else None,
         "SnapshotIndex": report.snapshot_index if report else None,
         "JournalBytes": report.journal_bytes if report else None,
-        "Error": told.failures.get(member.node_id, ""),
+        "Error": response.failures.get(member.node_id, ""),
     }
 
 
-def raft_text(found: Mapping[str, Any]) -> str:
+def raft_text(status: Mapping[str, Any]) -> str:
     """Render the status as human-readable text."""
-    lines = [f"Quorum: {_quorum_words(found)}", f"Leader: {_leader_words(found)}", ""]
-    lines.append(render_list(found["Members"], RAFT_COLUMNS))
-    failures = [f"{_name(row)}: {row['Error']}" for row in found["Members"] if row["Error"]]
+    lines = [f"Quorum: {_quorum_text(status)}", f"Leader: {_leader_text(status)}", ""]
+    lines.append(render_list(status["Members"], RAFT_COLUMNS))
+    failures = [f"{_name(row)}: {row['Error']}" for row in status["Members"] if row["Error"]]
     return "\n".join([*lines, *([""] if failures else []), *failures])
 
 
-def why_no_quorum(found: Mapping[str, Any]) -> tuple[str, str] | None:
+def why_no_quorum(status: Mapping[str, Any]) -> tuple[str, str] | None:
     """Return (cause, remedy) if the group cannot commit, or else None."""
-    if found["Quorum"] == HELD:
+    if status["Quorum"] == HELD:
         return None
-    reach = f"{found['Reached']} of {found['Voters']} managers answer and {found['Needed']} are needed"
-    if found["Quorum"] == "electing":
+    reach = f"{status['Reached']} of {status['Voters']} managers answer and {status['Needed']} are needed"
+    if status["Quorum"] == "electing":
         return (
             f"no manager leads with a majority behind it, though {reach}",
             "An election takes a second or two. If it does not end, let the managers reach each other's port 7946.",
         )
-    away = _names([row for row in found["Members"] if row["Role"] == "Unreachable"])
+    away = _names([row for row in status["Members"] if row["Role"] == "Unreachable"])
     return (
         f"the managers have lost their quorum: {reach}; no answer from {away}",
         "Bring managers back; what runs goes on running meanwhile. If they are lost for good: "
@@ -93,18 +93,18 @@ def why_no_quorum(found: Mapping[str, Any]) -> tuple[str, str] | None:
     )
 
 
-def _quorum_words(found: Mapping[str, Any]) -> str:
-    reach = f"{found['Reached']} of {found['Voters']} managers in reach, {found['Needed']} needed"
-    if found["Quorum"] != HELD:
-        return f"{found['Quorum']} ({reach})"
-    more = found["FaultTolerance"]
+def _quorum_text(status: Mapping[str, Any]) -> str:
+    reach = f"{status['Reached']} of {status['Voters']} managers in reach, {status['Needed']} needed"
+    if status["Quorum"] != HELD:
+        return f"{status['Quorum']} ({reach})"
+    more = status["FaultTolerance"]
     return f"held ({reach}; {'none' if more == 0 else more} of them may fail)"
 
 
-def _leader_words(found: Mapping[str, Any]) -> str:
-    if not found["LeaderNodeID"]:
-        return f"none (term {found['Term']})"
-    return f"{found['LeaderHostname'] or found['LeaderNodeID']} (term {found['Term']})"
+def _leader_text(status: Mapping[str, Any]) -> str:
+    if not status["LeaderNodeID"]:
+        return f"none (term {status['Term']})"
+    return f"{status['LeaderHostname'] or status['LeaderNodeID']} (term {status['Term']})"
 
 
 def _names(rows: Sequence[Row]) -> str:

@@ -4,12 +4,12 @@ from collections import Counter
 from collections.abc import Sequence
 
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.facts import Fact, render_facts, rfc3339
+from pyswarm.cli.view.facts import Field, render_fields, rfc3339
 from pyswarm.cli.view.ports import ports_text
-from pyswarm.cli.view.powers import powers_told
+from pyswarm.cli.view.powers import privilege_fields
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.tasks import SHORT_ID
-from pyswarm.proto.codec.cron import next_moment
+from pyswarm.proto.codec.cron import next_run_time
 from pyswarm.proto.codec.docker.cluster.service_json import move_order
 from pyswarm.proto.codec.generic_resources import as_text
 from pyswarm.proto.codec.human import ago
@@ -74,7 +74,7 @@ def service_pretty(service: Service, *, now: float) -> str:
     spec, template = service.spec, service.spec.task_template
     container, placement = template.container_spec, template.placement
     addresses = {each.network_id: each.address for each in service.virtual_addresses}
-    facts: list[Fact] = [
+    fields: list[Field] = [
         ("ID", service.id),
         ("Name", spec.name),
         ("Labels", dict(sorted(spec.labels.items()))),
@@ -125,7 +125,7 @@ def service_pretty(service: Service, *, now: float) -> str:
                     [f"+{c}" for c in container.capability_add] + [f"-{c}" for c in container.capability_drop]
                 ),
                 "New Privileges": "allowed" if container.new_privileges else "",
-                **powers_told(container),
+                **privilege_fields(container),
             },
         ),
         ("Secrets", [f"{s.path}  {s.secret_name}" for s in container.secrets]),
@@ -155,7 +155,7 @@ def service_pretty(service: Service, *, now: float) -> str:
             ],
         ),
     ]
-    return render_facts(facts)
+    return render_fields(fields)
 
 
 def _network(use: NetworkReference, address: str) -> str:
@@ -186,7 +186,7 @@ def _schedule(service: Service, now: float) -> dict[str, str]:
         "Concurrency": schedule.concurrency.name.lower(),
         "Missed Run Window": format_duration(schedule.missed_run_window_seconds),
         "Suspended": "yes" if schedule.suspended else "",
-        "Next Run": "" if schedule.suspended else rfc3339(next_moment(schedule, now)),
+        "Next Run": "" if schedule.suspended else rfc3339(next_run_time(schedule, now)),
         "Last Moment": f"{rfc3339(status.last_at)} {status.message}".rstrip() if status.last_at else "",
     }
 

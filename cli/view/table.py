@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pyswarm.cli.view.templates import compile_escaping
-from pyswarm.proto.codec.template import compiled, heading, unescape
+from pyswarm.proto.codec.template import compile_template, heading, unescape
 from pyswarm.proto.printable import escape_line
 
 Row = Mapping[str, Any]
@@ -55,7 +55,7 @@ def render_list(
         headers = heading(template, lambda name: _header(name, columns)).split("\t")
         line = compile_escaping(template)
         return render_table(headers, [line(row).split("\t") for row in rows])
-    line = (compiled if exact_values else compile_escaping)(unescape(format_))
+    line = (compile_template if exact_values else compile_escaping)(unescape(format_))
     return "\n".join(line(row) for row in rows)
 
 

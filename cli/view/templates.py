@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from pyswarm.proto.codec.template import compiled
+from pyswarm.proto.codec.template import compile_template
 from pyswarm.proto.printable import escape_line
 
 _FIRST_PLACEHOLDER: Final = 0xD800
@@ -20,7 +20,7 @@ _WITHOUT_C0: Final = re.compile(r"[^\x00-\x1f]+")
 
 def compile_escaping(template: str) -> Callable[[Any], str]:
     """Return a function that renders the template for a value. Raises InvalidArgument."""
-    render = compiled(template)
+    render = compile_template(template)
 
     def render_escaped(value: Any) -> str:
         text = render(_with_placeholders(value)).translate(_TO_ESCAPES)

@@ -10,16 +10,18 @@ from pyswarm.proto.v1 import control_pb2 as pb
 NODES_SHOWN = 4
 
 
-def explanation_text(found: pb.Explanation, *, now: float) -> str:
-    head = f"{found.kind.title()} {found.name} ({found.id[:12]}): {found.state}"
-    parts = ["\n".join([escape_line(head), *(f"  {escape_line(fact)}" for fact in found.facts)])]
-    if found.groups:
-        parts.append(_groups(found.groups))
-    if found.steps:
-        rows = [[str(s.index or "-"), ago(s.at, now) if s.at else "", s.what, s.cause] for s in found.steps]
+def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
+    head = f"{explanation.kind.title()} {explanation.name} ({explanation.id[:12]}): {explanation.state}"
+    parts = ["\n".join([escape_line(head), *(f"  {escape_line(fact)}" for fact in explanation.facts)])]
+    if explanation.groups:
+        parts.append(_groups(explanation.groups))
+    if explanation.steps:
+        rows = [[str(s.index or "-"), ago(s.at, now) if s.at else "", s.what, s.cause] for s in explanation.steps]
         parts.append(render_table(["INDEX", "WHEN", "WHAT HAPPENED", "WHY"], rows))
-    if found.remedies:
-        parts.append("\n".join(["What would help:", *(f"  - {escape_line(remedy)}" for remedy in found.remedies)]))
+    if explanation.remedies:
+        parts.append(
+            "\n".join(["What would help:", *(f"  - {escape_line(remedy)}" for remedy in explanation.remedies)])
+        )
     return "\n\n".join(parts)
 
 
@@ -29,9 +31,9 @@ def _groups(groups: Sequence[pb.NodeGroup]) -> str:
     shown = [n for i, n in enumerate(names) if i == 0 or any(group.verdicts[i].refusal for group in groups)]
     rows = []
     for group in groups:
-        said = {v.filter: v.refusal or "ok" for v in group.verdicts}
+        results = {v.filter: v.refusal or "ok" for v in group.verdicts}
         is_fit = all(not v.refusal for v in group.verdicts)
-        rows.append([_nodes(group.nodes), "yes" if is_fit else "no", *(said[name] for name in shown)])
+        rows.append([_nodes(group.nodes), "yes" if is_fit else "no", *(results[name] for name in shown)])
     return render_table(["NODES", "FITS", *(name.upper() for name in shown)], rows)
 
 

@@ -13,7 +13,7 @@ from botocore.parsers import ResponseParserError
 
 from pyswarm.deploy.machines.port import DeployError
 
-AGAIN = "Fix that and run the same command again: it resumes."
+RETRY_REMEDY = "Fix that and run the same command again: it resumes."
 
 _LOG_IN = "Log in with `aws configure` or `aws sso login`, or name a profile with AWS_PROFILE."
 _ATTEMPTS = 6
@@ -28,11 +28,11 @@ _NO_CREDENTIALS = (
 )  # fmt: skip
 
 
-class Refused(DeployError):
+class AwsError(DeployError):
     """AWS has answered with an error."""
 
     def __init__(self, action: str, *, kind: str, text: str) -> None:
-        remedy = AGAIN
+        remedy = RETRY_REMEDY
         if kind in _BAD_CREDENTIALS:
             remedy = (
                 f"{_LOG_IN} If the credentials are good, check this machine's clock and that the region is enabled."
@@ -43,7 +43,7 @@ class Refused(DeployError):
         self.kind, self.text = kind, text
 
 
-class Api:
+class AwsApi:
     def __init__(self, region: str, *, profile: str = "") -> None:
         if not re.fullmatch(r"[a-z]{2,4}-[a-z]{1,20}(?:-[a-z]{1,20})?-[0-9]{1,2}", region):
             raise DeployError(f"--region {region[:80]!r} names no region", remedy="Write it as eu-west-1.")
@@ -51,24 +51,24 @@ class Api:
         self._session: Any = None
         self._clients: dict[str, Any] = {}
         # Clients may be shared by threads, a session may not.
-        self._making = Lock()
+        self._session_lock = Lock()
 
-    def call(self, service: str, action: str, **members: object) -> Any:
-        with self._explained(service, action):
-            return getattr(self._client(service), action)(**members)
+    def call(self, service: str, action: str, **parameters: object) -> Any:
+        with self._translate_errors(service, action):
+            return getattr(self._client(service), action)(**parameters)
 
-    def listed(self, service: str, action: str, key: str, **members: object) -> Iterator[Any]:
+    def paginate(self, service: str, action: str, key: str, **parameters: object) -> Iterator[Any]:
         """Yield the items under `key` in each page. Pages are fetched lazily."""
-        with self._explained(service, action):
-            for page in self._client(service).get_paginator(action).paginate(**members):
+        with self._translate_errors(service, action):
+            for page in self._client(service).get_paginator(action).paginate(**parameters):
                 yield from page.get(key, ())
 
     def endpoint(self, service: str) -> str:
-        with self._explained(service, "endpoint"):
+        with self._translate_errors(service, "endpoint"):
             return str(self._client(service).meta.endpoint_url).rstrip("/")
 
     def _client(self, service: str) -> Any:
-        with self._making:
+        with self._session_lock:
             if service not in self._clients:
                 self._session = self._session or boto3.Session(profile_name=self._profile or None)
                 retries = {"mode": "standard", "total_max_attempts": _ATTEMPTS}
@@ -79,13 +79,13 @@ class Api:
             return self._clients[service]
 
     @contextmanager
-    def _explained(self, service: str, action: str) -> Iterator[None]:
+    def _translate_errors(self, service: str, action: str) -> Iterator[None]:
         try:
             yield
         except exceptions.ClientError as error:
-            told = error.response.get("Error", {})
+            details = error.response.get("Error", {})
             name = f"{service}:{error.operation_name}"
-            raise Refused(name, kind=told.get("Code") or "", text=told.get("Message") or "") from error
+            raise AwsError(name, kind=details.get("Code") or "", text=details.get("Message") or "") from error
         except _NO_CREDENTIALS as error:
             raise DeployError(f"there are no credentials for AWS: {error}", remedy=_LOG_IN) from error
         except (exceptions.ConnectionError, exceptions.HTTPClientError) as error:
@@ -97,4 +97,4 @@ class Api:
                 f"the answer to {action} is not AWS's: {str(error)[-200:]}", remedy="Check the network and its proxy."
             ) from error
         except (exceptions.BotoCoreError, ValueError) as error:  # the latter for an endpoint that is no URL
-            raise DeployError(f"cannot ask AWS ({service}, {action}): {error}", remedy=AGAIN) from error
+            raise DeployError(f"cannot ask AWS ({service}, {action}): {error}", remedy=RETRY_REMEDY) from error

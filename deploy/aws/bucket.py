@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from pyswarm.deploy.aws.api import Api, Refused
+from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.shape import CLUSTER_TAG
-from pyswarm.deploy.machines.port import Artefact, DeployError, Say
+from pyswarm.deploy.machines.port import Artefact, DeployError, Report
 
 _MISSING = ("404", "NoSuchBucket", "NoSuchKey", "NotFound")
 _BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
@@ -17,7 +17,7 @@ _KEYS_AT_ONCE = 1000
 
 @dataclass(frozen=True)
 class Bucket:
-    api: Api
+    api: AwsApi
     stack: str
     account: str
 
@@ -35,15 +35,17 @@ class Bucket:
     def make(self) -> None:
         if not self.exists():
             # us-east-1 is selected by omitting the location.
-            place = {"CreateBucketConfiguration": {"LocationConstraint": self.api.region}}
-            self.api.call("s3", "create_bucket", Bucket=self.name, **({} if self.api.region == "us-east-1" else place))
+            location = {"CreateBucketConfiguration": {"LocationConstraint": self.api.region}}
+            self.api.call(
+                "s3", "create_bucket", Bucket=self.name, **({} if self.api.region == "us-east-1" else location)
+            )
         self._call("put_public_access_block", PublicAccessBlockConfiguration=dict.fromkeys(_BLOCKS, True))
         self._call("put_bucket_tagging", Tagging={"TagSet": [{"Key": CLUSTER_TAG, "Value": self.stack}]})
 
-    def put_package(self, artefact: Artefact, say: Say) -> None:
+    def put_package(self, artefact: Artefact, report: Report) -> None:
         if artefact.file is None or self._is_found("head_object", Key=_key_of(artefact)):
             return
-        say(f"uploading {artefact.name} to the bucket {self.name}")
+        report(f"uploading {artefact.name} to the bucket {self.name}")
         try:
             content = artefact.file.read_bytes()
         except OSError as error:
@@ -62,24 +64,26 @@ class Bucket:
     def delete(self) -> None:
         if not self.exists():
             return
-        found = self.api.listed("s3", "list_objects_v2", "Contents", Bucket=self.name, ExpectedBucketOwner=self.account)
-        keys = [{"Key": each["Key"]} for each in found]
+        objects = self.api.paginate(
+            "s3", "list_objects_v2", "Contents", Bucket=self.name, ExpectedBucketOwner=self.account
+        )
+        keys = [{"Key": each["Key"]} for each in objects]
         for start in range(0, len(keys), _KEYS_AT_ONCE):
             self._call("delete_objects", Delete={"Objects": keys[start : start + _KEYS_AT_ONCE]})
         self._call("delete_bucket")
 
-    def _is_found(self, action: str, **members: object) -> bool:
+    def _is_found(self, action: str, **parameters: object) -> bool:
         try:
-            self._call(action, **members)
-        except Refused as error:
+            self._call(action, **parameters)
+        except AwsError as error:
             if error.kind not in _MISSING:
                 raise
             return False
         return True
 
-    def _call(self, action: str, **members: object) -> Any:
+    def _call(self, action: str, **parameters: object) -> Any:
         # Bucket names are global, so another account could own this one.
-        return self.api.call("s3", action, Bucket=self.name, ExpectedBucketOwner=self.account, **members)
+        return self.api.call("s3", action, Bucket=self.name, ExpectedBucketOwner=self.account, **parameters)
 
 
 def _key_of(artefact: Artefact) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from pyswarm.deploy.aws.api import Api, Refused
+from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.groups import instances
 from pyswarm.deploy.aws.shape import Shape
 from pyswarm.deploy.machines.port import DeployError
@@ -20,18 +20,22 @@ _VPC_QUOTA = "L-F678F1CE"
 _VCPU_QUOTAS = {False: "L-1216C47A", True: "L-34B43A08"}
 """Quota codes of the standard instance families, keyed by whether they are for spot instances."""
 _STANDARD = re.compile(r"(?:[acdhimrtz]|im|is)[0-9]")
-_SECONDS = 10.0
+_TIMEOUT_SECONDS = 10.0
 
 
-def zones_for(api: Api, sizes: Sequence[str], *, among: Sequence[str] = ()) -> list[str]:
+def zones_for(api: AwsApi, sizes: Sequence[str], *, among: Sequence[str] = ()) -> list[str]:
     """Return up to three zones that offer all sizes. `among` restricts them to those of an existing stack."""
     # Local and Wavelength zones need an opt-in, and have no gp3 or no internet gateway.
-    usual = [{"Name": "opt-in-status", "Values": ["opt-in-not-required"]}, {"Name": "state", "Values": ["available"]}]
+    regular_zones = [
+        {"Name": "opt-in-status", "Values": ["opt-in-not-required"]},
+        {"Name": "state", "Values": ["available"]},
+    ]
     zones = set(among) or {
-        each["ZoneName"] for each in api.call("ec2", "describe_availability_zones", Filters=usual)["AvailabilityZones"]
+        each["ZoneName"]
+        for each in api.call("ec2", "describe_availability_zones", Filters=regular_zones)["AvailabilityZones"]
     }
     offered: dict[str, set[str]] = {size: set() for size in sizes}
-    for each in api.listed(
+    for each in api.paginate(
         "ec2",
         "describe_instance_type_offerings",
         "InstanceTypeOfferings",
@@ -40,20 +44,20 @@ def zones_for(api: Api, sizes: Sequence[str], *, among: Sequence[str] = ()) -> l
     ):
         offered[each["InstanceType"]] |= {each["Location"]} & zones
     remedy = f"Take other sizes; `aws ec2 describe-instance-type-offerings --region {api.region}` lists them."
-    for size, there in offered.items():
-        if not there:
+    for size, size_zones in offered.items():
+        if not size_zones:
             raise DeployError(f"{api.region} has no machines of the size {size}", remedy=remedy)
-        if among and there != zones:
-            raise DeployError(f"the cluster's zone {min(zones - there)} has no {size}", remedy=remedy)
+        if among and size_zones != zones:
+            raise DeployError(f"the cluster's zone {min(zones - size_zones)} has no {size}", remedy=remedy)
     if not (common := zones.intersection(*offered.values())):
         raise DeployError(f"no zone of {api.region} has all of {', '.join(sizes)}", remedy=remedy)
     return sorted(common)[:3]
 
 
-def processors_of(api: Api, shape: Shape) -> dict[str, int]:
+def processors_of(api: AwsApi, shape: Shape) -> dict[str, int]:
     """Return each size's vCPUs. Raises for one that cannot run the package."""
-    found = {}
-    for each in api.listed("ec2", "describe_instance_types", "InstanceTypes", InstanceTypes=list(shape.sizes)):
+    vcpus = {}
+    for each in api.paginate("ec2", "describe_instance_types", "InstanceTypes", InstanceTypes=list(shape.sizes)):
         size = each["InstanceType"]
         if _ARCHITECTURES[shape.processor] not in each["ProcessorInfo"]["SupportedArchitectures"]:
             raise DeployError(
@@ -62,14 +66,14 @@ def processors_of(api: Api, shape: Shape) -> dict[str, int]:
             )
         if each["MemoryInfo"]["SizeInMiB"] < _MEMORY_MIB_MIN:
             raise DeployError(f"{size} has less than 1 GiB of memory", remedy="Take a larger size.")
-        found[size] = each["VCpuInfo"]["DefaultVCpus"]
-    return found
+        vcpus[size] = each["VCpuInfo"]["DefaultVCpus"]
+    return vcpus
 
 
-def must_have_image(api: Api, parameter: str) -> None:
+def must_have_image(api: AwsApi, parameter: str) -> None:
     try:
         api.call("ssm", "get_parameter", Name=parameter)
-    except Refused as error:
+    except AwsError as error:
         if error.kind != "ParameterNotFound":
             raise
         raise DeployError(
@@ -78,7 +82,7 @@ def must_have_image(api: Api, parameter: str) -> None:
 
 
 def quota_warnings(
-    api: Api, shape: Shape, processors: Mapping[str, int], *, managers: int, workers: int, is_new: bool
+    api: AwsApi, shape: Shape, processors: Mapping[str, int], *, managers: int, workers: int, is_new: bool
 ) -> list[str]:
     """Raise if these additional machines exceed a quota. A quota that cannot be read gives a warning."""
     needed: Counter[bool] = Counter()
@@ -88,15 +92,15 @@ def quota_warnings(
         needed[is_spot] += processors[size] * count if _STANDARD.match(size) else 0
     try:
         if is_new:
-            used = sum(1 for _ in api.listed("ec2", "describe_vpcs", "Vpcs"))
-            _must_have_room(api, "vpc", _VPC_QUOTA, what="VPCs", used=used, needed=1)
+            used = sum(1 for _ in api.paginate("ec2", "describe_vpcs", "Vpcs"))
+            _check_quota(api, "vpc", _VPC_QUOTA, what="VPCs", used=used, needed=1)
         running = (
             list(instances(api, {"Name": "instance-state-name", "Values": ["pending", "running"]})) if +needed else []
         )
         for is_spot, count in (+needed).items():
             what = f"vCPUs of {'spot' if is_spot else 'on-demand'} machines"
-            _must_have_room(api, "ec2", _VCPU_QUOTAS[is_spot], what=what, used=_used(running, is_spot), needed=count)
-    except Refused as error:
+            _check_quota(api, "ec2", _VCPU_QUOTAS[is_spot], what=what, used=_used(running, is_spot), needed=count)
+    except AwsError as error:
         return [f"the account's quotas are unknown: {error.message}"]
     return []
 
@@ -109,14 +113,14 @@ def _used(running: Sequence[Any], is_spot: bool) -> int:
     )
 
 
-def _must_have_room(api: Api, service: str, code: str, *, what: str, used: int, needed: int) -> None:
+def _check_quota(api: AwsApi, service: str, code: str, *, what: str, used: int, needed: int) -> None:
     try:
-        told = api.call("service-quotas", "get_service_quota", ServiceCode=service, QuotaCode=code)
-    except Refused as error:
+        response = api.call("service-quotas", "get_service_quota", ServiceCode=service, QuotaCode=code)
+    except AwsError as error:
         if error.kind != "NoSuchResourceException":  # the account uses the default quota
             raise
-        told = api.call("service-quotas", "get_aws_default_service_quota", ServiceCode=service, QuotaCode=code)
-    if used + needed > (quota := told["Quota"]["Value"]):
+        response = api.call("service-quotas", "get_aws_default_service_quota", ServiceCode=service, QuotaCode=code)
+    if used + needed > (quota := response["Quota"]["Value"]):
         raise DeployError(
             f"the account may have {quota:g} {what} in {api.region}; it has {used}, and this takes {needed} more",
             remedy="Make room, or ask for more: `aws service-quotas request-service-quota-increase "
@@ -124,24 +128,24 @@ def _must_have_room(api: Api, service: str, code: str, *, what: str, used: int, 
         )
 
 
-def package_warnings(api: Api, url: str) -> list[str]:
+def package_warnings(api: AwsApi, url: str) -> list[str]:
     """Raise if the package does not exist. If it is merely unreachable from this machine, return a warning."""
     remedy = "Check --package, or give the file."
     if url.startswith("s3://"):
         bucket, _, key = url.removeprefix("s3://").partition("/")
         try:
-            told = api.call("s3", "head_bucket", Bucket=bucket)
+            response = api.call("s3", "head_bucket", Bucket=bucket)
             api.call("s3", "head_object", Bucket=bucket, Key=key)
-        except Refused as error:
+        except AwsError as error:
             if error.kind in ("404", "NoSuchBucket", "NoSuchKey"):
                 raise DeployError(f"there is no {url}", remedy=remedy) from error
             return [f"the package may be out of the machines' reach: {error.message}"]
-        if (region := told.get("BucketRegion", api.region)) != api.region:
+        if (region := response.get("BucketRegion", api.region)) != api.region:
             raise DeployError(f"the bucket {bucket} is in {region}, and machines ask {api.region}", remedy=remedy)
         return []
     try:
         # Not HEAD: a signed URL is valid for one method only.
-        with urlopen(Request(url, headers={"Range": "bytes=0-0"}), timeout=_SECONDS):
+        with urlopen(Request(url, headers={"Range": "bytes=0-0"}), timeout=_TIMEOUT_SECONDS):
             return []
     except (OSError, HTTPException, ValueError) as error:
         if isinstance(error, HTTPError):
@@ -151,12 +155,12 @@ def package_warnings(api: Api, url: str) -> list[str]:
         return [f"the package cannot be fetched from here: {getattr(error, 'reason', error)}"]
 
 
-def own_address(api: Api) -> IPv4Address | None:
+def caller_address(api: AwsApi) -> IPv4Address | None:
     """Return this machine's address as AWS sees it, or None. With a custom endpoint, AWS is not contacted."""
     is_aws = api.endpoint("ec2").endswith(".amazonaws.com")
     url = "https://checkip.amazonaws.com/" if is_aws else f"{api.endpoint('ec2')}/checkip"
     try:
-        with urlopen(url, timeout=_SECONDS) as answer:
-            return IPv4Address(answer.read(64).decode().strip())
+        with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
+            return IPv4Address(response.read(64).decode().strip())
     except (OSError, HTTPException, ValueError):
         return None

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from pyswarm.deploy.aws.api import Api, Refused
+from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.shape import CLUSTER_TAG, ROLE_TAG
 from pyswarm.deploy.machines.port import Machine, MachineState, Role
 
@@ -32,37 +32,37 @@ def machine_of(instance: Mapping[str, Any], *, lifecycle: str) -> Machine:
     )
 
 
-def instances(api: Api, *filters: Mapping[str, object]) -> Iterator[Any]:
-    for reservation in api.listed("ec2", "describe_instances", "Reservations", Filters=list(filters)):
+def instances(api: AwsApi, *filters: Mapping[str, object]) -> Iterator[Any]:
+    for reservation in api.paginate("ec2", "describe_instances", "Reservations", Filters=list(filters)):
         yield from reservation["Instances"]
 
 
 @dataclass(frozen=True)
-class Groups:
-    api: Api
+class AutoScalingGroups:
+    api: AwsApi
     stack: str
 
     def machines(self) -> list[Machine]:
         """Return managers first, and the oldest first."""
         ours = {"Name": f"tag:{CLUSTER_TAG}", "Values": [self.stack]}
         of_a_role = {"Name": f"tag:{ROLE_TAG}", "Values": [role.value for role in Role]}
-        found = list(instances(self.api, ours, of_a_role, NOT_TERMINATED))
-        found.sort(key=lambda each: (each["LaunchTime"], each["InstanceId"]))
+        described = list(instances(self.api, ours, of_a_role, NOT_TERMINATED))
+        described.sort(key=lambda each: (each["LaunchTime"], each["InstanceId"]))
         lifecycles = self._lifecycles()
-        machines = [machine_of(each, lifecycle=lifecycles.get(each["InstanceId"], "")) for each in found]
+        machines = [machine_of(each, lifecycle=lifecycles.get(each["InstanceId"], "")) for each in described]
         return sorted(machines, key=lambda each: each.role is Role.WORKER)
 
-    def staying(self) -> dict[Role, int]:
+    def active_counts(self) -> dict[Role, int]:
         """Count active instances by role, up to the desired capacity: a group has one extra while it replaces an
         instance.
         """
         counts = dict.fromkeys(Role, 0)
         for role, group in self._groups().items():
-            there = sum(_stays(each["LifecycleState"]) for each in group["Instances"])
-            counts[role] = min(there, group["DesiredCapacity"])
+            active = sum(_is_active(each["LifecycleState"]) for each in group["Instances"])
+            counts[role] = min(active, group["DesiredCapacity"])
         return counts
 
-    def ask_for(self, counts: Mapping[Role, int]) -> None:
+    def set_desired_capacity(self, counts: Mapping[Role, int]) -> None:
         """Set the capacities directly: CloudFormation updates a group only when the stack's parameter changes."""
         for role, group in self._groups().items():
             if group["DesiredCapacity"] != counts[role]:
@@ -76,7 +76,7 @@ class Groups:
         desired = {role: group["DesiredCapacity"] for role, group in self._groups().items()}
         lifecycles = self._lifecycles()
         for machine in machines:
-            if machine.id in lifecycles and _stays(lifecycles[machine.id]):
+            if machine.id in lifecycles and _is_active(lifecycles[machine.id]):
                 is_one_fewer = desired[machine.role] > down_to[machine.role]
                 self.api.call(
                     "autoscaling",
@@ -88,45 +88,45 @@ class Groups:
 
     def failures(self, *, since: datetime) -> list[str]:
         """Return why instances failed to launch, such as quota or capacity. The stack itself only reports a timeout."""
-        found = []
+        messages = []
         for role in self._groups():
             try:
-                told = self.api.call(
+                response = self.api.call(
                     "autoscaling", "describe_scaling_activities", AutoScalingGroupName=self._name(role), MaxRecords=10
                 )
-            except Refused as error:
+            except AwsError as error:
                 if error.kind != "ValidationError":  # the group has just been deleted
                     raise
                 continue
-            found += [
+            messages += [
                 f"no {role} can be started: {each.get('StatusMessage', each.get('Description'))}"
-                for each in told["Activities"]
+                for each in response["Activities"]
                 if each["StatusCode"] == "Failed" and each["StartTime"] >= since
             ]
-        return list(dict.fromkeys(found))
+        return list(dict.fromkeys(messages))
 
     def console(self, machine: Machine) -> str:
         try:
-            told = self.api.call("ec2", "get_console_output", InstanceId=machine.id, Latest=True)
-        except Refused as error:
+            response = self.api.call("ec2", "get_console_output", InstanceId=machine.id, Latest=True)
+        except AwsError as error:
             if error.kind != "UnsupportedOperation":  # older types have only what was buffered at the boot
                 raise
-            told = self.api.call("ec2", "get_console_output", InstanceId=machine.id)
-        return str(told.get("Output", ""))
+            response = self.api.call("ec2", "get_console_output", InstanceId=machine.id)
+        return str(response.get("Output", ""))
 
     def _lifecycles(self) -> dict[str, str]:
         return {i["InstanceId"]: i["LifecycleState"] for group in self._groups().values() for i in group["Instances"]}
 
     def _groups(self) -> dict[Role, Any]:
         roles = {self._name(role): role for role in Role}
-        found = self.api.listed(
+        groups = self.api.paginate(
             "autoscaling", "describe_auto_scaling_groups", "AutoScalingGroups", AutoScalingGroupNames=list(roles)
         )
-        return {roles[each["AutoScalingGroupName"]]: each for each in found}
+        return {roles[each["AutoScalingGroupName"]]: each for each in groups}
 
     def _name(self, role: Role) -> str:
         return f"{self.stack}-{role}s"
 
 
-def _stays(lifecycle: str) -> bool:
+def _is_active(lifecycle: str) -> bool:
     return lifecycle.startswith(("Pending", "InService"))

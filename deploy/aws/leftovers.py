@@ -2,7 +2,7 @@
 hours.
 """
 
-from pyswarm.deploy.aws.api import Api
+from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.groups import NOT_TERMINATED, instances
 from pyswarm.deploy.aws.shape import CLUSTER_TAG
 
@@ -16,22 +16,24 @@ _KINDS = (
 )
 
 
-def tagged(api: Api, stack: str) -> list[str]:
+def tagged(api: AwsApi, stack: str) -> list[str]:
     ours = {"Name": f"tag:{CLUSTER_TAG}", "Values": [stack]}
     left = [f"the instance {each['InstanceId']}" for each in instances(api, ours, NOT_TERMINATED)]
-    for word, action, key, member in _KINDS:
-        found = api.listed("ec2", action, key, Filters=[ours])
-        left += [f"the {word} {each[member]}" for each in found if each.get("State") not in ("deleting", "deleted")]
+    for label, action, key, id_field in _KINDS:
+        resources = api.paginate("ec2", action, key, Filters=[ours])
+        left += [
+            f"the {label} {each[id_field]}" for each in resources if each.get("State") not in ("deleting", "deleted")
+        ]
     return [*left, *(f"the parameter {name}" for name in _parameters(api, stack))]
 
 
-def delete_parameters(api: Api, stack: str) -> None:
+def delete_parameters(api: AwsApi, stack: str) -> None:
     """Delete the stack's SSM parameters. Its cleanup function normally has, unless the stack was deleted without it."""
     names = _parameters(api, stack)
     for start in range(0, len(names), _NAMES_AT_ONCE):
         api.call("ssm", "delete_parameters", Names=names[start : start + _NAMES_AT_ONCE])
 
 
-def _parameters(api: Api, stack: str) -> list[str]:
-    found = api.listed("ssm", "get_parameters_by_path", "Parameters", Path=f"/pyswarm/{stack}", Recursive=True)
-    return [each["Name"] for each in found]
+def _parameters(api: AwsApi, stack: str) -> list[str]:
+    parameters = api.paginate("ssm", "get_parameters_by_path", "Parameters", Path=f"/pyswarm/{stack}", Recursive=True)
+    return [each["Name"] for each in parameters]

@@ -2,14 +2,14 @@
 
 from pyswarm.deploy.aws.shape import SYSTEMS
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS
-from pyswarm.deploy.machines.port import Context, Offer, Option, Provider
+from pyswarm.deploy.machines.port import Offer, Option, Provider, ProviderContext
 
 
-def _open(context: Context) -> Provider:
-    from pyswarm.deploy.aws.api import Api
+def _open(context: ProviderContext) -> Provider:
+    from pyswarm.deploy.aws.api import AwsApi
     from pyswarm.deploy.aws.provider import AwsProvider
 
-    return AwsProvider(context, Api(context.options.text("region"), profile=context.options.text("profile")))
+    return AwsProvider(context, AwsApi(context.options.text("region"), profile=context.options.text("profile")))
 
 
 OFFER = Offer(

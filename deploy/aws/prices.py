@@ -4,9 +4,9 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 
-from pyswarm.deploy.aws.api import Api
+from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.shape import MANAGER_ROOT_GIB, Shape
-from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, Price, PriceItem, Wish
+from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _LINUX = {"operatingSystem": "Linux", "tenancy": "Shared", "preInstalledSw": "NA", "capacitystatus": "Used"}
 _NOTE = (
@@ -15,7 +15,7 @@ _NOTE = (
 )
 
 
-def price_of(api: Api, shape: Shape, wish: Wish) -> Price:
+def price_of(api: AwsApi, shape: Shape, desired: DesiredCluster) -> Price:
     failures: list[str] = []
 
     def known(find: Callable[[], float | None]) -> float | None:
@@ -32,16 +32,16 @@ def price_of(api: Api, shape: Shape, wish: Wish) -> Price:
     def on_demand(size: str) -> float | None:
         return listed("AmazonEC2", "Hrs", "BoxUsage", {**_LINUX, "instanceType": size})
 
-    items = [PriceItem(f"managers, {shape.manager_size}", wish.managers, on_demand(shape.manager_size))]
+    items = [PriceItem(f"managers, {shape.manager_size}", desired.managers, on_demand(shape.manager_size))]
     gib_month = listed("AmazonEC2", "GB-Mo", "VolumeUsage.gp3", {"volumeApiName": "gp3", "productFamily": "Storage"})
     address = listed("AmazonVPC", "Hrs", "PublicIPv4:InUseAddress", {"group": "VPCPublicIPv4Address"})
-    if wish.workers and shape.is_spot:
+    if desired.workers and shape.is_spot:
         what = f"spot workers, the dearest of {', '.join(shape.worker_sizes)} now"
-        items.append(PriceItem(what, wish.workers, known(lambda: _dearest_spot(api, shape))))
-    elif wish.workers:
-        items.append(PriceItem(f"workers, {shape.worker_sizes[0]}", wish.workers, on_demand(shape.worker_sizes[0])))
-    machines = wish.managers + wish.workers
-    gib = machines * shape.disk_gib + wish.managers * MANAGER_ROOT_GIB
+        items.append(PriceItem(what, desired.workers, known(lambda: _highest_spot_price(api, shape))))
+    elif desired.workers:
+        items.append(PriceItem(f"workers, {shape.worker_sizes[0]}", desired.workers, on_demand(shape.worker_sizes[0])))
+    machines = desired.managers + desired.workers
+    gib = machines * shape.disk_gib + desired.managers * MANAGER_ROOT_GIB
     items.append(PriceItem("GiB of disks, gp3", gib, None if gib_month is None else gib_month / HOURS_A_MONTH))
     items.append(PriceItem("public addresses", machines, address))
     return Price(tuple(items), "\n".join([_NOTE, *(f"Some prices are unknown: {each}" for each in failures[:1])]))
@@ -63,14 +63,14 @@ def rate_in(products: Iterable[str], *, unit: str, usage: str) -> float | None:
     return max(rates, default=0.0) or None
 
 
-def _products(api: Api, service: str, attributes: Mapping[str, str]) -> list[str]:
+def _products(api: AwsApi, service: str, attributes: Mapping[str, str]) -> list[str]:
     wanted = {**attributes, "regionCode": api.region}
     filters = [{"Type": "TERM_MATCH", "Field": field, "Value": value} for field, value in wanted.items()]
-    return list(api.listed("pricing", "get_products", "PriceList", ServiceCode=service, Filters=filters))
+    return list(api.paginate("pricing", "get_products", "PriceList", ServiceCode=service, Filters=filters))
 
 
-def _dearest_spot(api: Api, shape: Shape) -> float | None:
-    found = api.listed(
+def _highest_spot_price(api: AwsApi, shape: Shape) -> float | None:
+    history = api.paginate(
         "ec2",
         "describe_spot_price_history",
         "SpotPriceHistory",
@@ -78,4 +78,4 @@ def _dearest_spot(api: Api, shape: Shape) -> float | None:
         ProductDescriptions=["Linux/UNIX"],
         StartTime=datetime.now(UTC),
     )
-    return max((float(each["SpotPrice"]) for each in found), default=None)
+    return max((float(each["SpotPrice"]) for each in history), default=None)

@@ -9,65 +9,75 @@ from functools import cached_property
 from pathlib import Path
 
 from pyswarm.deploy.aws import checks, leftovers, shape
-from pyswarm.deploy.aws.api import AGAIN, Api
+from pyswarm.deploy.aws.api import RETRY_REMEDY, AwsApi
 from pyswarm.deploy.aws.bucket import Bucket
-from pyswarm.deploy.aws.groups import Groups
+from pyswarm.deploy.aws.groups import AutoScalingGroups
 from pyswarm.deploy.aws.prices import price_of
 from pyswarm.deploy.aws.shape import Shape, artefact_of
-from pyswarm.deploy.aws.stack import Ending, Stack, State
+from pyswarm.deploy.aws.stack import OperationResult, Stack, StackState
 from pyswarm.deploy.machines.cloud_options import cloud_shell, public_key_of
-from pyswarm.deploy.machines.port import Context, DeployError, Loss, Machine, Price, Role, Wish
+from pyswarm.deploy.machines.port import (
+    DataLossWarning,
+    DeployError,
+    DesiredCluster,
+    Machine,
+    Price,
+    ProviderContext,
+    Role,
+)
 from pyswarm.deploy.machines.shells import Shell
 
 _TEMPLATE = Path(__file__).with_name("cluster.yaml")
-_GOOD = ("CREATE_COMPLETE", "UPDATE_COMPLETE")
+_SUCCESS_STATUSES = ("CREATE_COMPLETE", "UPDATE_COMPLETE")
 _LOG_LINES = 8
 
 
 class AwsProvider:
-    def __init__(self, context: Context, api: Api) -> None:
-        self._context, self._api, self._say = context, api, context.say
+    def __init__(self, context: ProviderContext, api: AwsApi) -> None:
+        self._context, self._api, self._report = context, api, context.report
         self._name = shape.stack_name(context.name)
-        self._stack, self._groups = Stack(api, self._name, context.say), Groups(api, self._name)
-        self._mark = context.folder / "aws-account"
+        self._stack, self._groups = Stack(api, self._name, context.report), AutoScalingGroups(api, self._name)
+        self._account_file = context.folder / "aws-account"
 
-    def check(self, wish: Wish) -> Sequence[str]:
-        wanted, state = self._shape(wish), self._state()
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
+        wanted, state = self._shape(desired), self._state()
         is_kept = state is not None and not self._is_beyond_repair(state)
-        lasting = self._lasting(wanted, state if is_kept else None)
-        if lasting["Image"] != wanted.image:
+        immutable = self._immutable_parameters(wanted, state if is_kept else None)
+        if immutable["Image"] != wanted.image:
             raise DeployError(
-                f"the package is for {wanted.image}, and the machines have {lasting['Image']}",
+                f"the package is for {wanted.image}, and the machines have {immutable['Image']}",
                 remedy="Build it for their Python and their kind of processor.",
             )
-        zones = sorted({value for key, value in lasting.items() if key.startswith("Zone")})
+        zones = sorted({value for key, value in immutable.items() if key.startswith("Zone")})
         if is_kept:
             checks.zones_for(self._api, wanted.sizes, among=zones)
         processors = checks.processors_of(self._api, wanted)
         checks.must_have_image(self._api, wanted.image)
-        there = self._groups.staying()
-        more = {role: max(count - there[role], 0) for role, count in _counts(wish).items()}
+        active = self._groups.active_counts()
+        more = {role: max(count - active[role], 0) for role, count in _counts(desired).items()}
         warnings = checks.quota_warnings(
             self._api, wanted, processors, managers=more[Role.MANAGER], workers=more[Role.WORKER], is_new=state is None
         )
-        if url := artefact_of(wish).url:
+        if url := artefact_of(desired).url:
             warnings += checks.package_warnings(self._api, url)
-        warnings += shape.access_warnings(wanted.access, own_address=checks.own_address(self._api))
-        if wish.managers == 1:
+        warnings += shape.access_warnings(wanted.access, own_address=checks.caller_address(self._api))
+        if desired.managers == 1:
             warnings.append("the cluster is lost with its only manager: AWS replaces one that is stopped or broken.")
         elif len(zones) < 3:
             warnings.append(f"only {' and '.join(zones)} can be used, so the loss of a zone can stop the managers.")
         if state is not None and not is_kept:
-            warnings.append(Loss(f"{self._name} ({state.status}) is deleted with all its machines, and made anew."))
+            warnings.append(
+                DataLossWarning(f"{self._name} ({state.status}) is deleted with all its machines, and made anew.")
+            )
         return warnings
 
-    def price(self, wish: Wish) -> Price:
-        return price_of(self._api, self._shape(wish), wish)
+    def price(self, desired: DesiredCluster) -> Price:
+        return price_of(self._api, self._shape(desired), desired)
 
-    def plan(self, wish: Wish) -> Sequence[str]:
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
         state = self._state()
         is_kept = state is not None and not self._is_beyond_repair(state)
-        parameters = self._parameters(wish, state if is_kept else None)
+        parameters = self._parameters(desired, state if is_kept else None)
         if state is not None and is_kept:
             changes = [
                 f"change {key} from {state.parameters.get(key) or 'nothing'} to {value or 'nothing'}"
@@ -81,26 +91,26 @@ class AwsProvider:
             *(f"  {key}: {value}" for key, value in parameters.items() if value),
         ]
 
-    def apply(self, wish: Wish) -> None:
-        state = self._settled()
-        self._mark.write_text(self._account)
+    def apply(self, desired: DesiredCluster) -> None:
+        state = self._wait_until_idle()
+        self._account_file.write_text(self._account)
         if state is not None and self._is_beyond_repair(state):
             self._stack.delete(state)
             state = None
         # If its capacity is lowered, a group chooses by itself which instances to terminate.
-        there = self._groups.staying()
-        counts = {role: max(count, there[role]) for role, count in _counts(wish).items()}
-        wish = replace(wish, managers=counts[Role.MANAGER], workers=counts[Role.WORKER])
-        self._carry_out(wish, state)
+        active = self._groups.active_counts()
+        counts = {role: max(count, active[role]) for role, count in _counts(desired).items()}
+        desired = replace(desired, managers=counts[Role.MANAGER], workers=counts[Role.WORKER])
+        self._deploy(desired, state)
 
     def machines(self) -> Sequence[Machine]:
         return self._groups.machines() if self._is_ours() else []
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:
-        state = self._settled()
-        self._groups.terminate(machines, down_to=_counts(wish))
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:
+        state = self._wait_until_idle()
+        self._groups.terminate(machines, down_to=_counts(desired))
         if state is not None:
-            self._carry_out(wish, state)
+            self._deploy(desired, state)
 
     def shell(self, machine: Machine) -> Shell:
         address = machine.public_address or machine.address
@@ -130,84 +140,84 @@ class AwsProvider:
             *([f"the bucket {self._bucket.name}"] if self._bucket.exists() else []),
         ]
 
-    def _carry_out(self, wish: Wish, state: State | None) -> None:
-        parameters = self._parameters(wish, state)
+    def _deploy(self, desired: DesiredCluster, state: StackState | None) -> None:
+        parameters = self._parameters(desired, state)
         self._bucket.make()
-        self._bucket.put_package(artefact_of(wish), self._say)
+        self._bucket.put_package(artefact_of(desired), self._report)
         template = self._bucket.put_template(_TEMPLATE)
         if state is None:
-            self._must_end_well(self._stack.create(template, parameters))
+            self._wait_for_success(self._stack.create(template, parameters))
         elif self._stack.update(state, template, parameters):
-            self._must_end_well(state.id)
-        self._groups.ask_for(_counts(wish))
+            self._wait_for_success(state.id)
+        self._groups.set_desired_capacity(_counts(desired))
 
-    def _settled(self) -> State | None:
+    def _wait_until_idle(self) -> StackState | None:
         """Wait for an operation started by an interrupted command. A creation that fails meanwhile is reported, not
         retried.
         """
         state = self._state()
         if state is not None and state.status == "CREATE_IN_PROGRESS":
-            self._must_end_well(state.id)
+            self._wait_for_success(state.id)
         elif state is not None and state.is_busy:
             self._follow(state.id)
         if (state := self._stack.state()) is not None and state.status == "UPDATE_ROLLBACK_FAILED":
-            self._stack.go_on_rolling_back(state)
+            self._stack.continue_rollback(state)
             return self._follow(state.id).state
         return state
 
-    def _is_beyond_repair(self, state: State) -> bool:
+    def _is_beyond_repair(self, state: StackState) -> bool:
         """Return whether the stack is half deleted, or its managers never all started: its board may list dead ones
         forever.
         """
         if state.status in ("ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_FAILED", "DELETE_IN_PROGRESS"):
             return True
-        return state.status == "CREATE_FAILED" and not self._stack.has_made(state, "ManagerGroup")
+        return state.status == "CREATE_FAILED" and not self._stack.has_created(state, "ManagerGroup")
 
-    def _follow(self, stack_id: str) -> Ending:
+    def _follow(self, stack_id: str) -> OperationResult:
         return self._stack.follow(stack_id, lambda since: self._groups.failures(since=since))
 
-    def _must_end_well(self, stack_id: str) -> None:
-        ending = self._follow(stack_id)
-        if ending.state.status in _GOOD:
+    def _wait_for_success(self, stack_id: str) -> None:
+        result = self._follow(stack_id)
+        if result.state.status in _SUCCESS_STATUSES:
             return
-        lines = [f"the stack {self._name} has ended as {ending.state.status}:", *ending.troubles]
+        lines = [f"the stack {self._name} has ended as {result.state.status}:", *result.problems]
         raise DeployError(
-            "\n  ".join([*lines, *self._last_words(ending)]),
-            remedy=f"{AGAIN} What was made is paid for until then, or until `pyswarm deploy down`; "
+            "\n  ".join([*lines, *self._console_excerpt(result)]),
+            remedy=f"{RETRY_REMEDY} What was made is paid for until then, or until `pyswarm deploy down`; "
             "`pyswarm deploy logs` shows what the machines say.",
         )
 
-    def _last_words(self, ending: Ending) -> list[str]:
+    def _console_excerpt(self, result: OperationResult) -> list[str]:
         """Return the console output of a machine that failed, or else of one that never signalled. Signals carry no
         reason.
         """
-        waited = [each for each in ending.troubles if "signal" in each]
+        waited = [each for each in result.problems if "signal" in each]
         roles = [role for role in Role if any(each.startswith(f"{role.title()}Group") for each in waited)]
-        suspects = [each for each in self._groups.machines() if each.role in roles and not ending.signals.get(each.id)]
-        if (machine := min(suspects, key=lambda each: each.id not in ending.signals, default=None)) is None:
+        suspects = [each for each in self._groups.machines() if each.role in roles and not result.signals.get(each.id)]
+        if (machine := min(suspects, key=lambda each: each.id not in result.signals, default=None)) is None:
             return []
         lines = self.boot_log(machine).splitlines()
         ours = [line for line in lines if "pyswarm-install:" in line or "pyswarm-boot" in line] or lines
         return [f"{machine.id} said: {line.strip()}" for line in ours[-_LOG_LINES:]] or [f"{machine.id} said nothing"]
 
-    def _parameters(self, wish: Wish, state: State | None) -> dict[str, str]:
-        wanted = self._shape(wish)
-        changing = shape.parameters_of(wanted, wish, package_url=self._bucket.url_of(artefact_of(wish)))
+    def _parameters(self, desired: DesiredCluster, state: StackState | None) -> dict[str, str]:
+        wanted = self._shape(desired)
+        changing = shape.parameters_of(wanted, desired, package_url=self._bucket.url_of(artefact_of(desired)))
         return {
-            **shape.in_their_old_places(changing, state.parameters if state else {}),
-            **self._lasting(wanted, state),
+            **shape.with_stable_port_slots(changing, state.parameters if state else {}),
+            **self._immutable_parameters(wanted, state),
         }
 
-    def _lasting(self, wanted: Shape, state: State | None) -> Mapping[str, str]:
+    def _immutable_parameters(self, wanted: Shape, state: StackState | None) -> Mapping[str, str]:
         if state is not None:
-            return {key: state.parameters[key] for key in shape.LASTING}
+            return {key: state.parameters[key] for key in shape.IMMUTABLE_PARAMETERS}
         key = public_key_of(self._context.options)
-        return shape.lasting_parameters_of(wanted, zones=checks.zones_for(self._api, wanted.sizes), public_key=key)
+        return shape.immutable_parameters_of(wanted, zones=checks.zones_for(self._api, wanted.sizes), public_key=key)
 
-    def _shape(self, wish: Wish) -> Shape:
-        return shape.shape_of(self._context.options, artefact_of(wish))
+    def _shape(self, desired: DesiredCluster) -> Shape:
+        return shape.shape_of(self._context.options, artefact_of(desired))
 
-    def _state(self) -> State | None:
+    def _state(self) -> StackState | None:
         is_ours, state = self._is_ours(), self._stack.state()
         if state is not None and not is_ours:
             raise DeployError(
@@ -218,9 +228,9 @@ class AwsProvider:
 
     def _is_ours(self) -> bool:
         """Raises in another account, where `down` would find nothing and forget machines that are still billed."""
-        if not self._mark.exists():
+        if not self._account_file.exists():
             return False
-        if (account := self._mark.read_text().strip() or self._account) != self._account:
+        if (account := self._account_file.read_text().strip() or self._account) != self._account:
             raise DeployError(
                 f"the deployment is in the account {account}, and these credentials are of {self._account}",
                 remedy="Name that account's profile with AWS_PROFILE.",
@@ -241,5 +251,5 @@ class AwsProvider:
         return shape.user_of(state.parameters["Image"] if state else "")
 
 
-def _counts(wish: Wish) -> dict[Role, int]:
-    return {Role.MANAGER: wish.managers, Role.WORKER: wish.workers}
+def _counts(desired: DesiredCluster) -> dict[Role, int]:
+    return {Role.MANAGER: desired.managers, Role.WORKER: desired.workers}

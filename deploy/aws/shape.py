@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, Options, Wish
+from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Options
 
 CLUSTER_TAG = "pyswarm:cluster"
 ROLE_TAG = "pyswarm:role"
 MANAGER_ROOT_GIB = 10
 """As in cluster.yaml."""
-LASTING = ("SshPublicKey", "Image", "RootDevice", "Network", "Zone1", "Zone2", "Zone3")
+IMMUTABLE_PARAMETERS = ("SshPublicKey", "Image", "RootDevice", "Network", "Zone1", "Zone2", "Zone3")
 """Parameters that keep their initial value: changing one would replace the machines' infrastructure."""
 
 
@@ -34,11 +34,11 @@ SYSTEMS = {
         "3.12", "/aws/service/canonical/ubuntu/server/24.04/stable/current/{}/hvm/ebs-gp3/ami-id", "/dev/sda1", "ubuntu"
     ),
 }
-_USUAL_SIZES = {"amd64": "t3.medium", "arm64": "t4g.medium"}
+_DEFAULT_SIZES = {"amd64": "t3.medium", "arm64": "t4g.medium"}
 _PROCESSORS = {"amd64": "amd64", "x86_64": "amd64", "arm64": "arm64", "aarch64": "arm64"}
 _SLOTS = {"admin-from": 4, "publish": 6, "publish-from": 4, "worker-size": 4}
 """How many numbered parameters the template has."""
-_OWN_PORTS = {"tcp": (22, 2377, 2378, 7946, 7947), "udp": (4789, 4790)}
+_RESERVED_PORTS = {"tcp": (22, 2377, 2378, 7946, 7947), "udp": (4789, 4790)}
 _BUILT_FOR = re.compile(r"-py(3\.[0-9]{1,3})[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")
 _SIZE = re.compile(r"[a-z0-9-]{1,30}\.[a-z0-9-]{1,30}")
 _NETWORK = re.compile(r"(10\.(?:[1-9]?[0-9]|1[01][0-9]|12[0-7]))\.0\.0/16")
@@ -70,9 +70,9 @@ def stack_name(deployment: str) -> str:
     return f"pyswarm-{deployment}"
 
 
-def artefact_of(wish: Wish) -> Artefact:
-    assert wish.artefact is not None, "the offer needs a package"
-    return wish.artefact
+def artefact_of(desired: DesiredCluster) -> Artefact:
+    assert desired.artefact is not None, "the offer needs a package"
+    return desired.artefact
 
 
 def shape_of(options: Options, artefact: Artefact) -> Shape:
@@ -82,8 +82,8 @@ def shape_of(options: Options, artefact: Artefact) -> Shape:
     python, word = built.groups() if built else ("", "amd64")
     if (processor := _PROCESSORS.get(word)) is None:
         raise DeployError(f"the package is for {word}", remedy="AWS has machines for amd64 and arm64.")
-    manager_size = options.text("manager-size") or _USUAL_SIZES[processor]
-    worker_sizes = tuple(dict.fromkeys(options.texts("worker-size"))) or (_USUAL_SIZES[processor],)
+    manager_size = options.text("manager-size") or _DEFAULT_SIZES[processor]
+    worker_sizes = tuple(dict.fromkeys(options.texts("worker-size"))) or (_DEFAULT_SIZES[processor],)
     for size in (manager_size, *worker_sizes):
         if not _SIZE.fullmatch(size):
             raise DeployError(f"{size[:80]!r} is no instance type", remedy="Write it as t3.medium or m7i.large.")
@@ -123,9 +123,9 @@ def _must_fit_the_template(access: Access, worker_sizes: Sequence[str]) -> None:
                 remedy="Give fewer: a network holds many addresses, and a range many ports.",
             )
     for ports in access.published:
-        if own := [port for port in _OWN_PORTS[ports.protocol] if ports.first <= port <= ports.last]:
+        if reserved := [port for port in _RESERVED_PORTS[ports.protocol] if ports.first <= port <= ports.last]:
             raise DeployError(
-                f"--publish {port_text(ports)} would open {own[0]}, which is for administrators or nodes alone",
+                f"--publish {port_text(ports)} would open {reserved[0]}, which is for administrators or nodes alone",
                 remedy="Publish the ports below and above it apart.",
             )
 
@@ -134,14 +134,14 @@ def port_text(ports: Ports) -> str:
     return f"{ports.first}{f'-{ports.last}' if ports.last != ports.first else ''}/{ports.protocol}"
 
 
-def parameters_of(shape: Shape, wish: Wish, *, package_url: str) -> dict[str, str]:
+def parameters_of(shape: Shape, desired: DesiredCluster, *, package_url: str) -> dict[str, str]:
     """Return the parameters that may change during a stack's lifetime."""
     access = shape.access
     return {
         "Package": package_url,
-        "PackageSha256": artefact_of(wish).sha256,
-        "Managers": str(wish.managers),
-        "Workers": str(wish.workers),
+        "PackageSha256": artefact_of(desired).sha256,
+        "Managers": str(desired.managers),
+        "Workers": str(desired.workers),
         "ManagerSize": shape.manager_size,
         "Spot": str(shape.is_spot).lower(),
         "DiskGiB": str(shape.disk_gib),
@@ -152,7 +152,7 @@ def parameters_of(shape: Shape, wish: Wish, *, package_url: str) -> dict[str, st
     }
 
 
-def lasting_parameters_of(shape: Shape, *, zones: Sequence[str], public_key: str) -> dict[str, str]:
+def immutable_parameters_of(shape: Shape, *, zones: Sequence[str], public_key: str) -> dict[str, str]:
     """Return the `IMMUTABLE_PARAMETERS`. With fewer than three zones, some zones get two subnets."""
     if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
         raise DeployError(
@@ -163,23 +163,23 @@ def lasting_parameters_of(shape: Shape, *, zones: Sequence[str], public_key: str
         "Image": shape.image,
         "RootDevice": shape.system.root_device,
         "Network": shape.network,
-        **_numbered("Zone", [zones[place % len(zones)] for place in range(3)], 3),
+        **_numbered("Zone", [zones[index % len(zones)] for index in range(3)], 3),
     }
 
 
 def _numbered(name: str, values: Sequence[str], slots: int) -> dict[str, str]:
-    return {f"{name}{place + 1}": values[place] if place < len(values) else "" for place in range(slots)}
+    return {f"{name}{index + 1}": values[index] if index < len(values) else "" for index in range(slots)}
 
 
-def in_their_old_places(wanted: Mapping[str, str], there: Mapping[str, str]) -> dict[str, str]:
+def with_stable_port_slots(wanted: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str]:
     """Keep each published port in the parameter that it has.
 
     CloudFormation makes a changed rule before it deletes the old one, and EC2 refuses a rule that is there already.
     """
     slots = list(_numbered("Publish", (), _SLOTS["publish"]))
     ports = [wanted[slot] for slot in slots if wanted[slot]]
-    new = iter([each for each in ports if each not in [there.get(slot) for slot in slots]])
-    return {**wanted, **{slot: there[slot] if there.get(slot) in ports else next(new, "") for slot in slots}}
+    new = iter([each for each in ports if each not in [current.get(slot) for slot in slots]])
+    return {**wanted, **{slot: current[slot] if current.get(slot) in ports else next(new, "") for slot in slots}}
 
 
 def user_of(image: str) -> str:

@@ -8,19 +8,19 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from pyswarm.deploy.aws.api import Api, Refused
-from pyswarm.deploy.machines.port import DeployError, Say
+from pyswarm.deploy.aws.api import AwsApi, AwsError
+from pyswarm.deploy.machines.port import DeployError, Report
 
-LOOK_SECONDS = 5.0
-PATIENCE_SECONDS = 3600.0
+POLL_SECONDS = 5.0
+TIMEOUT_SECONDS = 3600.0
 """Longer than the template's timeout for its machines plus a rollback."""
 
-_BEGINNINGS = ("CREATE_IN_PROGRESS", "UPDATE_IN_PROGRESS", "DELETE_IN_PROGRESS")
+_START_STATUSES = ("CREATE_IN_PROGRESS", "UPDATE_IN_PROGRESS", "DELETE_IN_PROGRESS")
 _SIGNAL = re.compile(r"Received (SUCCESS|FAILURE) signal with UniqueId (i-[0-9a-f]{1,40})")
 
 
 @dataclass(frozen=True)
-class State:
+class StackState:
     id: str
     status: str
     parameters: Mapping[str, str]
@@ -32,119 +32,121 @@ class State:
 
 
 @dataclass(frozen=True)
-class Ending:
-    state: State
-    troubles: tuple[str, ...]
+class OperationResult:
+    state: StackState
+    problems: tuple[str, ...]
     signals: Mapping[str, bool]
     """For each machine that sent a signal, whether it succeeded."""
 
 
 @dataclass(frozen=True)
 class Stack:
-    api: Api
+    api: AwsApi
     name: str
-    say: Say
+    report: Report
 
-    def state(self) -> State | None:
+    def state(self) -> StackState | None:
         try:
             return self._state(self.name)
-        except Refused as error:
+        except AwsError as error:
             if error.kind == "ValidationError" and "does not exist" in error.text:
                 return None
             raise
 
-    def has_made(self, state: State, resource: str) -> bool:
+    def has_created(self, state: StackState, resource: str) -> bool:
         """Whether the resource has ever been complete."""
-        found = self.api.listed("cloudformation", "list_stack_resources", "StackResourceSummaries", StackName=state.id)
+        resources = self.api.paginate(
+            "cloudformation", "list_stack_resources", "StackResourceSummaries", StackName=state.id
+        )
         return any(
             each["LogicalResourceId"] == resource and each["ResourceStatus"].startswith(("CREATE_COMPLETE", "UPDATE"))
-            for each in found
+            for each in resources
         )
 
     def create(self, template_url: str, parameters: Mapping[str, str]) -> str:
         """Return the stack's id. Rollback is disabled, so that a failed machine remains for diagnosis."""
-        members = self._members(template_url, parameters)
-        return str(self.api.call("cloudformation", "create_stack", **members, DisableRollback=True)["StackId"])
+        fields = self._request_fields(template_url, parameters)
+        return str(self.api.call("cloudformation", "create_stack", **fields, DisableRollback=True)["StackId"])
 
-    def update(self, state: State, template_url: str, parameters: Mapping[str, str]) -> bool:
+    def update(self, state: StackState, template_url: str, parameters: Mapping[str, str]) -> bool:
         """Return whether there is anything to update. A failed stack can only be resumed with rollback disabled."""
-        members = self._members(template_url, parameters)
+        fields = self._request_fields(template_url, parameters)
         try:
-            self.api.call("cloudformation", "update_stack", **members, DisableRollback=state.status.endswith("_FAILED"))
-        except Refused as error:
+            self.api.call("cloudformation", "update_stack", **fields, DisableRollback=state.status.endswith("_FAILED"))
+        except AwsError as error:
             if error.kind == "ValidationError" and "No updates are to be performed" in error.text:
                 return False
             raise
         return True
 
-    def go_on_rolling_back(self, state: State) -> None:
+    def continue_rollback(self, state: StackState) -> None:
         self.api.call("cloudformation", "continue_update_rollback", StackName=state.id)
 
-    def delete(self, state: State) -> None:
+    def delete(self, state: StackState) -> None:
         self.api.call("cloudformation", "delete_stack", StackName=state.id)
-        ending = self.follow(state.id)
-        if ending.state.status != "DELETE_COMPLETE":
+        result = self.follow(state.id)
+        if result.state.status != "DELETE_COMPLETE":
             raise DeployError(
-                "\n  ".join([f"the stack {self.name} cannot be deleted:", *ending.troubles]),
+                "\n  ".join([f"the stack {self.name} cannot be deleted:", *result.problems]),
                 remedy="Delete what others have put into its network, and run the same command again.",
             )
 
-    def follow(self, stack_id: str, also: Callable[[datetime], Sequence[str]] = lambda _: ()) -> Ending:
+    def follow(self, stack_id: str, also: Callable[[datetime], Sequence[str]] = lambda _: ()) -> OperationResult:
         """Report the events of the latest operation. `also` returns other problems that occurred since its start."""
-        ends_at = time.monotonic() + PATIENCE_SECONDS
-        told: set[str] = set()
-        troubles: dict[str, None] = {}
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        reported_ids: set[str] = set()
+        problems: dict[str, None] = {}
         signals: dict[str, bool] = {}
         began: datetime | None = None
         while True:
             # The state first, so that no event of a finished operation is missed.
             state = self._state(stack_id)
-            for event in self._news(stack_id, told):
-                told.add(event["EventId"])
+            for event in self._new_events(stack_id, reported_ids):
+                reported_ids.add(event["EventId"])
                 began = began or event["Timestamp"]
-                self._tell(event, troubles)
+                self._report_event(event, problems)
                 if signal := _SIGNAL.search(event.get("ResourceStatusReason", "")):
                     signals[signal[2]] = signal[1] == "SUCCESS"
-            for trouble in also(began) if began else ():
-                if trouble not in troubles:
-                    troubles[trouble] = None
-                    self.say(trouble)
+            for problem in also(began) if began else ():
+                if problem not in problems:
+                    problems[problem] = None
+                    self.report(problem)
             if not state.is_busy:
-                return Ending(state, tuple(troubles), signals)
-            if time.monotonic() >= ends_at:
+                return OperationResult(state, tuple(problems), signals)
+            if time.monotonic() >= deadline:
                 raise DeployError(
-                    "\n  ".join([f"the stack {self.name} is still {state.status} after an hour", *troubles]),
+                    "\n  ".join([f"the stack {self.name} is still {state.status} after an hour", *problems]),
                     remedy="AWS works on. Run the same command again to wait for it.",
                 )
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
 
-    def _tell(self, event: Mapping[str, Any], troubles: dict[str, None]) -> None:
+    def _report_event(self, event: Mapping[str, Any], problems: dict[str, None]) -> None:
         status, reason = event["ResourceStatus"], event.get("ResourceStatusReason", "")
         line = f"{event['LogicalResourceId']}: {status.lower().replace('_', ' ')}{f': {reason}' if reason else ''}"
         if status.endswith("_FAILED"):
-            troubles[line] = None
+            problems[line] = None
         # Each resource would take three lines.
         if not status.endswith("_IN_PROGRESS") or "signal" in reason or _is_of_the_stack(event):
-            self.say(line)
+            self.report(line)
 
-    def _news(self, stack_id: str, told: set[str]) -> list[Any]:
+    def _new_events(self, stack_id: str, reported_ids: set[str]) -> list[Any]:
         """Return unreported events, oldest first. AWS lists the newest first, back to the stack's creation."""
-        news = []
-        for event in self.api.listed("cloudformation", "describe_stack_events", "StackEvents", StackName=stack_id):
-            if event["EventId"] in told:
+        events = []
+        for event in self.api.paginate("cloudformation", "describe_stack_events", "StackEvents", StackName=stack_id):
+            if event["EventId"] in reported_ids:
                 break
-            news.append(event)
-            if _is_of_the_stack(event) and event["ResourceStatus"] in _BEGINNINGS:
+            events.append(event)
+            if _is_of_the_stack(event) and event["ResourceStatus"] in _START_STATUSES:
                 break
-        return news[::-1]
+        return events[::-1]
 
-    def _state(self, name_or_id: str) -> State:
+    def _state(self, name_or_id: str) -> StackState:
         """A deleted stack is found by its id alone."""
-        (found,) = self.api.call("cloudformation", "describe_stacks", StackName=name_or_id)["Stacks"]
-        parameters = {each["ParameterKey"]: each.get("ParameterValue", "") for each in found.get("Parameters", ())}
-        return State(found["StackId"], found["StackStatus"], parameters)
+        (stack,) = self.api.call("cloudformation", "describe_stacks", StackName=name_or_id)["Stacks"]
+        parameters = {each["ParameterKey"]: each.get("ParameterValue", "") for each in stack.get("Parameters", ())}
+        return StackState(stack["StackId"], stack["StackStatus"], parameters)
 
-    def _members(self, template_url: str, parameters: Mapping[str, str]) -> dict[str, object]:
+    def _request_fields(self, template_url: str, parameters: Mapping[str, str]) -> dict[str, object]:
         return {
             "StackName": self.name,
             "TemplateURL": template_url,

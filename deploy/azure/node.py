@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 import aiohttp
 import msgspec
 
-from pyswarm.deploy.boot.port import Cloud, Identity, Notice
+from pyswarm.deploy.boot.port import Cloud, Identity, TerminationNotice
 from pyswarm.deploy.boot.settings import FILE, BootSettings, Role
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
@@ -81,7 +81,7 @@ class _Events(msgspec.Struct, rename="pascal"):
 
 
 @dataclass(frozen=True)
-class _Answer:
+class _Response:
     what: str
     status: int
     code: str
@@ -89,14 +89,14 @@ class _Answer:
     body: bytes
 
     def checked(self) -> bytes:
-        said = f"Azure answers {self.status} {self.code}".rstrip()
+        detail = f"Azure answers {self.status} {self.code}".rstrip()
         if self.status in (401, 403):
             raise PermissionDenied(
-                f"may not {self.what}: {said}",
+                f"may not {self.what}: {detail}",
                 remedy="New role assignments take up to 10 minutes to hold. After that, deploy the template again.",
             )
         if self.status >= 300:
-            raise Unavailable(f"cannot {self.what}: {said}")
+            raise Unavailable(f"cannot {self.what}: {detail}")
         return self.body
 
     def read(self, kind: type[_T]) -> _T:
@@ -117,9 +117,9 @@ def connect(settings: BootSettings, session: aiohttp.ClientSession, *, metadata_
 
 class AzureCloud:
     def __init__(
-        self, told: Mapping[str, str], session: aiohttp.ClientSession, metadata_url: str, clock: Clock
+        self, settings: Mapping[str, str], session: aiohttp.ClientSession, metadata_url: str, clock: Clock
     ) -> None:
-        self._told = told
+        self._settings = settings
         self._session = session
         self._metadata_url = metadata_url
         self._clock = clock
@@ -129,9 +129,9 @@ class AzureCloud:
 
     async def identity(self) -> Identity:
         what = "read the machine's metadata"
-        found = (await self._metadata(what, "/metadata/instance?api-version=2021-02-01")).read(_Instance)
-        compute = found.compute
-        addresses = [each.private_ip_address for nic in found.network.interface for each in nic.ipv4.ip_address]
+        instance = (await self._metadata(what, "/metadata/instance?api-version=2021-02-01")).read(_Instance)
+        compute = instance.compute
+        addresses = [each.private_ip_address for nic in instance.network.interface for each in nic.ipv4.ip_address]
         if not addresses or not addresses[0]:
             raise Unavailable(f"cannot {what}: it has no address yet")
         self._name = compute.name
@@ -139,91 +139,93 @@ class AzureCloud:
         return Identity(compute.name, addresses[0], zone.lower(), compute.vm_size, compute.priority == "Spot")
 
     async def read(self, key: str) -> str | None:
-        answer = await self._blob(key, None, {})
-        return None if answer.code == "BlobNotFound" else answer.checked().decode(errors="replace")
+        response = await self._blob(key, None, {})
+        return None if response.code == "BlobNotFound" else response.checked().decode(errors="replace")
 
     async def create(self, key: str, text: str) -> bool:
-        answer = await self._blob(key, text, {"If-None-Match": "*"})
-        if answer.code in ("BlobAlreadyExists", "ConditionNotMet"):
+        response = await self._blob(key, text, {"If-None-Match": "*"})
+        if response.code in ("BlobAlreadyExists", "ConditionNotMet"):
             return False
-        answer.checked()
+        response.checked()
         return True
 
     async def write(self, key: str, text: str) -> None:
         (await self._blob(key, text, {})).checked()
 
     async def read_secret(self, role: Role) -> str | None:
-        answer = await self._secret(role, None)
-        return None if answer.code == "SecretNotFound" else answer.read(_Secret).value
+        response = await self._secret(role, None)
+        return None if response.code == "SecretNotFound" else response.read(_Secret).value
 
     async def write_secret(self, role: Role, text: str) -> None:
         (await self._secret(role, json.dumps({"value": text}))).checked()
 
-    async def notice(self) -> Notice | None:
+    async def notice(self) -> TerminationNotice | None:
         name = self._name or (await self.identity()).id
-        found = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_seconds)).read(_Events)
+        scheduled = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_seconds)).read(_Events)
         self._events_seconds = _SECONDS
         # A machine receives the events of its whole scale set.
         notices = [
-            Notice(_REASONS[event.event_type], _seconds_until(event.not_before, self._clock.now()), event.event_id)
-            for event in found.events
+            TerminationNotice(
+                _REASONS[event.event_type], _seconds_until(event.not_before, self._clock.now()), event.event_id
+            )
+            for event in scheduled.events
             if event.event_type in _REASONS and name.lower() in map(str.lower, event.resources)
         ]
         return min(notices, key=lambda notice: notice.seconds_left, default=None)
 
-    async def release(self, notice: Notice) -> None:
+    async def release(self, notice: TerminationNotice) -> None:
         body = json.dumps({"StartRequests": [{"EventId": notice.handle}]})
         (await self._metadata("approve the scheduled event", _EVENTS, body)).checked()
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
         """Send nothing: the template's extension waits on the machine and reports to the deployment."""
 
-    async def _blob(self, key: str, text: str | None, headers: Mapping[str, str]) -> _Answer:
+    async def _blob(self, key: str, text: str | None, headers: Mapping[str, str]) -> _Response:
         # Roles are assigned per container, and workers may only read this one key.
-        url = f"{self._told['blobs']}{'addresses' if key == 'managers' else 'election'}/{key}"
+        url = f"{self._settings['blobs']}{'addresses' if key == 'managers' else 'election'}/{key}"
         date = email.utils.formatdate(self._clock.now(), usegmt=True)
         headers = {**headers, "x-ms-version": "2023-11-03", "x-ms-date": date}
         if text is not None:
             headers["x-ms-blob-type"] = "BlockBlob"
         return await self._as_machine(_STORAGE, url, text, headers)
 
-    async def _secret(self, role: Role, body: str | None) -> _Answer:
-        url = f"{self._told[f'{role}_vault']}secrets/join-token?api-version=7.4"
+    async def _secret(self, role: Role, body: str | None) -> _Response:
+        url = f"{self._settings[f'{role}_vault']}secrets/join-token?api-version=7.4"
         return await self._as_machine(_VAULT, url, body, {"Content-Type": "application/json"})
 
-    async def _as_machine(self, audience: str, url: str, body: str | None, headers: Mapping[str, str]) -> _Answer:
+    async def _as_machine(self, audience: str, url: str, body: str | None, headers: Mapping[str, str]) -> _Response:
         token = self._tokens.get(audience)
         if token is None or token.expires_on < self._clock.now() + 300:
-            query = f"api-version=2018-02-01&resource={audience}&client_id={self._told['client_id']}"
-            answer = await self._metadata(
+            query = f"api-version=2018-02-01&resource={audience}&client_id={self._settings['client_id']}"
+            response = await self._metadata(
                 "get the managed identity's token", f"/metadata/identity/oauth2/token?{query}"
             )
-            token = self._tokens[audience] = answer.read(_Token)
+            token = self._tokens[audience] = response.read(_Token)
         method, verb = ("GET", "read") if body is None else ("PUT", "write")
         headers = {**headers, "Authorization": f"Bearer {token.access_token}"}
-        answer = await self._ask(f"{verb} {url.partition('?')[0]}", method, url, body, headers, _SECONDS)
-        if answer.status == 401:
+        response = await self._request(f"{verb} {url.partition('?')[0]}", method, url, body, headers, _SECONDS)
+        if response.status == 401:
             self._tokens.pop(audience, None)
-        return answer
+        return response
 
-    async def _metadata(self, what: str, path: str, body: str | None = None, *, seconds: float = _SECONDS) -> _Answer:
+    async def _metadata(self, what: str, path: str, body: str | None = None, *, seconds: float = _SECONDS) -> _Response:
         method = "GET" if body is None else "POST"
         headers = {"Metadata": "true", "Content-Type": "application/json"}
-        return await self._ask(what, method, self._metadata_url + path, body, headers, seconds)
+        return await self._request(what, method, self._metadata_url + path, body, headers, seconds)
 
-    async def _ask(
+    async def _request(
         self, what: str, method: str, url: str, body: str | None, headers: Mapping[str, str], seconds: float
-    ) -> _Answer:
+    ) -> _Response:
         timeout = aiohttp.ClientTimeout(total=seconds)
         try:
             async with self._session.request(
                 method, url, data=body, headers=headers, timeout=timeout, allow_redirects=False
-            ) as answer:
-                content = await answer.read()
+            ) as response:
+                content = await response.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise Unavailable(f"cannot {what}: {str(error) or f'no answer in {seconds:g} s'}") from error
-        code = "" if answer.ok else answer.headers.get("x-ms-error-code") or _code_in(content)
-        return _Answer(what, answer.status, code, content)
+        code = "" if response.ok else response.headers.get("x-ms-error-code") or _code_in(content)
+        return _Response(what, response.status, code, content)
 
 
 def _code_in(content: bytes) -> str:

@@ -1,15 +1,15 @@
 """The options of `pyswarm deploy up azure`. Azure's library is imported when the provider is opened."""
 
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS
-from pyswarm.deploy.machines.port import Context, Offer, Option, Provider
+from pyswarm.deploy.machines.port import Offer, Option, Provider, ProviderContext
 
 
-def _open(context: Context) -> Provider:
+def _open(context: ProviderContext) -> Provider:
     from pyswarm.deploy.azure.provider.login import Login
     from pyswarm.deploy.azure.provider.provider import AzureProvider
-    from pyswarm.deploy.azure.provider.rest import Endpoints, Rest
+    from pyswarm.deploy.azure.provider.rest import Endpoints, RestClient
 
-    return AzureProvider(context, Rest(Endpoints.of_environment(), Login().token))
+    return AzureProvider(context, RestClient(Endpoints.of_environment(), Login().token))
 
 
 OFFER = Offer(

@@ -8,7 +8,7 @@ import sys
 import aiohttp
 
 from pyswarm.deploy.boot import files, settings
-from pyswarm.deploy.boot.life import TRY_SECONDS, Life, until_found
+from pyswarm.deploy.boot.life import TRY_SECONDS, Lifecycle, poll_until
 from pyswarm.deploy.boot.machine import Machine
 from pyswarm.deploy.boot.node import LocalNode
 from pyswarm.deploy.boot.port import Connect
@@ -21,23 +21,26 @@ from pyswarm.proto.timeouts import repair_timeouts
 METADATA_URL = "http://169.254.169.254"
 
 
-async def live(told: settings.BootSettings) -> None:
-    connect: Connect = importlib.import_module(f"pyswarm.deploy.{told.provider}.node").connect
-    flags = {"default-addr-pool": told.address_pool, "dispatcher-heartbeat": os.environ.get("PYSWARM_HEARTBEAT")}
+async def run(boot_settings: settings.BootSettings) -> None:
+    connect: Connect = importlib.import_module(f"pyswarm.deploy.{boot_settings.provider}.node").connect
+    flags = {
+        "default-addr-pool": boot_settings.address_pool,
+        "dispatcher-heartbeat": os.environ.get("PYSWARM_HEARTBEAT"),
+    }
     node = LocalNode(NodePaths.from_environment(), init_flags=[f"--{n}={text}" for n, text in flags.items() if text])
-    own = files.BootFiles(files.FOLDER)
+    boot_files = files.BootFiles(files.FOLDER)
     async with aiohttp.ClientSession() as session:
-        cloud = connect(told, session, metadata_url=METADATA_URL)
-        identity = await until_found(cloud.identity, event="this machine's name is unknown", pause_seconds=TRY_SECONDS)
-        machine = Machine(told.role, identity, cloud=cloud, node=node, disk=own, clock=SYSTEM_CLOCK)
-        await Life(machine, cloud, own, told.wait_seconds).run()
+        cloud = connect(boot_settings, session, metadata_url=METADATA_URL)
+        identity = await poll_until(cloud.identity, event="this machine's name is unknown", pause_seconds=TRY_SECONDS)
+        machine = Machine(boot_settings.role, identity, cloud=cloud, node=node, disk=boot_files, clock=SYSTEM_CLOCK)
+        await Lifecycle(machine, cloud, boot_files, boot_settings.wait_seconds).run()
 
 
 def main() -> None:
     log.configure(component="boot")
     repair_timeouts()
     try:
-        asyncio.run(live(settings.parse(settings.FILE.read_bytes())))
+        asyncio.run(run(settings.parse(settings.FILE.read_bytes())))
     except (SwarmError, OSError) as error:
         sys.exit(f"pyswarm-boot: {error}")
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.deploy.boot.joining import Memory
+from pyswarm.deploy.boot.joining import BootState
 from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted
 
 FOLDER: Final = Path("/var/lib/pyswarm-boot")
@@ -19,17 +19,17 @@ class BootFiles:
         self._memory, self._outcome = folder / "memory.json", folder / "outcome"
         self.boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
-    def read(self) -> Memory:
+    def read(self) -> BootState:
         try:
-            return msgspec.json.decode(self._memory.read_bytes(), type=Memory)
+            return msgspec.json.decode(self._memory.read_bytes(), type=BootState)
         except FileNotFoundError:
-            return Memory()
+            return BootState()
         except (msgspec.DecodeError, UnicodeError) as error:
             raise FailedPrecondition(
                 f"{self._memory} is damaged: {error}", remedy="Delete it: a node stays one, any other machine joins."
             ) from error
 
-    def write(self, memory: Memory) -> None:
+    def write(self, memory: BootState) -> None:
         _replace(self._memory, msgspec.json.encode(memory))
 
     def write_outcome(self, failure: str) -> None:
@@ -41,13 +41,13 @@ class BootFiles:
 
 
 def _replace(file: Path, content: bytes) -> None:
-    aside = file.with_suffix(".new")
+    temporary = file.with_suffix(".new")
     try:
-        with aside.open("wb") as new:
+        with temporary.open("wb") as new:
             new.write(content)
             new.flush()
             os.fsync(new.fileno())
-        aside.replace(file)
+        temporary.replace(file)
         folder = os.open(file.parent, os.O_RDONLY)
         try:
             os.fsync(folder)

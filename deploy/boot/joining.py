@@ -16,7 +16,7 @@ CLAIM_SECONDS: Final = 180.0
 """Claim timeout of the first term. The Nth term gets N times as long, so that even slow machines eventually succeed."""
 
 
-class Memory(Struct, frozen=True):
+class BootState(Struct, frozen=True):
     """The state that a machine persists on its disk."""
 
     founding: int = 0
@@ -29,12 +29,12 @@ class Memory(Struct, frozen=True):
 
 
 @dataclass(frozen=True)
-class Standing:
+class NodeStatus:
     """The status reported by the machine's daemons. `role` is empty outside a cluster."""
 
     role: str = ""
     managers: tuple[str, ...] = ()
-    trouble: str = ""
+    problem: str = ""
     is_removed: bool = False
 
 
@@ -48,11 +48,11 @@ class Term:
 
 
 @dataclass(frozen=True)
-class Seen:
+class Observation:
     machine: str
     role: Role
-    memory: Memory
-    standing: Standing
+    memory: BootState
+    status: NodeStatus
     roster: Roster | None = None
     token_digest: str | None = None
     term: Term = field(default_factory=Term)
@@ -69,22 +69,22 @@ class Wait:
 
 
 @dataclass(frozen=True)
-class Stand:
+class ClaimTerm:
     """Claim the term."""
 
 
 @dataclass(frozen=True)
-class Depose:
+class ExpireClaim:
     """Record that the claim has expired."""
 
 
 @dataclass(frozen=True)
-class Found:
+class FoundCluster:
     """Create the cluster, publish its tokens, and record the outcome."""
 
 
 @dataclass(frozen=True)
-class Settle:
+class ConfirmFounded:
     """The cluster that this machine created is the valid one."""
 
 
@@ -96,7 +96,7 @@ class Abandon:
 
 
 @dataclass(frozen=True)
-class Knock:
+class RequestRemoval:
     """Ask for a dead manager to be removed, so that this one can join."""
 
 
@@ -105,48 +105,50 @@ class Join:
     addresses: tuple[str, ...]
 
 
-Step = Stay | Wait | Stand | Depose | Found | Settle | Abandon | Knock | Join
+Step = Stay | Wait | ClaimTerm | ExpireClaim | FoundCluster | ConfirmFounded | Abandon | RequestRemoval | Join
 
 
-def decide(seen: Seen, *, now: float) -> Step:
-    if seen.memory.founding:
-        if seen.term.outcome is None:
-            return Found()
-        return Settle() if seen.term.outcome.is_founded else Abandon("it took too long to found the cluster")
-    if seen.standing.is_removed:
+def decide(observed: Observation, *, now: float) -> Step:
+    if observed.memory.founding:
+        if observed.term.outcome is None:
+            return FoundCluster()
+        return (
+            ConfirmFounded() if observed.term.outcome.is_founded else Abandon("it took too long to found the cluster")
+        )
+    if observed.status.is_removed:
         return Abandon("this node was removed while it was away")
-    if seen.memory.was_member:
-        return _as_member(seen.standing, seen.roster)
-    if seen.roster is not None:
-        return _join(seen, seen.roster)
-    return _elect(seen, now) if seen.role == "manager" else Wait("no manager has founded the cluster yet")
+    if observed.memory.was_member:
+        return _as_member(observed.status, observed.roster)
+    if observed.roster is not None:
+        return _join(observed, observed.roster)
+    return _elect(observed, now) if observed.role == "manager" else Wait("no manager has founded the cluster yet")
 
 
-def _as_member(standing: Standing, roster: Roster | None) -> Step:
-    if not standing.role:
+def _as_member(status: NodeStatus, roster: Roster | None) -> Step:
+    if not status.role:
         return Wait("somebody has made this node leave, and it stays out")
-    is_cut_off = standing.role == "worker" and standing.trouble
-    if is_cut_off and roster is not None and roster.addresses and set(standing.managers).isdisjoint(roster.addresses):
+    is_cut_off = status.role == "worker" and status.problem
+    if is_cut_off and roster is not None and roster.addresses and set(status.managers).isdisjoint(roster.addresses):
         return Abandon("all managers that this node knew were replaced while it was away")
     return Stay()
 
 
-def _join(seen: Seen, roster: Roster) -> Step:
-    if seen.token_digest != roster.digest or not roster.addresses:
+def _join(observed: Observation, roster: Roster) -> Step:
+    if observed.token_digest != roster.digest or not roster.addresses:
         return Wait("the managers have not published their token yet")
-    if seen.role == "manager" and not roster.has_room and not seen.standing.role:
-        return Knock()
+    if observed.role == "manager" and not roster.has_room and not observed.status.role:
+        return RequestRemoval()
     return Join(roster.addresses)
 
 
-def _elect(seen: Seen, now: float) -> Step:
-    term = seen.term
+def _elect(observed: Observation, now: float) -> Step:
+    term = observed.term
     if term.outcome is not None:
         return Wait("the cluster is founded, and no manager has said where it is")
     if term.claim is None:
-        return Stand()
-    if term.claim.machine == seen.machine:
-        return Found()
+        return ClaimTerm()
+    if term.claim.machine == observed.machine:
+        return FoundCluster()
     if now - term.claim.at > CLAIM_SECONDS * term.number:
-        return Depose()
+        return ExpireClaim()
     return Wait(f"{term.claim.machine} is founding the cluster")

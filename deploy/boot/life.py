@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.deploy.boot import joining
 from pyswarm.deploy.boot.machine import Disk, Machine
-from pyswarm.deploy.boot.port import Cloud, Notice
+from pyswarm.deploy.boot.port import Cloud, TerminationNotice
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 
@@ -24,7 +24,7 @@ NOTICE_SECONDS = 2.0
 STEP_DOWN_SECONDS = 60.0
 STEP_DOWN_PAUSE_SECONDS = 1.0
 
-_Found = TypeVar("_Found")
+_T = TypeVar("_T")
 
 
 class Files(Disk, Protocol):
@@ -35,7 +35,7 @@ class Files(Disk, Protocol):
         """Record the outcome for a process that waits on this machine. `failure` is empty once it is a node."""
 
 
-class Complaints:
+class DeduplicatedLog:
     """Logs a reason only when it differs from the last one, so that an hour of waiting is one line."""
 
     def __init__(self, event: str) -> None:
@@ -48,19 +48,19 @@ class Complaints:
         self.last = reason
 
 
-async def until_found(look: Callable[[], Awaitable[_Found | None]], *, event: str, pause_seconds: float) -> _Found:
-    complaints = Complaints(event)
+async def poll_until(check: Callable[[], Awaitable[_T | None]], *, event: str, pause_seconds: float) -> _T:
+    errors = DeduplicatedLog(event)
     while True:
         try:
-            if (found := await look()) is not None:
-                return found
+            if (result := await check()) is not None:
+                return result
         except SwarmError as error:
-            complaints.add(str(error))
+            errors.add(str(error))
         await asyncio.sleep(pause_seconds)
 
 
 @dataclass
-class Life:
+class Lifecycle:
     machine: Machine
     cloud: Cloud
     files: Files
@@ -71,33 +71,33 @@ class Life:
         if self.files.read().retired_in == self.files.boot_id:
             notice = await self._notice()
         else:
-            waiting, is_node = Complaints("waiting"), asyncio.Event()
+            waiting, is_node = DeduplicatedLog("waiting"), asyncio.Event()
             async with asyncio.TaskGroup() as group:
                 tasks = [
                     group.create_task(self._stay(waiting, is_node)),
-                    group.create_task(self._tell(waiting, is_node)),
+                    group.create_task(self._signal_outcome(waiting, is_node)),
                 ]
                 notice = await self._notice()
                 for task in tasks:
                     task.cancel()
         await self._retire(notice)
 
-    async def _notice(self) -> Notice:
-        return await until_found(self.cloud.notice, event="notices cannot be read", pause_seconds=NOTICE_SECONDS)
+    async def _notice(self) -> TerminationNotice:
+        return await poll_until(self.cloud.notice, event="notices cannot be read", pause_seconds=NOTICE_SECONDS)
 
-    async def _stay(self, waiting: Complaints, is_node: asyncio.Event) -> None:
+    async def _stay(self, waiting: DeduplicatedLog, is_node: asyncio.Event) -> None:
         before: joining.Step | None = None
         while True:
             pause = TRY_SECONDS
             try:
                 step = await self.machine.advance()
                 if isinstance(step, joining.Stay):
-                    await self.machine.look_after_the_board()
+                    await self.machine.maintain_board()
                     is_node.set()
                     pause, waiting.last = STAY_SECONDS, ""
                 elif isinstance(step, joining.Wait):
                     waiting.add(step.why)
-                elif isinstance(step, joining.Knock):
+                elif isinstance(step, joining.RequestRemoval):
                     waiting.add("a manager is out of reach: this one joins when that is back or removed")
                 elif step != before:  # a repeated step means that the board does not show the write yet
                     pause = 0.0
@@ -106,7 +106,7 @@ class Life:
                 waiting.add(str(error))
             await asyncio.sleep(pause)
 
-    async def _tell(self, waiting: Complaints, is_node: asyncio.Event) -> None:
+    async def _signal_outcome(self, waiting: DeduplicatedLog, is_node: asyncio.Event) -> None:
         if not self.files.read().told:
             try:
                 async with asyncio.timeout(self.wait_seconds):
@@ -126,17 +126,17 @@ class Life:
         if failure:
             log.error("this machine has failed, and tries on", reason=failure)
         self.files.write_outcome(failure)
-        await until_found(send, event="the template cannot be told", pause_seconds=STAY_SECONDS)
+        await poll_until(send, event="the template cannot be told", pause_seconds=STAY_SECONDS)
         self.files.write(replace(self.files.read(), told="failure" if failure else "success"))
 
-    async def _retire(self, notice: Notice) -> None:
+    async def _retire(self, notice: TerminationNotice) -> None:
         now = asyncio.get_running_loop().time
-        ends_at = now() + notice.seconds_left
+        deadline = now() + notice.seconds_left
         log.warning("leaving on notice", reason=notice.reason, seconds=round(notice.seconds_left))
         self.files.write(replace(self.files.read(), retired_in=self.files.boot_id))
         try:
             if await self._has_stepped_down(min(STEP_DOWN_SECONDS, max(notice.seconds_left / 2, TRY_SECONDS))):
-                await self.machine.leave(seconds_left=ends_at - now())
+                await self.machine.leave(seconds_left=deadline - now())
                 log.info("this machine has left")
         except SwarmError as error:
             log.error("this machine goes without having left", reason=str(error))
@@ -145,7 +145,7 @@ class Life:
             await self.cloud.release(notice)
             return True
 
-        await until_found(release, event="the cloud cannot be told", pause_seconds=TRY_SECONDS)
+        await poll_until(release, event="the cloud cannot be told", pause_seconds=TRY_SECONDS)
 
     async def _has_stepped_down(self, seconds: float) -> bool:
         async def step_down() -> bool | None:
@@ -153,7 +153,7 @@ class Life:
 
         try:
             async with asyncio.timeout(seconds):
-                return await until_found(
+                return await poll_until(
                     step_down, event="this manager cannot step down", pause_seconds=STEP_DOWN_PAUSE_SECONDS
                 )
         except TimeoutError:

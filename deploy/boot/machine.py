@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.deploy.boot import board, joining, upkeep
 from pyswarm.deploy.boot.board import NEWCOMER, ROSTER, Claim, Newcomer, Outcome, Roster, claim_key, outcome_key
-from pyswarm.deploy.boot.joining import Memory, Seen, Step, Term
+from pyswarm.deploy.boot.joining import BootState, Observation, Step, Term
 from pyswarm.deploy.boot.node import Node
 from pyswarm.deploy.boot.port import Cloud, Identity
 from pyswarm.deploy.boot.settings import Role
@@ -33,46 +33,46 @@ _Record = TypeVar("_Record", bound=Struct)
 
 
 class Disk(Protocol):
-    def read(self) -> Memory: ...
-    def write(self, memory: Memory) -> None: ...
+    def read(self) -> BootState: ...
+    def write(self, memory: BootState) -> None: ...
 
 
 class Machine:
     def __init__(self, role: Role, identity: Identity, *, cloud: Cloud, node: Node, disk: Disk, clock: Clock) -> None:
         self._role, self._identity = role, identity
         self._cloud, self._node, self._disk, self._clock = cloud, node, disk, clock
-        self._looked_after_at = self._compared_at = float("-inf")
+        self._maintained_at = self._compared_at = float("-inf")
         self._published: Mapping[Role, str] = {}
 
     async def advance(self) -> Step:
         """Take one step towards being a node, and return which."""
-        seen, token = await self._look()
+        observed, token = await self._observe()
         now = self._clock.now()
-        step = joining.decide(seen, now=now)
+        step = joining.decide(observed, now=now)
         match step:
             case joining.Stay() | joining.Wait():
                 pass
-            case joining.Stand():
-                await self._cloud.create(claim_key(seen.term.number), board.text_of(Claim(seen.machine, now)))
-            case joining.Depose():
-                log.warning("the claimant's time is over", term=seen.term.number)
-                await self._cloud.create(outcome_key(seen.term.number), board.text_of(Outcome(is_founded=False)))
-            case joining.Found():
-                log.info("founding the cluster", term=seen.term.number)
-                self._remember(founding=seen.term.number)
+            case joining.ClaimTerm():
+                await self._cloud.create(claim_key(observed.term.number), board.text_of(Claim(observed.machine, now)))
+            case joining.ExpireClaim():
+                log.warning("the claimant's time is over", term=observed.term.number)
+                await self._cloud.create(outcome_key(observed.term.number), board.text_of(Outcome(is_founded=False)))
+            case joining.FoundCluster():
+                log.info("founding the cluster", term=observed.term.number)
+                self._remember(founding=observed.term.number)
                 await self._node.init(self._identity)
                 await self._publish(await self._node.tokens())
-                await self._cloud.create(outcome_key(seen.term.number), board.text_of(Outcome(is_founded=True)))
-            case joining.Settle():
+                await self._cloud.create(outcome_key(observed.term.number), board.text_of(Outcome(is_founded=True)))
+            case joining.ConfirmFounded():
                 self._remember(founding=0, was_member=True)
             case joining.Abandon(why):
                 log.warning("beginning anew", reason=why)
                 self._remember(was_member=False)
-                if seen.standing.role:
+                if observed.status.role:
                     await self._node.leave()
                 self._remember(founding=0)
-            case joining.Knock():
-                await self._cloud.write(NEWCOMER, board.text_of(Newcomer(seen.machine, now)))
+            case joining.RequestRemoval():
+                await self._cloud.write(NEWCOMER, board.text_of(Newcomer(observed.machine, now)))
             case joining.Join(addresses):
                 log.info("joining", role=self._role, managers=",".join(addresses))
                 await self._node.join(self._identity, token or "", addresses)
@@ -81,13 +81,13 @@ class Machine:
                 assert_never(step)
         return step
 
-    async def look_after_the_board(self) -> None:
+    async def maintain_board(self) -> None:
         """On a manager: bring the board and the secrets up to date, and remove a dead manager for its replacement."""
-        if self._role != "manager" or (await self._node.standing()).role != "manager":
+        if self._role != "manager" or (await self._node.status()).role != "manager":
             return
-        if self._clock.monotonic() - self._looked_after_at < FOLLOWER_SECONDS and not await self._node.is_leader():
+        if self._clock.monotonic() - self._maintained_at < FOLLOWER_SECONDS and not await self._node.is_leader():
             return
-        roster, newcomer = await self._mendable(ROSTER, Roster), await self._mendable(NEWCOMER, Newcomer)
+        roster, newcomer = await self._read_or_discard(ROSTER, Roster), await self._read_or_discard(NEWCOMER, Newcomer)
         managers, tokens = await self._node.managers(), await self._node.tokens()
         digest = parse_join_token(tokens["worker"]).digest
         plan = upkeep.decide(managers, digest=digest, roster=roster, newcomer=newcomer, now=self._clock.now())
@@ -102,36 +102,36 @@ class Machine:
         if plan.remove:
             log.warning("removing a dead manager", node=plan.remove)
             await self._node.remove_manager(plan.remove)
-        self._looked_after_at = self._clock.monotonic()
+        self._maintained_at = self._clock.monotonic()
 
     async def step_down(self) -> bool:
         """Demote this node, and return whether it is no longer a manager. The last manager stays, since it holds the
         cluster.
         """
-        if (await self._node.standing()).role != "manager":
+        if (await self._node.status()).role != "manager":
             return True
         await self._node.step_down()
         return False
 
     async def leave(self, *, seconds_left: float) -> None:
         """Drain and leave the cluster. If the machine is started again, it rejoins."""
-        if (await self._node.standing()).role:
+        if (await self._node.status()).role:
             self._remember(was_member=False)
             await self._node.leave(drain_seconds=upkeep.drain_seconds(seconds_left))
 
-    async def _look(self) -> tuple[Seen, str | None]:
+    async def _observe(self) -> tuple[Observation, str | None]:
         """Return the decision's inputs and the join token. A healthy node makes no calls to the cloud."""
-        memory, standing = self._disk.read(), await self._node.standing()
+        memory, status = self._disk.read(), await self._node.status()
         roster, token, term = None, None, Term()
         if memory.founding:
             term = Term(memory.founding, outcome=await self._read(outcome_key(memory.founding), Outcome))
         elif memory.was_member:
-            roster = await self._read(ROSTER, Roster) if standing.trouble and standing.role == "worker" else None
+            roster = await self._read(ROSTER, Roster) if status.problem and status.role == "worker" else None
         elif (roster := await self._read(ROSTER, Roster)) is not None:
             token = await self._cloud.read_secret(self._role)
         elif self._role == "manager":
             term = await self._open_term()
-        return Seen(self._identity.id, self._role, memory, standing, roster, _digest_of(token), term), token
+        return Observation(self._identity.id, self._role, memory, status, roster, _digest_of(token), term), token
 
     async def _open_term(self) -> Term:
         number = 1
@@ -148,7 +148,7 @@ class Machine:
     async def _read(self, key: str, kind: type[_Record]) -> _Record | None:
         return board.record_of(key, await self._cloud.read(key), kind)
 
-    async def _mendable(self, key: str, kind: type[_Record]) -> _Record | None:
+    async def _read_or_discard(self, key: str, kind: type[_Record]) -> _Record | None:
         text = await self._cloud.read(key)
         try:
             return board.record_of(key, text, kind)

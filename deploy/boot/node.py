@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
-from pyswarm.deploy.boot.joining import Standing
+from pyswarm.deploy.boot.joining import NodeStatus
 from pyswarm.deploy.boot.port import Identity
 from pyswarm.deploy.boot.settings import Role
 from pyswarm.deploy.boot.upkeep import Manager
@@ -32,7 +32,7 @@ _COMMAND_SECONDS = 1800.0
 class Node(Protocol):
     """Every method raises SwarmError, and may be called again after it was interrupted."""
 
-    async def standing(self) -> Standing: ...
+    async def status(self) -> NodeStatus: ...
     async def init(self, identity: Identity) -> None: ...
     async def join(self, identity: Identity, token: str, addresses: Sequence[str]) -> None: ...
     async def leave(self, *, drain_seconds: float | None = None) -> None: ...
@@ -51,14 +51,14 @@ class LocalNode:
         self._settings = Settings(paths)
         self._init_flags = init_flags
 
-    async def standing(self) -> Standing:
-        told = await ask(self._settings, "status", timeout_seconds=_STATUS_SECONDS)
-        trouble = told["trouble"]
-        return Standing(
-            told["role"],
-            tuple(each["addr"] for each in told["managers"]),
-            trouble["message"],
-            is_removed=bool(told["role"]) and trouble["remedy"] == NodeRemoved.remedy,
+    async def status(self) -> NodeStatus:
+        response = await ask(self._settings, "status", timeout_seconds=_STATUS_SECONDS)
+        problem = response["trouble"]
+        return NodeStatus(
+            response["role"],
+            tuple(each["addr"] for each in response["managers"]),
+            problem["message"],
+            is_removed=bool(response["role"]) and problem["remedy"] == NodeRemoved.remedy,
         )
 
     async def init(self, identity: Identity) -> None:
@@ -83,7 +83,7 @@ class LocalNode:
             Manager(
                 node.id,
                 node.manager_status.addr,
-                is_of_the_cloud=MACHINE_LABEL in node.description.engine_labels,
+                is_cloud_managed=MACHINE_LABEL in node.description.engine_labels,
                 is_reachable=node.manager_status.reachability is states.Reachability.REACHABLE,
                 down_since=None if node.status.state is states.NodeState.READY else node.status.changed_at,
             )
@@ -141,7 +141,7 @@ async def _pyswarm(*words: str, given: str = "") -> None:
     )
     try:
         async with asyncio.timeout(_COMMAND_SECONDS):
-            _, said = await process.communicate(given.encode())
+            _, stderr = await process.communicate(given.encode())
     except TimeoutError as error:
         raise Unavailable(f"{words[0]} has not ended", remedy="See /var/log/pyswarm on the machine.") from error
     finally:
@@ -150,4 +150,4 @@ async def _pyswarm(*words: str, given: str = "") -> None:
                 process.kill()
     if process.returncode:
         # Its last lines are the cause and the remedy; progress output precedes them.
-        raise Unavailable(f"{words[0]} has failed: {' '.join(said.decode(errors='replace').splitlines()[-4:])}")
+        raise Unavailable(f"{words[0]} has failed: {' '.join(stderr.decode(errors='replace').splitlines()[-4:])}")

@@ -29,7 +29,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Notice:
+class TerminationNotice:
     """The cloud is about to terminate this machine. A reboot or a pause is not a notice."""
 
     reason: str
@@ -64,10 +64,10 @@ class Cloud(Protocol):
 
     async def write_secret(self, role: Role, text: str) -> None: ...
 
-    async def notice(self) -> Notice | None:
+    async def notice(self) -> TerminationNotice | None:
         """Check once for a termination notice. Called every few seconds."""
 
-    async def release(self, notice: Notice) -> None:
+    async def release(self, notice: TerminationNotice) -> None:
         """Report that the machine can be terminated now, if the cloud waits for that."""
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:

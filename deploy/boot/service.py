@@ -17,7 +17,7 @@ _UNIT = "pyswarm-boot.service"
 
 # Access to the metadata service gives the machine's role, and thereby the join tokens. Azure has no hop limit that
 # keeps containers out; its 168.63.129.16 serves the machine's settings, and is also its DNS server.
-FENCE = """\
+ISOLATION_RULES = """\
 add table ip pyswarm_cloud
 flush table ip pyswarm_cloud
 table ip pyswarm_cloud {
@@ -41,7 +41,7 @@ def enable() -> None:
 def fence() -> None:
     from pyswarm.worker.network.nft import PacketFilter
 
-    PacketFilter().run(FENCE)
+    PacketFilter().run(ISOLATION_RULES)
 
 
 def main() -> None:

@@ -13,7 +13,7 @@ ROTATION_SECONDS: Final = 24 * 3600.0
 DEAD_SECONDS: Final = 120.0
 """Longer than a reboot. A manager that returns after it was removed joins again."""
 
-KNOCK_SECONDS: Final = 120.0
+NEWCOMER_SECONDS: Final = 120.0
 """How long a newcomer counts as waiting. It renews its record every few seconds."""
 
 
@@ -21,7 +21,7 @@ KNOCK_SECONDS: Final = 120.0
 class Manager:
     node_id: str
     address: str
-    is_of_the_cloud: bool
+    is_cloud_managed: bool
     """Whether it joined by itself. A manager that was added manually must be removed manually."""
     is_reachable: bool
     down_since: float | None = None
@@ -38,9 +38,9 @@ class Upkeep:
 def decide(
     managers: Sequence[Manager], *, digest: str, roster: Roster | None, newcomer: Newcomer | None, now: float
 ) -> Upkeep:
-    missing = [each for each in managers if each.is_of_the_cloud and not each.is_reachable]
+    missing = [each for each in managers if each.is_cloud_managed and not each.is_reachable]
     dead = [each.node_id for each in missing if each.down_since is not None and now - each.down_since >= DEAD_SECONDS]
-    is_awaited = newcomer is not None and now - newcomer.at < KNOCK_SECONDS
+    is_awaited = newcomer is not None and now - newcomer.at < NEWCOMER_SECONDS
     # An even count means that the replacement joined before the death was noticed. Four managers with a dead one
     # tolerate no further failure; three tolerate one.
     must_remove = is_awaited or len(managers) % 2 == 0

@@ -13,12 +13,12 @@ _WEIGHT_IN_PROCESSES = 8
 
 def hierarchies() -> list[Path]:
     """Return the mount points of every cgroup hierarchy, v1 and v2."""
-    found = []
+    mount_points = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         before, after = line.split(" - ")
         if after.split()[0] in ("cgroup", "cgroup2"):
-            found.append(Path(before.split()[4]))
-    return sorted(set(found))
+            mount_points.append(Path(before.split()[4]))
+    return sorted(set(mount_points))
 
 
 def cgroup_paths(name: str) -> list[Path]:

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pyswarm.deploy.lab.images as images
-from pyswarm.deploy.lab.lab import Lab, Say
+from pyswarm.deploy.lab.lab import Lab, Report
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
 
 STACK = "web"
@@ -54,22 +54,22 @@ def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5
     return done.stdout
 
 
-def show(lab: Lab, say: Say) -> None:
+def show(lab: Lab, report: Report) -> None:
     """Deploy the example and print its page and status."""
-    say(f"registry: pushing {REGISTRY}/web:1")
+    report(f"registry: pushing {REGISTRY}/web:1")
     push_web_image(lab, "1")
-    say(f"m1: pyswarm stack deploy -c {EXAMPLE.relative_to(EXAMPLE.parents[2])} {STACK}")
+    report(f"m1: pyswarm stack deploy -c {EXAMPLE.relative_to(EXAMPLE.parents[2])} {STACK}")
     deploy_web(lab)
     running = [
         host.address
         for host in lab.hosts.values()
         if any(task["Node"] == host.name and task["CurrentState"].startswith("Running") for task in _tasks(lab))
     ]
-    say(f"\nhttp://{running[0]}:{PORT}/ says, asked from outside the cluster:")
-    say(fetch(lab, running[0]).rstrip())
+    report(f"\nhttp://{running[0]}:{PORT}/ says, asked from outside the cluster:")
+    report(fetch(lab, running[0]).rstrip())
     for arguments in (["node", "ls"], ["service", "ls"], ["service", "ps", f"{STACK}_web"]):
-        say(f"\n$ pyswarm {' '.join(arguments)}")
-        say(lab.manager_command(*arguments).rstrip())
+        report(f"\n$ pyswarm {' '.join(arguments)}")
+        report(lab.manager_command(*arguments).rstrip())
 
 
 def _tasks(lab: Lab) -> list[dict[str, str]]:

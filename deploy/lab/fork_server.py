@@ -31,22 +31,22 @@ class ForkServer:
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
-        self._door: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._starting = threading.Lock()
 
     def run(
         self, arguments: Sequence[str], *, host: int, environment: Mapping[str, str], timeout_seconds: float, input: str
     ) -> subprocess.CompletedProcess[str]:
         """Run `pyswarm ARGUMENTS` in the namespaces of process `host`. Raises subprocess.TimeoutExpired."""
-        asked = {"arguments": arguments, "host": host, "environment": dict(environment)}
+        request = {"arguments": arguments, "host": host, "environment": dict(environment)}
         streams = [os.memfd_create(name) for name in ("stdin", "stdout", "stderr")]
-        report, answered = os.pipe()
+        report, report_writer = os.pipe()
         try:
             os.pwrite(streams[0], input.encode(), 0)
             try:
-                socket.send_fds(self._opened(), [json.dumps(asked).encode()], [*streams, answered])
+                socket.send_fds(self._opened(), [json.dumps(request).encode()], [*streams, report_writer])
             finally:
-                os.close(answered)
+                os.close(report_writer)
             status = _status(report, ["pyswarm", *arguments], timeout_seconds)
             output, errors = (_content(stream) for stream in streams[1:])
             return subprocess.CompletedProcess(["pyswarm", *arguments], status, output, errors)
@@ -57,15 +57,15 @@ class ForkServer:
     def close(self) -> None:
         """End it; the next command starts another."""
         with self._starting:
-            if self._process is not None and self._door is not None:
-                self._door.close()
+            if self._process is not None and self._socket is not None:
+                self._socket.close()
                 self._process.wait()
-            self._process = self._door = None
+            self._process = self._socket = None
 
     def _opened(self) -> socket.socket:
         with self._starting:
-            if self._door is None:
-                self._door, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            if self._socket is None:
+                self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
                 with theirs:
                     self._process = subprocess.Popen(
                         [sys.executable, "-m", __name__, str(theirs.fileno())],
@@ -74,7 +74,7 @@ class ForkServer:
                         # Ctrl-C in a terminal is meant for the caller that waits for a command.
                         start_new_session=True,
                     )
-            return self._door
+            return self._socket
 
 
 def _status(report: int, command: list[str], timeout_seconds: float) -> int:
@@ -92,8 +92,8 @@ def _status(report: int, command: list[str], timeout_seconds: float) -> int:
 
 def _number(report: int) -> int | None:
     """Return the next number that was written, or None after the last one."""
-    told = os.read(report, _NUMBER_BYTES)
-    return int.from_bytes(told, "little", signed=True) if told else None
+    data = os.read(report, _NUMBER_BYTES)
+    return int.from_bytes(data, "little", signed=True) if data else None
 
 
 def _write_number(report: int, number: int) -> None:
@@ -107,21 +107,21 @@ def _content(stream: int) -> str:
 # -- in the process that forks
 
 
-def _next_command(door: socket.socket) -> list[str] | None:
+def _next_command(connection: socket.socket) -> list[str] | None:
     """In a forked child on the command's host, return its arguments. In this process, return None once the client is
     gone.
     """
     while True:
-        message, descriptors, _, _ = socket.recv_fds(door, _MESSAGE_BYTES, 4)
+        message, descriptors, _, _ = socket.recv_fds(connection, _MESSAGE_BYTES, 4)
         if not message:
             return None
         if os.fork() == 0:
-            door.close()
-            asked = json.loads(message)
-            _enter(asked["host"], descriptors)
+            connection.close()
+            request = json.loads(message)
+            _enter(request["host"], descriptors)
             os.environ.clear()
-            os.environ.update(asked["environment"])
-            arguments: list[str] = asked["arguments"]
+            os.environ.update(request["environment"])
+            arguments: list[str] = request["arguments"]
             return arguments
         for descriptor in descriptors:
             os.close(descriptor)
@@ -155,7 +155,7 @@ def _wait_for(child: int, report: int) -> NoReturn:
 
 
 def main() -> None:
-    door = socket.socket(fileno=int(sys.argv[1]))
+    connection = socket.socket(fileno=int(sys.argv[1]))
     from pyswarm.cli import commands
     from pyswarm.cli.main import main as command_line
 
@@ -164,7 +164,7 @@ def main() -> None:
     # Reap the intermediate processes automatically.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     gc.freeze()
-    arguments = _next_command(door)
+    arguments = _next_command(connection)
     if arguments is None:
         return
     sys.argv = ["pyswarm", *arguments]

@@ -60,8 +60,8 @@ class Image:
 
     @property
     def diff_ids(self) -> list[str]:
-        found: list[str] = json.loads(self.config)["rootfs"]["diff_ids"]
-        return found
+        diff_ids: list[str] = json.loads(self.config)["rootfs"]["diff_ids"]
+        return diff_ids
 
 
 def busybox_files() -> dict[str, bytes | str]:

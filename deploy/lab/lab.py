@@ -24,12 +24,12 @@ from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan
-from pyswarm.proto.interpreter import must_be_fit_for_a_node
+from pyswarm.proto.interpreter import check_interpreter
 
 LABS = Path("/var/lib/pyswarm-lab")
 API_PORT = 2377
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 
 
 class LabNotFound(RuntimeError):
@@ -53,7 +53,7 @@ class Lab:
     @classmethod
     def create(cls, name: str, *, managers: int, workers: int, labs: Path = LABS) -> "Lab":
         """Return the lab `name`, new or as it is. Raises ValueError when it exists with other hosts."""
-        must_be_fit_for_a_node()
+        check_interpreter()
         plan = LabPlan.of(name, managers=managers, workers=workers)
         try:
             lab = cls.load(name, labs=labs)
@@ -62,9 +62,9 @@ class Lab:
             lab.save()
             return lab
         if lab.plan != plan:
-            there = sum(h.is_manager for h in lab.plan.hosts)
+            existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
-                f"lab {name} exists with {there} managers and {len(lab.plan.hosts) - there} workers; "
+                f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} workers; "
                 f"take it down first: pyswarm lab down --name {name}"
             )
         return lab
@@ -97,9 +97,9 @@ class Lab:
             "hosts": {host.name: _stored(host.init) for host in self.hosts.values()},
         }
         self.directory.mkdir(parents=True, exist_ok=True)
-        aside = self.directory / "lab.json.new"
-        aside.write_text(json.dumps(stored, indent=1))
-        aside.rename(self.directory / "lab.json")
+        temporary = self.directory / "lab.json.new"
+        temporary.write_text(json.dumps(stored, indent=1))
+        temporary.rename(self.directory / "lab.json")
 
     def host(self, name: str) -> LabHost:
         """Return a host by name. Raises ValueError listing the hosts there are."""
@@ -128,7 +128,7 @@ class Lab:
         """Start the switch and the registry if they are not running. A new switch needs new veth pairs, so the hosts
         reboot.
         """
-        must_be_fit_for_a_node()
+        check_interpreter()
         if not self.switch.is_running:
             for host in self.hosts.values():
                 host.kill()
@@ -150,7 +150,7 @@ class Lab:
         self.host(name).kill()
         self.save()
 
-    def form_cluster(self, say: Say = lambda _: None) -> None:
+    def form_cluster(self, report: Report = lambda _: None) -> None:
         """Boot every host; initialise the cluster on the first and join the others. Safe to repeat."""
         for host in self.hosts.values():
             if not host.is_running:
@@ -159,7 +159,7 @@ class Lab:
         first, *others = self.hosts.values()
         self.wait_for_supervisors()
         if self._cluster_id(first) is None:
-            say(f"{first.name}: pyswarm init --advertise-addr {first.address}")
+            report(f"{first.name}: pyswarm init --advertise-addr {first.address}")
             first.run("pyswarm", "init", "--advertise-addr", first.address)
         # After a power cut, the manager is ready some seconds later than pyswarmd.
         self._wait_for_manager()
@@ -171,14 +171,14 @@ class Lab:
             }
             # Managers one after the other: consensus admits one member at a time.
             for host in (h for h in joining if h.plan.is_manager):
-                self._join(host, tokens[True], first, say)
+                self._join(host, tokens[True], first, report)
             with ThreadPoolExecutor(max_workers=4) as pool:
                 workers = [h for h in joining if not h.plan.is_manager]
-                list(pool.map(lambda h: self._join(h, tokens[False], first, say), workers))
+                list(pool.map(lambda h: self._join(h, tokens[False], first, report), workers))
         self.wait_until(self._all_ready, "every node to be ready", timeout_seconds=60)
 
-    def _join(self, host: LabHost, token: str, first: LabHost, say: Say) -> None:
-        say(f"{host.name}: pyswarm join --token {token[:14]}… {first.address}:{API_PORT}")
+    def _join(self, host: LabHost, token: str, first: LabHost, report: Report) -> None:
+        report(f"{host.name}: pyswarm join --token {token[:14]}… {first.address}:{API_PORT}")
         remote = f"{first.address}:{API_PORT}"
         host.run("pyswarm", "join", "--token", token, "--advertise-addr", host.address, remote, timeout_seconds=120)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.deploy.lab import init
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, weigh_labs
 from pyswarm.deploy.lab.fork_server import ForkServer
-from pyswarm.deploy.lab.process import ProcessHandle, ended_on_failure, only_child
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, HostPlan, LabPlan, cgroup_parent, config_toml
 
@@ -74,13 +74,13 @@ class LabHost:
             start_new_session=True,
         )  # fmt: skip
         assert process.stdout is not None
-        with ended_on_failure(process):
+        with killed_on_failure(process):
             if process.stdout.readline() != b"ready\n":
                 raise RuntimeError(f"host {self.name} did not start; see {self.state / 'var/log/pyswarm/init.log'}")
             process.stdout.close()
             self.init = ProcessHandle.of(only_child(process.pid))
         try:
-            self.switch.plug_in(self.name, self.init.pid, f"{self.address}/{PREFIX_LENGTH}")
+            self.switch.attach(self.name, self.init.pid, f"{self.address}/{PREFIX_LENGTH}")
         except BaseException:
             # A host without a network would pass for one that runs.
             self.kill()

@@ -64,7 +64,7 @@ class ProcessHandle:
 
 
 @contextmanager
-def ended_on_failure(process: "subprocess.Popen[bytes]") -> Iterator[None]:
+def killed_on_failure(process: "subprocess.Popen[bytes]") -> Iterator[None]:
     """Kill a newly started process if it does not come up, or if the wait for it is interrupted.
 
     It has not been recorded anywhere yet, so it would otherwise leak.

@@ -5,7 +5,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from pyswarm.deploy.lab.process import ProcessHandle, ended_on_failure
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import REGISTRY_PORT
 
@@ -42,7 +42,7 @@ def start_registry(directory: Path, switch: Switch) -> ProcessHandle:
             stderr=output,
             start_new_session=True,
         )
-    with ended_on_failure(process):
+    with killed_on_failure(process):
         deadline = time.monotonic() + _READY_SECONDS
         while not _answers(switch):
             if process.poll() is not None or time.monotonic() > deadline:

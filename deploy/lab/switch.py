@@ -6,7 +6,7 @@ The namespace lives as long as its one process (`sleep infinity`), so nothing st
 import subprocess
 from dataclasses import dataclass
 
-from pyswarm.deploy.lab.process import ProcessHandle, ended_on_failure, only_child
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child
 from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH
 
 BRIDGE = "br0"
@@ -34,7 +34,7 @@ class Switch:
         )
         assert parent.stdout is not None
         try:
-            with ended_on_failure(parent):
+            with killed_on_failure(parent):
                 parent.stdout.readline()
                 parent.stdout.close()
                 self.process = ProcessHandle.of(only_child(parent.pid))
@@ -64,7 +64,7 @@ class Switch:
     def ip(self, *arguments: str) -> None:
         subprocess.run(self.command("ip", *arguments), check=True, capture_output=True, text=True)
 
-    def plug_in(self, port: str, pid: int, address: str) -> None:
+    def attach(self, port: str, pid: int, address: str) -> None:
         """Give the namespace of process `pid` an `eth0` with `address`, wired to the bridge."""
         # A host that was just killed may still have its port, since the kernel destroys namespaces in the background. A
         # missing port is not an error; any other problem surfaces in the next commands.

@@ -12,10 +12,10 @@ from pyswarm.deploy.machines.port import Artefact, DeployError
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+~-]{0,200}\.(?:deb|tar\.gz)")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _URL = re.compile(r"(?:https?|s3)://[A-Za-z0-9._~:/?#\[\]@!&()*+,;=%-]{1,2000}")
-_STARTS = {True: b"!<arch>\n", False: b"\x1f\x8b"}
+_MAGIC_BYTES = {True: b"!<arch>\n", False: b"\x1f\x8b"}
 """The first bytes, by whether it is a .deb."""
-_WHICH = "Give the .deb or the tarball that `make package` puts into dist/, for the Python of the machines."
-_SILENCE_SECONDS = 60.0
+_PACKAGE_REMEDY = "Give the .deb or the tarball that `make package` puts into dist/, for the Python of the machines."
+_TIMEOUT_SECONDS = 60.0
 _BYTES_MAX = 1024**3
 
 
@@ -51,11 +51,11 @@ def _of_url(url: str, sha256: str) -> Artefact:
 def _of_file(file: Path, sha256: str) -> Artefact:
     name = _checked_name(file.name)
     if not file.is_file():
-        raise DeployError(f"there is no file {file}", remedy=_WHICH)
+        raise DeployError(f"there is no file {file}", remedy=_PACKAGE_REMEDY)
     artefact = Artefact(name, _digest(file), path=str(file))
     with file.open("rb") as content:
-        if not content.read(8).startswith(_STARTS[artefact.is_deb]):
-            raise DeployError(f"{file} is not what its name says", remedy=_WHICH)
+        if not content.read(8).startswith(_MAGIC_BYTES[artefact.is_deb]):
+            raise DeployError(f"{file} is not what its name says", remedy=_PACKAGE_REMEDY)
     wanted = sha256 or _listed(file)
     if wanted and wanted != artefact.sha256:
         raise DeployError(
@@ -68,7 +68,7 @@ def _of_file(file: Path, sha256: str) -> Artefact:
 def _checked_name(name: str) -> str:
     # The sdist ends in .tar.gz, too.
     if not _NAME.fullmatch(name) or name.startswith("pyswarm_cluster-"):
-        raise DeployError(f"{name[:200]!r} is no package for nodes", remedy=_WHICH)
+        raise DeployError(f"{name[:200]!r} is no package for nodes", remedy=_PACKAGE_REMEDY)
     return name
 
 
@@ -83,7 +83,7 @@ def _digest(file: Path) -> str:
         return hashlib.file_digest(content, "sha256").hexdigest()
 
 
-def kept(artefact: Artefact, folder: Path, *, is_fetched_here: bool) -> Artefact:
+def stored_copy(artefact: Artefact, folder: Path, *, is_fetched_here: bool) -> Artefact:
     """Return a copy of the artefact in the deployment's folder: the next `make package` deletes the one in dist/.
 
     A URL is left as it is for machines that fetch it themselves.
@@ -95,17 +95,17 @@ def kept(artefact: Artefact, folder: Path, *, is_fetched_here: bool) -> Artefact
         if not artefact.url and not Path(artefact.path).is_file():
             raise DeployError(f"{artefact.path} is gone", remedy="Name the package again with --package.")
         copy.parent.mkdir(parents=True, exist_ok=True)
-        aside = copy.with_name("part")
+        temporary = copy.with_name("part")
         try:
-            _fetch(artefact.url, aside) if artefact.url else shutil.copyfile(artefact.path, aside)
-            if (found := _digest(aside)) != artefact.sha256:
+            _fetch(artefact.url, temporary) if artefact.url else shutil.copyfile(artefact.path, temporary)
+            if (actual := _digest(temporary)) != artefact.sha256:
                 raise DeployError(
-                    f"{artefact.url or artefact.path} has the SHA-256 {found}, not {artefact.sha256}",
+                    f"{artefact.url or artefact.path} has the SHA-256 {actual}, not {artefact.sha256}",
                     remedy="Check the address and --sha256. Nothing was installed.",
                 )
-            aside.rename(copy)
+            temporary.rename(copy)
         finally:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
     return replace(artefact, path=str(copy), url="")
 
 
@@ -121,8 +121,8 @@ def _fetch(url: str, to: Path) -> None:
 
     remedy = "Check the address, or fetch the package yourself and give the file."
     try:
-        with urlopen(url, timeout=_SILENCE_SECONDS) as answer, to.open("wb") as file:
-            while part := answer.read(1024**2):
+        with urlopen(url, timeout=_TIMEOUT_SECONDS) as response, to.open("wb") as file:
+            while part := response.read(1024**2):
                 file.write(part)
                 if file.tell() > _BYTES_MAX:
                     raise DeployError(f"{url} has more than 1 GiB, which no package has", remedy=remedy)

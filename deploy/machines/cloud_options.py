@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.deploy.machines.port import Context, DeployError, Option, Options
+from pyswarm.deploy.machines.port import DeployError, Option, Options, ProviderContext
 from pyswarm.deploy.machines.shells import SshShell
 
 CLOUD_OPTIONS = (
@@ -57,8 +57,8 @@ def _network(text: str, option: str) -> str:
 
 
 def _ports(text: str) -> Ports:
-    if (found := _PORTS.fullmatch(text)) and 1 <= int(found[1]) <= int(found[2] or found[1]) <= 65535:
-        return Ports(int(found[1]), int(found[2] or found[1]), found[3] or "tcp")
+    if (match := _PORTS.fullmatch(text)) and 1 <= int(match[1]) <= int(match[2] or match[1]) <= 65535:
+        return Ports(int(match[1]), int(match[2] or match[1]), match[3] or "tcp")
     raise DeployError(f"--publish {text!r} names no ports", remedy="Write 443, 8000-8100 or 53/udp, up to 65535.")
 
 
@@ -67,15 +67,15 @@ def public_key_of(options: Options) -> str:
     file = Path(options.text("ssh-key"))
     remedy = "Give --ssh-key a file such as ~/.ssh/id_ed25519.pub; `ssh-keygen` makes one."
     try:
-        found = _PUBLIC_KEY.match(file.read_text(errors="replace").strip())
+        match = _PUBLIC_KEY.match(file.read_text(errors="replace").strip())
     except OSError as error:
         raise DeployError(f"cannot read {file}: {error.strerror}", remedy=remedy) from error
-    if found is None:
+    if match is None:
         raise DeployError(f"{file} is no public key of OpenSSH", remedy=remedy)
-    return found[0]
+    return match[0]
 
 
-def cloud_shell(context: Context, *, user: str, address: str, machine_id: str) -> SshShell:
+def cloud_shell(context: ProviderContext, *, user: str, address: str, machine_id: str) -> SshShell:
     """Return the shell of a machine with an unknown host key, which is trusted on first use.
 
     Keys are stored by `machine_id`, which must never be reused, because clouds reuse addresses.

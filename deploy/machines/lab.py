@@ -11,60 +11,69 @@ from pathlib import Path
 from pyswarm.deploy.lab.lab import LABS, Lab, LabNotFound
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import LabPlan
-from pyswarm.deploy.machines.port import Context, DeployError, Machine, MachineState, Offer, Price, Role, Wish
-from pyswarm.deploy.machines.shells import COMMAND_SECONDS, Done, Shell, too_slow
+from pyswarm.deploy.machines.port import (
+    DeployError,
+    DesiredCluster,
+    Machine,
+    MachineState,
+    Offer,
+    Price,
+    ProviderContext,
+    Role,
+)
+from pyswarm.deploy.machines.shells import COMMAND_SECONDS, CommandResult, Shell, timeout_error
 from pyswarm.proto.errors import Unreachable
 
 
 class LabProvider:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ProviderContext) -> None:
         if os.geteuid() != 0:
             raise DeployError("a lab makes namespaces, which needs root", remedy="Run the command again with sudo.")
         self._context = context
-        self._mark = context.folder / "lab"
+        self._marker = context.folder / "lab"
         """Distinguishes the deployment's lab from one with the same name that `pyswarm lab up` created."""
         self._lab: Lab | None = None
-        if self._mark.exists() and context.name in Lab.names(LABS):
+        if self._marker.exists() and context.name in Lab.names(LABS):
             self._lab = Lab.load(context.name, labs=LABS)
 
-    def check(self, wish: Wish) -> Sequence[str]:
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
         try:
-            LabPlan.of(wish.name, managers=wish.managers, workers=wish.workers)
+            LabPlan.of(desired.name, managers=desired.managers, workers=desired.workers)
         except ValueError as error:
             raise DeployError(str(error), remedy="Take another name, or fewer hosts.") from error
-        if self._lab is None and wish.name in Lab.names(LABS):
+        if self._lab is None and desired.name in Lab.names(LABS):
             raise DeployError(
-                f"there is a lab {wish.name} that is no deployment's",
-                remedy=f"Take another --name, or end it with `pyswarm lab down --name {wish.name}`.",
+                f"there is a lab {desired.name} that is no deployment's",
+                remedy=f"Take another --name, or end it with `pyswarm lab down --name {desired.name}`.",
             )
         return ()
 
-    def price(self, wish: Wish) -> Price:
-        return Price(note=f"The lab {wish.name} runs on this machine, and costs nothing.")
+    def price(self, desired: DesiredCluster) -> Price:
+        return Price(note=f"The lab {desired.name} runs on this machine, and costs nothing.")
 
-    def plan(self, wish: Wish) -> Sequence[str]:
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
         off = [machine.id for machine in self.machines() if machine.state is MachineState.STOPPED]
-        return [*(f"boot the host {name}" for name in off), *(f"make the host {name}" for name in self._new(wish))]
+        return [*(f"boot the host {name}" for name in off), *(f"make the host {name}" for name in self._new(desired))]
 
-    def _new(self, wish: Wish) -> list[str]:
-        there = self._lab.hosts if self._lab else {}
+    def _new(self, desired: DesiredCluster) -> list[str]:
+        existing = self._lab.hosts if self._lab else {}
         new: list[str] = []
-        for letter, wanted in (("m", wish.managers), ("w", wish.workers)):
-            free = (name for n in count(1) if (name := f"{letter}{n}") not in there)
-            new += islice(free, max(wanted - sum(name[0] == letter for name in there), 0))
+        for letter, wanted in (("m", desired.managers), ("w", desired.workers)):
+            free = (name for n in count(1) if (name := f"{letter}{n}") not in existing)
+            new += islice(free, max(wanted - sum(name[0] == letter for name in existing), 0))
         return new
 
-    def apply(self, wish: Wish) -> None:
+    def apply(self, desired: DesiredCluster) -> None:
         with _explained():
-            self._mark.touch()
+            self._marker.touch()
             lab = self._lab = self._lab or Lab.create(
-                wish.name, managers=wish.managers, workers=wish.workers, labs=LABS
+                desired.name, managers=desired.managers, workers=desired.workers, labs=LABS
             )
-            lab.set_hosts([*lab.hosts, *self._new(wish)])
+            lab.set_hosts([*lab.hosts, *self._new(desired)])
             lab.start_network()
             for host in lab.hosts.values():
                 if not host.is_running:
-                    self._context.say(f"{host.name}: booting")
+                    self._context.report(f"{host.name}: booting")
                     lab.boot(host.name)
             lab.wait_for_supervisors()
 
@@ -79,7 +88,7 @@ class LabProvider:
             for host in (self._lab.hosts.values() if self._lab else ())
         ]
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:  # noqa: ARG002
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:  # noqa: ARG002
         assert self._lab is not None
         with _explained():
             self._lab.set_hosts(self._lab.hosts.keys() - {machine.id for machine in machines})
@@ -102,21 +111,23 @@ class LabProvider:
 
     def leftovers(self) -> Sequence[str]:
         folder = LABS / self._context.name
-        return [str(folder)] if self._mark.exists() and folder.exists() else []
+        return [str(folder)] if self._marker.exists() and folder.exists() else []
 
 
 @dataclass(frozen=True)
 class LabShell:
     host: LabHost
 
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
+    def run(
+        self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
+    ) -> CommandResult:
         assert isinstance(input, bytes), "a lab installs no package"
         self._must_run()
         try:
             done = self.host.run(*arguments, input=input.decode(), timeout_seconds=timeout_seconds, check=False)
         except subprocess.TimeoutExpired as error:
-            raise too_slow(self.host.name, timeout_seconds) from error
-        return Done(done.returncode, done.stdout, done.stderr)
+            raise timeout_error(self.host.name, timeout_seconds) from error
+        return CommandResult(done.returncode, done.stdout, done.stderr)
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:  # noqa: ARG002
         self._must_run()

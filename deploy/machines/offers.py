@@ -4,11 +4,11 @@ import importlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from pyswarm.deploy.machines.port import Context, DeployError, Offer, Provider
+from pyswarm.deploy.machines.port import DeployError, Offer, Provider, ProviderContext
 
 
 @dataclass(frozen=True)
-class Listed:
+class ProviderEntry:
     module: str
     """The module that defines the provider's `OFFER`."""
     help: str
@@ -16,11 +16,11 @@ class Listed:
     """The extra in pyproject.toml with the libraries that the provider needs."""
 
 
-PROVIDERS: Mapping[str, Listed] = {
-    "aws": Listed("pyswarm.deploy.aws.offer", "Machines on AWS, as a stack of CloudFormation", extra="aws"),
-    "azure": Listed("pyswarm.deploy.azure.offer", "Machines on Azure, in one resource group", extra="azure"),
-    "ssh": Listed("pyswarm.deploy.machines.ssh.offer", "Machines that you can log in to"),
-    "lab": Listed("pyswarm.deploy.machines.lab", "Hosts made of namespaces on this machine"),
+PROVIDERS: Mapping[str, ProviderEntry] = {
+    "aws": ProviderEntry("pyswarm.deploy.aws.offer", "Machines on AWS, as a stack of CloudFormation", extra="aws"),
+    "azure": ProviderEntry("pyswarm.deploy.azure.offer", "Machines on Azure, in one resource group", extra="azure"),
+    "ssh": ProviderEntry("pyswarm.deploy.machines.ssh.offer", "Machines that you can log in to"),
+    "lab": ProviderEntry("pyswarm.deploy.machines.lab", "Hosts made of namespaces on this machine"),
 }
 
 
@@ -33,7 +33,7 @@ def offer_of(provider: str) -> Offer:
     return offer
 
 
-def open_provider(provider: str, context: Context) -> Provider:
+def open_provider(provider: str, context: ProviderContext) -> Provider:
     try:
         return offer_of(provider).open(context)
     except ModuleNotFoundError as error:

@@ -21,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 HOURS_A_MONTH = 730
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 """Receives one line of progress, from any thread."""
 
 
@@ -30,7 +30,7 @@ class DeployError(FailedPrecondition):
         super().__init__(message, remedy=remedy)
 
 
-class Loss(str):
+class DataLossWarning(str):
     """A warning that `apply` deletes machines that may have data. The user is asked first."""
 
     __slots__ = ()
@@ -62,7 +62,7 @@ class Artefact:
 
 
 @dataclass(frozen=True)
-class Wish:
+class DesiredCluster:
     """The desired state of a cluster. Provider-specific settings are in `Options`."""
 
     name: str
@@ -117,17 +117,17 @@ class Price:
 class Provider(Protocol):
     """The machines of one deployment. `Offer.open` makes it."""
 
-    def check(self, wish: Wish) -> Sequence[str]:
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
         """Raise for anything that would make `apply` fail or cannot be changed, and return warnings.
         Changes nothing.
         """
 
-    def price(self, wish: Wish) -> Price: ...
+    def price(self, desired: DesiredCluster) -> Price: ...
 
-    def plan(self, wish: Wish) -> Sequence[str]:
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
         """Return what `apply` would make or change, a line each. Changes nothing."""
 
-    def apply(self, wish: Wish) -> None:
+    def apply(self, desired: DesiredCluster) -> None:
         """Create what is missing, or resume what was interrupted, and report progress.
 
         It never replaces or restarts a running machine: a new artefact only applies to future machines.
@@ -136,7 +136,7 @@ class Provider(Protocol):
     def machines(self) -> Sequence[Machine]:
         """Return the machines; none before `apply` and after `destroy`."""
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:
         """Delete exactly these machines, whose nodes have left, without replacing them. `desired` has the counts
         without them.
         """
@@ -193,7 +193,7 @@ class Options:
 
 
 @dataclass(frozen=True)
-class Context:
+class ProviderContext:
     """What a provider is opened with."""
 
     name: str
@@ -202,7 +202,7 @@ class Context:
     """The deployment's local folder, mode 0700, for files such as `known_hosts`. It exists from just before the first
     `apply` until `down` has removed everything.
     """
-    say: Say
+    report: Report
 
 
 @dataclass(frozen=True)
@@ -212,7 +212,7 @@ class Offer:
     example: str
     """What follows `pyswarm deploy up PROVIDER` in the help."""
     options: tuple[Option, ...]
-    open: Callable[[Context], Provider]
+    open: Callable[[ProviderContext], Provider]
     """Imports the provider's libraries, without any network call. `offers.py` explains a ModuleNotFoundError."""
     forms_itself: bool = True
     """Whether machines install the package and join by themselves. Else it is done through their shells."""

@@ -15,8 +15,8 @@ from typing import TypeVar
 
 import msgspec
 
-from pyswarm.cli.whole_file import written_whole
-from pyswarm.deploy.machines.port import DeployError, Options, Wish
+from pyswarm.cli.whole_file import open_atomic
+from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Options
 
 T = TypeVar("T")
 
@@ -27,9 +27,9 @@ _FORMAT = 1
 
 
 @dataclass(frozen=True)
-class Record:
+class DeploymentRecord:
     provider: str
-    wish: Wish
+    wish: DesiredCluster
     options: Options
     cluster_id: str = ""
     """Empty until a cluster exists. From then on no second cluster is created, and machines of other clusters are left
@@ -38,7 +38,7 @@ class Record:
     format: int = _FORMAT
 
 
-def home() -> Path:
+def deployments_directory() -> Path:
     if given := os.environ.get("PYSWARM_DEPLOYMENTS"):
         return Path(given).absolute()
     return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state").absolute() / "pyswarm/deployments"
@@ -50,21 +50,21 @@ def folder_of(name: str) -> Path:
             f"{name[:80]!r} is no name for a deployment",
             remedy="Take up to 24 small letters, digits and single hyphens between them, a letter first.",
         )
-    return home() / name
+    return deployments_directory() / name
 
 
 def names() -> list[str]:
-    return sorted(file.parent.name for file in home().glob(f"*/{_FILE}"))
+    return sorted(file.parent.name for file in deployments_directory().glob(f"*/{_FILE}"))
 
 
-def read(folder: Path) -> Record | None:
-    record = read_file(folder / _FILE, Record)
+def read(folder: Path) -> DeploymentRecord | None:
+    record = read_file(folder / _FILE, DeploymentRecord)
     if record is not None and record.format != _FORMAT:
         raise DeployError(f"{folder} was written by a later version", remedy="Use that version of pyswarm.")
     return record
 
 
-def existing(name: str | None) -> Record:
+def existing(name: str | None) -> DeploymentRecord:
     """Return the record of this name; without a name, the only one."""
     known = names()
     if name is None and len(known) > 1:
@@ -73,12 +73,12 @@ def existing(name: str | None) -> Record:
     if name is not None and (record := read(folder_of(name))):
         return record
     raise DeployError(
-        f"there is no deployment{f' {name}' if name else ''} in {home()}",
+        f"there is no deployment{f' {name}' if name else ''} in {deployments_directory()}",
         remedy=f"There is {', '.join(known)}." if known else "`pyswarm deploy up` makes one.",
     )
 
 
-def write(folder: Path, record: Record) -> None:
+def write(folder: Path, record: DeploymentRecord) -> None:
     write_file(folder / _FILE, record)
 
 
@@ -92,14 +92,14 @@ def read_file(file: Path, kind: type[T]) -> T | None:
 
 
 def write_file(file: Path, content: object) -> None:
-    with written_whole(file) as aside:
-        aside.write(msgspec.json.format(msgspec.json.encode(content)))
-        aside.flush()
-        os.fsync(aside.fileno())
+    with open_atomic(file) as temporary:
+        temporary.write(msgspec.json.format(msgspec.json.encode(content)))
+        temporary.flush()
+        os.fsync(temporary.fileno())
 
 
 @contextmanager
-def held(folder: Path, *, seen: Record | None) -> Iterator[None]:
+def locked(folder: Path, *, seen: DeploymentRecord | None) -> Iterator[None]:
     """Lock the deployment against other commands, and check that its record is still `expected`.
 
     A folder without a record is removed on exit.

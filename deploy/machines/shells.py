@@ -32,20 +32,22 @@ _REMEDIES = (
 
 
 @dataclass(frozen=True)
-class Done:
+class CommandResult:
     status: int
     output: str
     errors: str
 
     @property
-    def complaint(self) -> str:
+    def error_summary(self) -> str:
         """The last lines of a failed command's output."""
         lines = (self.errors.strip() or self.output.strip()).splitlines()
         return "\n".join(lines[-12:]) or f"exit status {self.status}"
 
 
 class Shell(Protocol):
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
+    def run(
+        self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
+    ) -> CommandResult:
         """Run a command as root. Raises Unreachable if the login fails or the command times out."""
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
@@ -62,11 +64,13 @@ class SshShell:
     flags: tuple[str, ...] = ()
     """Of ssh: `-i`, `-J`, `-o UserKnownHostsFile=…`."""
 
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
-        return self._carried(self.command(*arguments), input, timeout_seconds)
+    def run(
+        self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
+    ) -> CommandResult:
+        return self._run_ssh(self.command(*arguments), input, timeout_seconds)
 
-    def run_as_user(self, *arguments: str) -> Done:
-        return self._carried(self._ssh(arguments, has_terminal=False), b"", COMMAND_SECONDS)
+    def run_as_user(self, *arguments: str) -> CommandResult:
+        return self._run_ssh(self._ssh(arguments, has_terminal=False), b"", COMMAND_SECONDS)
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
         return self._ssh(["sh", "-c", _AS_ROOT, "sh", *arguments], has_terminal=has_terminal)
@@ -81,37 +85,37 @@ class SshShell:
         terminal = "-t" if has_terminal else "-T"
         return ["ssh", terminal, *self.flags, *options, "--", self.destination, shlex.join(arguments)]
 
-    def _carried(self, command: Sequence[str], input: bytes | Path, timeout_seconds: float) -> Done:
-        done = run_here(command, on=self.destination, input=input, timeout_seconds=timeout_seconds)
-        if done.status == _SSH_FAILED:
-            remedy = next(remedy for sign, remedy in _REMEDIES if sign in done.errors)
+    def _run_ssh(self, command: Sequence[str], input: bytes | Path, timeout_seconds: float) -> CommandResult:
+        result = run_locally(command, on=self.destination, input=input, timeout_seconds=timeout_seconds)
+        if result.status == _SSH_FAILED:
+            remedy = next(remedy for sign, remedy in _REMEDIES if sign in result.errors)
             raise Unreachable(
-                f"cannot log in to {self.destination}: {done.complaint.splitlines()[-1]}",
+                f"cannot log in to {self.destination}: {result.error_summary.splitlines()[-1]}",
                 remedy=remedy.format(login=shlex.join(self.login())),
             )
-        return done
+        return result
 
 
 def run_script(
     shell: Shell, name: str, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
-) -> Done:
+) -> CommandResult:
     """Run one of `scripts/`. Its text is always the same: what differs goes in as arguments."""
     text = "".join((_SCRIPTS / f"{each}.sh").read_text() for each in ("first", name))
     return shell.run("sh", "-c", text, f"pyswarm-{name}", *arguments, input=input, timeout_seconds=timeout_seconds)
 
 
-def too_slow(machine: str, timeout_seconds: float) -> Unreachable:
+def timeout_error(machine: str, timeout_seconds: float) -> Unreachable:
     return Unreachable(
         f"{machine} has not finished a command in {timeout_seconds:g} s",
         remedy="See whether the machine is overloaded, then run the same command again: it goes on.",
     )
 
 
-def run_here(command: Sequence[str], *, on: str, input: bytes | Path, timeout_seconds: float) -> Done:
+def run_locally(command: Sequence[str], *, on: str, input: bytes | Path, timeout_seconds: float) -> CommandResult:
     """Run the local program that transports a command to the machine `on`."""
     with input.open("rb") if isinstance(input, Path) else nullcontext() as file:
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 command,
                 stdin=file,
                 input=input if isinstance(input, bytes) else None,
@@ -120,5 +124,7 @@ def run_here(command: Sequence[str], *, on: str, input: bytes | Path, timeout_se
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            raise too_slow(on, timeout_seconds) from error
-    return Done(done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
+            raise timeout_error(on, timeout_seconds) from error
+    return CommandResult(
+        result.returncode, result.stdout.decode(errors="replace"), result.stderr.decode(errors="replace")
+    )

@@ -60,8 +60,8 @@ def _of_clone(root: Path) -> Commit | None:
     if not (root / ".git").exists():
         return None
     try:
-        told = _git(root, "log", "-1", "--no-show-signature", "--decorate=short", f"--format={_FORMAT}")
-        return _commit_in(told, is_changed=bool(_git(root, "status", "--porcelain", "--untracked-files=no")))
+        output = _git(root, "log", "-1", "--no-show-signature", "--decorate=short", f"--format={_FORMAT}")
+        return _commit_in(output, is_changed=bool(_git(root, "status", "--porcelain", "--untracked-files=no")))
     except (OSError, subprocess.SubprocessError) as error:
         print(f"git does not tell the commit, so the version will not either: {error}", file=sys.stderr)
         return None
@@ -78,7 +78,7 @@ def _of_archive(root: Path) -> Commit | None:
 
 
 def _commit_in(text: str, *, is_changed: bool) -> Commit | None:
-    if (found := _COMMIT.match(text)) is None:
+    if (match := _COMMIT.match(text)) is None:
         return None
-    tag = _TAG.search(found[3])
-    return Commit(found[1], int(found[2]), tag[1] if tag else "", is_changed)
+    tag = _TAG.search(match[3])
+    return Commit(match[1], int(match[2]), tag[1] if tag else "", is_changed)

@@ -55,7 +55,7 @@ async def start(paths: NodePaths) -> None:
 
 async def clear(paths: NodePaths) -> None:
     from pyswarm.proto.model.networks import DataPath
-    from pyswarm.proto.settings_file import begin_with_settings
+    from pyswarm.proto.settings_file import load_startup_settings
     from pyswarm.worker.network.networks import Networks
 
     if not paths.network_file.exists():
@@ -63,7 +63,7 @@ async def clear(paths: NodePaths) -> None:
     # Otherwise the network would be kept for standalone containers, which have exited.
     if paths.own_networks.exists():
         shutil.rmtree(paths.own_networks)
-    network = Networks(paths, begin_with_settings(paths, component="uninstall"), DataPath())
+    network = Networks(paths, load_startup_settings(paths, component="uninstall"), DataPath())
     try:
         await network.remove_everything()
     finally:

@@ -6,45 +6,45 @@ from contextlib import ExitStack, aclosing
 from dataclasses import dataclass
 from typing import Final
 
-from pyswarm.engine.buildkit.listing import Sieve
-from pyswarm.engine.buildkit.receiving import Directory, Send
+from pyswarm.engine.buildkit.listing import FileFilter
+from pyswarm.engine.buildkit.receiving import RemoteDirectory, Send
 from pyswarm.engine.buildkit.session import Session
 from pyswarm.engine.node import Node
-from pyswarm.engine.together import beside
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.errors import FailedPrecondition, Internal, NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 from pyswarm.proto.v1 import local_pb2
 
-_WAITING_MAX: Final = 4
+_QUEUE_SIZE: Final = 4
 _NETWORK_SECONDS: Final = 60.0
 
 Archive = Callable[[], AsyncGenerator[bytes, None]]
-_More = asyncio.Queue[pb.BuildQuestion]
+_FollowUps = asyncio.Queue[pb.BuildQuestion]
 
 
 @dataclass(frozen=True)
-class Offered:
+class BuildInputs:
     """`directories` and their `ignored` patterns are keyed by context name."""
 
     session: Session
-    directories: Mapping[str, Directory]
+    directories: Mapping[str, RemoteDirectory]
     ignored: Mapping[str, Sequence[str]]
     archive: Archive
 
 
-class Answering:
+class RuntimeBuild:
     """One call of BuildImage."""
 
-    def __init__(self, node: Node, offered: Offered) -> None:
+    def __init__(self, node: Node, sources: BuildInputs) -> None:
         self._node = node
-        self._offered = offered
-        self._answers: asyncio.Queue[pb.BuildAnswer | None] = asyncio.Queue(_WAITING_MAX)
-        self._open: dict[int, _More] = {}
+        self._sources = sources
+        self._answers: asyncio.Queue[pb.BuildAnswer | None] = asyncio.Queue(_QUEUE_SIZE)
+        self._open: dict[int, _FollowUps] = {}
         self._calls = ExitStack()
 
     async def build(
-        self, request: pb.BuildRequest, hear: Callable[[pb.BuildOutput], Awaitable[None]]
+        self, request: pb.BuildRequest, on_output: Callable[[pb.BuildOutput], Awaitable[None]]
     ) -> pb.BuildResult:
         """Pass every output except questions and the result to `on_output`."""
         with self._calls:
@@ -53,29 +53,29 @@ class Answering:
             self._calls.callback(call.cancel)
             try:
                 async with asyncio.TaskGroup() as group:
-                    return await self._follow(aiter(call), hear, group)
+                    return await self._follow(aiter(call), on_output, group)
             except BaseExceptionGroup as failures:
                 raise failures.exceptions[0] from None
 
     async def _follow(
         self,
         outputs: AsyncIterator[pb.BuildOutput],
-        hear: Callable[[pb.BuildOutput], Awaitable[None]],
+        on_output: Callable[[pb.BuildOutput], Awaitable[None]],
         group: asyncio.TaskGroup,
     ) -> pb.BuildResult:
-        under_way: set[asyncio.Task[None]] = set()
+        pending: set[asyncio.Task[None]] = set()
         async for output in outputs:
             question = output.question
             if output.HasField("result"):
-                for task in under_way:
+                for task in pending:
                     task.cancel()
                 return output.result
             if not output.HasField("question"):
-                await hear(output)
+                await on_output(output)
             elif question.WhichOneof("kind") not in ("contents", "ssh_data"):
-                self._open[question.number] = asyncio.Queue(_WAITING_MAX)
-                under_way.add(task := group.create_task(self._answer(question, self._open[question.number])))
-                task.add_done_callback(under_way.discard)
+                self._open[question.number] = asyncio.Queue(_QUEUE_SIZE)
+                pending.add(task := group.create_task(self._answer(question, self._open[question.number])))
+                task.add_done_callback(pending.discard)
             elif question.number in self._open:
                 await self._open[question.number].put(question)
         raise Internal("the build has ended without a result")
@@ -91,13 +91,13 @@ class Answering:
             self._answers.get_nowait()
         self._answers.put_nowait(None)
 
-    async def _answer(self, question: pb.BuildQuestion, more: _More) -> None:
+    async def _answer(self, question: pb.BuildQuestion, more: _FollowUps) -> None:
         async def send(answer: pb.BuildAnswer) -> None:
             answer.number = question.number
             await self._answers.put(answer)
 
         try:
-            await self._find(question, more, send)
+            await self._dispatch(question, more, send)
         except SwarmError as error:
             await send(pb.BuildAnswer(error=str(error)))
         finally:
@@ -105,18 +105,18 @@ class Answering:
             while not more.empty():
                 more.get_nowait()
 
-    async def _find(self, question: pb.BuildQuestion, more: _More, send: Send) -> None:
+    async def _dispatch(self, question: pb.BuildQuestion, more: _FollowUps, send: Send) -> None:
         async def wanted() -> Sequence[int]:
             return (await more.get()).contents.entries
 
-        offered, session = self._offered, self._offered.session
+        sources, session = self._sources, self._sources.session
         match question.WhichOneof("kind"):
             case "files":
-                sieve = Sieve(offered.ignored[question.files.context], question.files.only)
-                await offered.directories[question.files.context].hand_on(sieve, send, wanted)
+                sieve = FileFilter(sources.ignored[question.files.context], question.files.only)
+                await sources.directories[question.files.context].forward(sieve, send, wanted)
             case "archive":
-                async with aclosing(offered.archive()) as pieces:
-                    async for data in pieces:
+                async with aclosing(sources.archive()) as chunks:
+                    async for data in chunks:
                         await send(pb.BuildAnswer(data=data))
                 await send(pb.BuildAnswer(is_last=True))
             case "secret":
@@ -128,7 +128,7 @@ class Answering:
             case "has_ssh":
                 await send(pb.BuildAnswer(missing=not await session.has_agent(question.has_ssh)))
             case "ssh":
-                await _forward(session, question.ssh, more, send)
+                await _forward_ssh_agent(session, question.ssh, more, send)
             case "network":
                 await send(pb.BuildAnswer(network=await self._network()))
             case _:
@@ -145,15 +145,15 @@ class Answering:
             raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
 
 
-async def _forward(session: Session, agent: str, more: _More, send: Send) -> None:
+async def _forward_ssh_agent(session: Session, agent: str, more: _FollowUps, send: Send) -> None:
     method, which = "/moby.sshforward.v1.SSH/ForwardAgent", [("buildkit.ssh.id", agent)]
     has_hung_up = asyncio.Event()
     with session.stream(method, kit.Piece, f"ssh agent {agent}", which) as stream:
 
         async def inward() -> None:
             # No timeout: the step may be idle for any length of time.
-            while (piece := await stream.read(None)) is not None:
-                await send(pb.BuildAnswer(data=piece.data))
+            while (chunk := await stream.read(None)) is not None:
+                await send(pb.BuildAnswer(data=chunk.data))
 
         async def outward() -> None:
             while data := (await more.get()).ssh_data:
@@ -162,7 +162,7 @@ async def _forward(session: Session, agent: str, more: _More, send: Send) -> Non
             await stream.end_writing()
 
         try:
-            await beside(inward(), outward)
+            await run_alongside(inward(), outward)
         except NotFound:
             await send(pb.BuildAnswer(missing=True))
             return

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.engine.buildkit.telling import moment
+from pyswarm.engine.buildkit.telling import timestamp
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
@@ -16,18 +16,22 @@ def record_of(record: pb.BuildCacheRecord) -> kit.Record:
         is_mutable=record.kind in ("source.local", "exec.cachemount"),
         is_in_use=record.is_in_use,
         size_bytes=record.size_bytes,
-        created=moment(record.created_at),
-        used=moment(record.used_at),
+        created=timestamp(record.created_at),
+        used=timestamp(record.used_at),
         description=record.description,
         kind=record.kind,
         is_shared=record.is_shared,
     )
 
 
-def chosen(records: Sequence[pb.BuildCacheRecord], filters: Sequence[str]) -> list[pb.BuildCacheRecord]:
+def filter_records(records: Sequence[pb.BuildCacheRecord], filters: Sequence[str]) -> list[pb.BuildCacheRecord]:
     """Return those that meet all conditions of any filter, such as `type==regular,id~=ab`. Raises InvalidArgument."""
-    ways = [[_condition(text) for text in each.split(",") if text] for each in filters] or [[]]
-    return [record for record in records if any(all(_meets(record, *each) for each in way) for way in ways)]
+    alternatives = [[_condition(text) for text in each.split(",") if text] for each in filters] or [[]]
+    return [
+        record
+        for record in records
+        if any(all(_meets(record, *each) for each in conditions) for conditions in alternatives)
+    ]
 
 
 def _condition(text: str) -> tuple[str, str, str]:
@@ -40,5 +44,5 @@ def _condition(text: str) -> tuple[str, str, str]:
 
 def _meets(record: pb.BuildCacheRecord, name: str, operator: str, value: str) -> bool:
     """`~=` is a substring match, because a client's regular expression could run forever."""
-    own = {"id": record.id, "type": record.kind, "description": record.description}[name]
-    return value in own if operator == "~=" else (own == value) == (operator == "==")
+    actual = {"id": record.id, "type": record.kind, "description": record.description}[name]
+    return value in actual if operator == "~=" else (actual == value) == (operator == "==")

@@ -8,9 +8,9 @@ import grpc
 from google.protobuf.message import DecodeError, Message
 
 from pyswarm.engine.buildkit.joining import Pipe
-from pyswarm.engine.buildkit.solving import Failed
+from pyswarm.engine.buildkit.solving import SolveFailed
 from pyswarm.engine.buildkit.telling import failure_of
-from pyswarm.engine.http.failures import ClientGone
+from pyswarm.engine.http.failures import ClientDisconnected
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
@@ -18,11 +18,11 @@ _CODES: Final = {code.value[0]: code for code in grpc.StatusCode if code is not 
 
 
 @asynccontextmanager
-async def _failing(context: Any) -> AsyncIterator[None]:
+async def _abort_on_error(context: Any) -> AsyncIterator[None]:
     try:
         yield
         return
-    except Failed as error:
+    except SolveFailed as error:
         failure = error.failure
     except SwarmError as error:
         failure = failure_of(error)
@@ -32,31 +32,31 @@ async def _failing(context: Any) -> AsyncIterator[None]:
     await context.abort(code, failure.message, (("grpc-status-details-bin", failure.SerializeToString()),))
 
 
-def single(method: Callable[[Any, str], Awaitable[Message]], kind: type[Message]) -> Any:
+def unary_handler(method: Callable[[Any, str], Awaitable[Message]], kind: type[Message]) -> Any:
     """`method` also receives the id of the build that the call belongs to."""
 
     async def handle(data: bytes, context: Any) -> bytes:
-        async with _failing(context):
+        async with _abort_on_error(context):
             build = dict(context.invocation_metadata()).get("buildkit-controlapi-buildid", "")
             return (await method(kind.FromString(data), build)).SerializeToString()
 
     return grpc.unary_unary_rpc_method_handler(handle)
 
 
-def streamed(method: Callable[[Any], AsyncGenerator[Message, None]], kind: type[Message]) -> Any:
+def server_stream_handler(method: Callable[[Any], AsyncGenerator[Message, None]], kind: type[Message]) -> Any:
     async def handle(data: bytes, context: Any) -> None:
-        async with _failing(context), aclosing(method(kind.FromString(data))) as answers:
-            async for answer in answers:
-                await context.write(answer.SerializeToString())
+        async with _abort_on_error(context), aclosing(method(kind.FromString(data))) as responses:
+            async for response in responses:
+                await context.write(response.SerializeToString())
 
     return grpc.unary_stream_rpc_method_handler(handle)
 
 
-def piped(method: Callable[[Mapping[str, str], Pipe], Awaitable[None]]) -> Any:
+def tunnel_handler(method: Callable[[Mapping[str, str], Pipe], Awaitable[None]]) -> Any:
     """For a bidirectional call that tunnels a connection. `method` receives the call's metadata."""
 
     async def handle(_: object, context: Any) -> None:
-        async with _failing(context):
+        async with _abort_on_error(context):
             await method(dict(context.invocation_metadata()), _CallPipe(context))
 
     return grpc.stream_stream_rpc_method_handler(handle)
@@ -76,4 +76,4 @@ class _CallPipe:
         try:
             await self._context.write(kit.Piece(data=data).SerializeToString())
         except grpc.aio.BaseError as error:
-            raise ClientGone from error
+            raise ClientDisconnected from error

@@ -8,25 +8,25 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
-_WAITING_MAX: Final = 64
+_QUEUE_SIZE: Final = 64
 _BATCH_BYTES: Final = 1 << 20
 
 
 class Job:
     def __init__(self, order: kit.Order) -> None:
-        self.order = order
+        self.request = order
         self.result = pb.BuildResult()
         self.failure: bytes | None = None
         """The serialized error with which the client ended the job."""
         self.is_over = asyncio.Event()
-        self._news: asyncio.Queue[kit.Progress] = asyncio.Queue(_WAITING_MAX)
+        self._updates: asyncio.Queue[kit.Progress] = asyncio.Queue(_QUEUE_SIZE)
         self._changed = asyncio.Event()
         self._is_followed = False
 
-    async def tell(self, progress: kit.Progress) -> None:
+    async def publish(self, progress: kit.Progress) -> None:
         """Queue a progress update. Blocks on a slow follower; without a follower, only the first updates are kept."""
-        if self._is_followed or not self._news.full():
-            await self._news.put(progress)
+        if self._is_followed or not self._updates.full():
+            await self._updates.put(progress)
             self._changed.set()
 
     def end(self) -> None:
@@ -42,17 +42,17 @@ class Job:
         """Yield progress until the job ends, merging the queued updates into batches."""
         self._is_followed = True
         try:
-            while not (self.is_over.is_set() and self._news.empty()):
+            while not (self.is_over.is_set() and self._updates.empty()):
                 await self._changed.wait()
                 batch, size = kit.Progress(), 0
-                while not self._news.empty() and size < _BATCH_BYTES:
-                    batch.MergeFrom(news := self._news.get_nowait())
-                    size += news.ByteSize()
-                if self._news.empty() and not self.is_over.is_set():
+                while not self._updates.empty() and size < _BATCH_BYTES:
+                    batch.MergeFrom(update := self._updates.get_nowait())
+                    size += update.ByteSize()
+                if self._updates.empty() and not self.is_over.is_set():
                     self._changed.clear()
                 if size:
                     yield batch
         finally:
             self._is_followed = False
-            while not self._news.empty():
-                self._news.get_nowait()
+            while not self._updates.empty():
+                self._updates.get_nowait()

@@ -16,16 +16,16 @@ from typing import Any, Final, Protocol
 import grpc
 import grpc.aio
 
-from pyswarm.engine.http.failures import ClientGone
-from pyswarm.engine.http.wire import PIECE_BYTES, Wire
-from pyswarm.engine.together import beside
+from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES
 
-_MEETING_SECONDS: Final = 30.0
+_CONNECT_SECONDS: Final = 30.0
 _CALLS_MAX: Final = 1024
 _OPTIONS: Final = (("grpc.max_receive_message_length", MESSAGE_MAX_BYTES), *FLOW)
-_OF_SERVER: Final = (("grpc.http2.max_ping_strikes", 0), ("grpc.max_concurrent_streams", _CALLS_MAX))
-_OF_CHANNEL: Final = (
+_SERVER_OPTIONS: Final = (("grpc.http2.max_ping_strikes", 0), ("grpc.max_concurrent_streams", _CALLS_MAX))
+_CHANNEL_OPTIONS: Final = (
     ("grpc.default_authority", "localhost"),
     ("grpc.enable_retries", 0),
     # There is no second connection.
@@ -44,31 +44,31 @@ class Pipe(Protocol):
 def _private_path(parent: Path) -> Iterator[str]:
     """Yield a short path in a directory of mode 0700. The path is never reused, so gRPC cannot reconnect to another."""
     folder = Path(tempfile.mkdtemp(prefix="buildkit-", dir=parent))
-    with ExitStack() as kept:
-        kept.callback(shutil.rmtree, folder)
+    with ExitStack() as exit_stack:
+        exit_stack.callback(shutil.rmtree, folder)
         descriptor = os.open(folder, os.O_PATH | os.O_CLOEXEC)
-        kept.callback(os.close, descriptor)
+        exit_stack.callback(os.close, descriptor)
         yield f"/proc/self/fd/{descriptor}/{folder.name}.sock"
 
 
 async def serve(wire: Wire, handlers: Sequence[Any], parent: Path) -> None:
     """Serve gRPC on one connection until it ends, then cancel the calls in progress."""
-    server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *_OF_SERVER))
-    with socket.socket(socket.AF_UNIX) as own:
-        own.setblocking(False)
+    server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *_SERVER_OPTIONS))
+    with socket.socket(socket.AF_UNIX) as local_socket:
+        local_socket.setblocking(False)
         try:
             with _private_path(parent) as path:
                 server.add_insecure_port(f"unix:{path}")
                 os.chmod(path, 0o600)
                 await server.start()
-                await asyncio.get_running_loop().sock_connect(own, path)
-            await splice(wire, own)
+                await asyncio.get_running_loop().sock_connect(local_socket, path)
+            await splice(wire, local_socket)
         finally:
             await server.stop(None)
 
 
 @asynccontextmanager
-async def calling(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.socket]]:
+async def open_bridged_channel(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.socket]]:
     """Yield a gRPC channel, and the socket that carries its traffic."""
     channel = None
     try:
@@ -77,32 +77,32 @@ async def calling(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.
             os.chmod(path, 0o600)
             listener.listen(1)
             listener.setblocking(False)
-            channel = grpc.aio.insecure_channel(f"unix:{path}", (*_OPTIONS, *_OF_CHANNEL))
+            channel = grpc.aio.insecure_channel(f"unix:{path}", (*_OPTIONS, *_CHANNEL_OPTIONS))
             # Connect immediately: clients abandon a session that sends no HTTP/2 preface.
             channel.get_state(try_to_connect=True)
-            async with asyncio.timeout(_MEETING_SECONDS):
-                own, _ = await asyncio.get_running_loop().sock_accept(listener)
-        with own:
-            yield channel, own
+            async with asyncio.timeout(_CONNECT_SECONDS):
+                local_socket, _ = await asyncio.get_running_loop().sock_accept(listener)
+        with local_socket:
+            yield channel, local_socket
     finally:
         if channel is not None:
             # With a grace period, calls fail on the closed socket. Without one, their callers would appear to be
             # cancelled.
-            await channel.close(_MEETING_SECONDS)
+            await channel.close(_CONNECT_SECONDS)
 
 
-async def splice(wire: Pipe, own: socket.socket) -> None:
+async def splice(wire: Pipe, local_socket: socket.socket) -> None:
     """Copy bytes in both directions until either side closes."""
     loop = asyncio.get_running_loop()
 
     async def inward() -> None:
         while data := await wire.read():
-            await loop.sock_sendall(own, data)
+            await loop.sock_sendall(local_socket, data)
 
     async def outward() -> None:
-        while data := await loop.sock_recv(own, PIECE_BYTES):
+        while data := await loop.sock_recv(local_socket, CHUNK_BYTES):
             await wire.write(data)
-        raise ClientGone
+        raise ClientDisconnected
 
-    with suppress(ClientGone, ConnectionError):
-        await beside(inward(), outward)
+    with suppress(ClientDisconnected, ConnectionError):
+        await run_alongside(inward(), outward)

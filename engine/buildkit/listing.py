@@ -39,44 +39,44 @@ def go_mode(mode: int) -> int:
     return _GO_KINDS[stat.S_IFMT(mode)] | sum(go for go, bit in _SPECIAL.items() if mode & bit) | mode & 0o777
 
 
-class Sieve(NamedTuple):
+class FileFilter(NamedTuple):
     """A context's filter: `without` are the patterns of its ignore file, `only` the paths needed (empty: all)."""
 
     without: Sequence[str] = ()
     only: Sequence[str] = ()
 
     @property
-    def is_the_clients(self) -> bool:
+    def is_applied_by_client(self) -> bool:
         """Whether `without` fits in ASCII headers. If not, the client lists everything and the engine filters."""
-        return _fit(self.without)
+        return _fit_in_headers(self.without)
 
     def headers(self) -> list[tuple[str, str]]:
-        without = [_ignored(each) for each in self.without] if self.is_the_clients else []
+        without = [_exclude_pattern(each) for each in self.without] if self.is_applied_by_client else []
         only = ["/".join(takewhile(_is_followed, clean_path(each).split("/")[1:])) for each in self.only]
         return [
             *(("exclude-patterns", each) for each in without if each not in ("", "!")),
-            *(("followpaths", each) for each in (only if all(only) and _fit(only) else ())),
+            *(("followpaths", each) for each in (only if all(only) and _fit_in_headers(only) else ())),
         ]
 
     def kept(self, files: Sequence[kit.File]) -> list[int]:
         """Return the indexes of the files that are not ignored."""
         children: dict[str, list[tuple[str, bool]]] = {}
-        places = {}
-        for place, file in enumerate(files):
+        indexes = {}
+        for index, file in enumerate(files):
             path = file.path.decode(errors="surrogateescape")
             folder, _, name = path.rpartition("/")
-            if name and path not in places:
-                places[f"{folder}/{name}" if folder else name] = place
+            if name and path not in indexes:
+                indexes[f"{folder}/{name}" if folder else name] = index
                 children.setdefault(folder, []).append((name, stat.S_ISDIR(unix_mode(file.mode))))
-        return [places[path] for path in walk(lambda folder: children.get(folder, ()), without=self.without)]
+        return [indexes[path] for path in walk(lambda folder: children.get(folder, ()), without=self.without)]
 
 
-def _fit(patterns: Sequence[str]) -> bool:
+def _fit_in_headers(patterns: Sequence[str]) -> bool:
     is_plain = all(each.isascii() and each.isprintable() for each in patterns)
     return is_plain and sum(len(each) + 48 for each in patterns) <= _PATTERNS_BYTES_MAX
 
 
-def _ignored(pattern: str) -> str:
+def _exclude_pattern(pattern: str) -> str:
     mark = "!" if pattern.startswith("!") else ""
     path = clean_path(pattern.removeprefix("!").strip())[1:]
     return mark + (f"\\{path}" if path.startswith("!") else path)
@@ -88,16 +88,16 @@ def _is_followed(name: str) -> bool:
     return name.isascii() and name.isprintable() and not is_odd
 
 
-def place_of(path: str, files: Sequence[kit.File]) -> int | None:
+def index_of(path: str, files: Sequence[kit.File]) -> int | None:
     """Return the index of the regular file that a path resolves to. Links stay within the listed directory."""
-    places: Mapping[bytes, int] = {file.path: place for place, file in enumerate(files)}
+    indexes: Mapping[bytes, int] = {file.path: index for index, file in enumerate(files)}
     rest, reached, links = path.encode().split(b"/")[::-1], b"", 0
     while rest and links <= _LINKS_MAX and len(reached) <= _PATH_BYTES_MAX:
         step = posixpath.normpath(posixpath.join(b"/", reached, rest.pop())).lstrip(b"/")
-        if step in places and stat.S_ISLNK(unix_mode(files[places[step]].mode)):
-            link, links = files[places[step]].link, links + 1
+        if step in indexes and stat.S_ISLNK(unix_mode(files[indexes[step]].mode)):
+            link, links = files[indexes[step]].link, links + 1
             rest += link.split(b"/")[::-1]
             step = b"" if link.startswith(b"/") else reached
         reached = step
-    is_found = not rest and reached in places and stat.S_ISREG(unix_mode(files[places[reached]].mode))
-    return places[reached] if is_found else None
+    is_found = not rest and reached in indexes and stat.S_ISREG(unix_mode(files[indexes[reached]].mode))
+    return indexes[reached] if is_found else None

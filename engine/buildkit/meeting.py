@@ -13,53 +13,53 @@ if TYPE_CHECKING:
     from pyswarm.engine.buildkit.session import Session
     from pyswarm.engine.http.request import Request
 
-WAITING_SECONDS: Final = 15.0
+LOOKUP_TIMEOUT_SECONDS: Final = 15.0
 
 T = TypeVar("T")
 
 
-class Meeting(Generic[T]):
+class Rendezvous(Generic[T]):
     def __init__(self, what: str) -> None:
         self._what = what
         self._changed = asyncio.Event()
-        self.offers: dict[str, T] = {}
+        self.entries: dict[str, T] = {}
 
-    def must_be_free(self, key: str) -> None:
+    def check_unused(self, key: str) -> None:
         if not key:
             raise InvalidArgument(f"the {self._what} has no id", remedy="This is a fault of the client.")
-        if key in self.offers:
+        if key in self.entries:
             raise AlreadyExists(f"there is a {self._what} {key[:80]!r} already", remedy="Give each its own id.")
 
     def offer(self, key: str, value: T) -> None:
-        self.must_be_free(key)
-        self.offers[key] = value
+        self.check_unused(key)
+        self.entries[key] = value
         self._changed.set()
         self._changed = asyncio.Event()
 
     @contextmanager
-    def offering(self, key: str, value: T) -> Iterator[None]:
+    def registered(self, key: str, value: T) -> Iterator[None]:
         self.offer(key, value)
         try:
             yield
         finally:
-            del self.offers[key]
+            del self.entries[key]
 
     async def find(self, key: str) -> T:
         """Wait for the key to be registered. Raises NotFound on timeout."""
         try:
-            async with asyncio.timeout(WAITING_SECONDS):
-                while key not in self.offers:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                while key not in self.entries:
                     await self._changed.wait()
         except TimeoutError:
             remedy = "A proxy before the engine must let all of a client's connections reach the same node."
             raise NotFound(f"the client has not opened its {self._what} {key[:80]!r}", remedy=remedy) from None
-        return self.offers[key]
+        return self.entries[key]
 
 
 @dataclass(frozen=True)
-class Meetings:
+class BuildKitState:
     """The engine's BuildKit state. `builds` and `uploads` are for builds through `POST /build`."""
 
-    sessions: Meeting["Session"] = field(default_factory=lambda: Meeting("session"))
-    builds: Meeting["Job"] = field(default_factory=lambda: Meeting("build"))
-    uploads: Meeting["Request"] = field(default_factory=lambda: Meeting("upload"))
+    sessions: Rendezvous["Session"] = field(default_factory=lambda: Rendezvous("session"))
+    builds: Rendezvous["Job"] = field(default_factory=lambda: Rendezvous("build"))
+    uploads: Rendezvous["Request"] = field(default_factory=lambda: Rendezvous("upload"))

@@ -7,9 +7,9 @@ from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from pyswarm.engine.buildkit.listing import Sieve, place_of, unix_mode
-from pyswarm.engine.buildkit.session import Session, Stream, faulty
-from pyswarm.engine.together import beside
+from pyswarm.engine.buildkit.listing import FileFilter, index_of, unix_mode
+from pyswarm.engine.buildkit.session import Session, Stream, protocol_error
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
@@ -28,22 +28,22 @@ Send = Callable[[pb.BuildAnswer], Awaitable[None]]
 
 
 @dataclass(frozen=True)
-class Directory:
+class RemoteDirectory:
     session: Session
     name: str
 
     @contextmanager
-    def _opened(self, sieve: Sieve) -> Iterator[Stream[kit.Packet]]:
-        metadata, what = [("dir-name", self.name), *sieve.headers()], f"failed to read {self.name}"
+    def _opened(self, file_filter: FileFilter) -> Iterator[Stream[kit.Packet]]:
+        metadata, what = [("dir-name", self.name), *file_filter.headers()], f"failed to read {self.name}"
         with self.session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Packet, what, metadata) as stream:
             yield stream
 
     async def read(self, *paths: str) -> dict[str, bytes]:
         """Return the contents of those of these small files that exist."""
-        with self._opened(Sieve(only=paths)) as stream:
-            files = await _all_listed(stream)
-            places = {path: place for path in paths if (place := place_of(path, files)) is not None}
-            texts = {place: bytearray() for place in places.values()}
+        with self._opened(FileFilter(only=paths)) as stream:
+            files = await _read_whole_listing(stream)
+            indexes = {path: place for path in paths if (place := index_of(path, files)) is not None}
+            texts = {place: bytearray() for place in indexes.values()}
 
             async def take(place: int, data: bytes) -> None:
                 texts[place] += data
@@ -51,24 +51,26 @@ class Directory:
                     name = files[place].path.decode(errors="replace")
                     raise InvalidArgument(f"{name} has more than 4 MiB", remedy="Is it the file that was meant?")
 
-            await _contents(stream, list(texts), take)
-        return {path: bytes(texts[place]) for path, place in places.items()}
+            await _fetch_contents(stream, list(texts), take)
+        return {path: bytes(texts[place]) for path, place in indexes.items()}
 
-    async def hand_on(self, sieve: Sieve, send: Send, wanted: Callable[[], Awaitable[Sequence[int]]]) -> None:
+    async def forward(
+        self, file_filter: FileFilter, send: Send, wanted: Callable[[], Awaitable[Sequence[int]]]
+    ) -> None:
         """Serve the builder's request for files. The builder validates their paths, and their sizes against the
         listing.
         """
-        with self._opened(sieve) as stream:
-            places: Sequence[int]
-            if sieve.is_the_clients:
-                places = range(await _hand_on_list(_listed(stream), send))
+        with self._opened(file_filter) as stream:
+            indexes: Sequence[int]
+            if file_filter.is_applied_by_client:
+                indexes = range(await _forward_listing(_read_listing(stream), send))
             else:
-                files = await _all_listed(stream)
-                places = await asyncio.to_thread(sieve.kept, files)
-                await _hand_on_list(_each([files[place] for place in places]), send)
-            pieces = _Pieces({places[entry]: entry for entry in await wanted()}, send)
-            await _contents(stream, list(pieces.entries), pieces.take)
-            await pieces.flush()
+                files = await _read_whole_listing(stream)
+                indexes = await asyncio.to_thread(file_filter.kept, files)
+                await _forward_listing(_each([files[index] for index in indexes]), send)
+            batcher = _ChunkBatcher({indexes[entry]: entry for entry in await wanted()}, send)
+            await _fetch_contents(stream, list(batcher.entries), batcher.take)
+            await batcher.flush()
             await send(pb.BuildAnswer(is_last=True))
 
 
@@ -77,26 +79,26 @@ async def _each(files: Sequence[kit.File]) -> AsyncGenerator[kit.File, None]:
         yield file
 
 
-async def _heard(stream: Stream[kit.Packet], kind: int) -> kit.Packet:
+async def _expect_packet(stream: Stream[kit.Packet], kind: int) -> kit.Packet:
     packet = await stream.read()
     if packet is not None and packet.kind == _Packet.ERROR:
         raise FailedPrecondition(f"{stream.what}: {packet.data[:2000].decode(errors='replace')}", remedy="")
     if packet is None or packet.kind != kind:
-        raise faulty(f"{stream.what}: the client has broken off")
+        raise protocol_error(f"{stream.what}: the client has broken off")
     return packet
 
 
-async def _listed(stream: Stream[kit.Packet], file_bytes: int = _FILE_BYTES) -> AsyncGenerator[kit.File, None]:
+async def _read_listing(stream: Stream[kit.Packet], file_bytes: int = _FILE_BYTES) -> AsyncGenerator[kit.File, None]:
     size = 0
-    while (packet := await _heard(stream, _Packet.FILE)).HasField("file"):
+    while (packet := await _expect_packet(stream, _Packet.FILE)).HasField("file"):
         file = packet.file
         if (size := size + file_bytes + len(file.path) + len(file.link)) > LIST_BYTES_MAX:
             raise InvalidArgument(f"{stream.what}: it has too many files", remedy="Write a .dockerignore.")
         yield file
 
 
-async def _all_listed(stream: Stream[kit.Packet]) -> list[kit.File]:
-    async with aclosing(_listed(stream, _KEPT_FILE_BYTES)) as files:
+async def _read_whole_listing(stream: Stream[kit.Packet]) -> list[kit.File]:
+    async with aclosing(_read_listing(stream, _KEPT_FILE_BYTES)) as files:
         # Copy the fields, dropping extended attributes and anything else that came with them.
         return [
             kit.File(path=each.path, mode=each.mode, size=each.size, modified_ns=each.modified_ns, link=each.link)
@@ -104,7 +106,7 @@ async def _all_listed(stream: Stream[kit.Packet]) -> list[kit.File]:
         ]
 
 
-async def _hand_on_list(files: AsyncGenerator[kit.File, None], send: Send) -> int:
+async def _forward_listing(files: AsyncGenerator[kit.File, None], send: Send) -> int:
     """Send the listing to the builder in batches; return the number of files."""
     answer, size, count = pb.BuildAnswer(), 0, 0
     sizes: dict[int, int] = {}  # by path hash: some clients list a file's later hard links without a size
@@ -126,22 +128,22 @@ async def _hand_on_list(files: AsyncGenerator[kit.File, None], send: Send) -> in
     return count
 
 
-async def _contents(
-    stream: Stream[kit.Packet], places: Sequence[int], take: Callable[[int, bytes], Awaitable[None]]
+async def _fetch_contents(
+    stream: Stream[kit.Packet], indexes: Sequence[int], take: Callable[[int, bytes], Awaitable[None]]
 ) -> None:
     """Fetch these files, and end the stream."""
-    open_, has_asked = set(places), asyncio.Event()
+    open_, has_asked = set(indexes), asyncio.Event()
 
     async def ask() -> None:
-        for place in places:
-            await stream.write(_Packet(kind=_Packet.WANTED, place=place))
+        for index in indexes:
+            await stream.write(_Packet(kind=_Packet.WANTED, place=index))
         has_asked.set()
 
     async def receive() -> None:
         while open_:
-            packet = await _heard(stream, _Packet.DATA)
+            packet = await _expect_packet(stream, _Packet.DATA)
             if packet.place not in open_:
-                raise faulty(f"{stream.what}: the client sent a file that was not requested")
+                raise protocol_error(f"{stream.what}: the client sent a file that was not requested")
             if data := packet.data:
                 await take(packet.place, data)
             else:
@@ -149,12 +151,12 @@ async def _contents(
         # Cancelling a write would cancel the whole call.
         await has_asked.wait()
 
-    await beside(receive(), ask)
+    await run_alongside(receive(), ask)
     await stream.write(_Packet(kind=_Packet.END))
-    await _heard(stream, _Packet.END)
+    await _expect_packet(stream, _Packet.END)
 
 
-class _Pieces:
+class _ChunkBatcher:
     """Batches file data, which clients send in 32 KiB chunks, for several files at once.
 
     `entries` maps the client's file indexes to the builder's.
@@ -173,8 +175,8 @@ class _Pieces:
             await self.flush()
 
     async def flush(self) -> None:
-        for entry, pieces in self._waiting.items():
-            data = b"".join(pieces)
+        for entry, chunks in self._waiting.items():
+            data = b"".join(chunks)
             for start in range(0, len(data), 2 * _BATCH_BYTES):
                 await self._send(pb.BuildAnswer(entry=entry, data=data[start : start + 2 * _BATCH_BYTES]))
         self._waiting, self._size = {}, 0

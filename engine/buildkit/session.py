@@ -16,39 +16,39 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 from pyswarm.proto.v1 import runtime_pb2
 
-SILENCE_SECONDS: Final = 600.0
+IDLE_TIMEOUT_SECONDS: Final = 600.0
 """A client may have to scan a great many files first, or prompt for a passphrase."""
 SECRET_BYTES_MAX: Final = 500 * 1024
 ID_HEADER: Final = "x-docker-expose-session-uuid"
 
 _KEY_CHARACTERS_MAX: Final = 400
-_LACKS: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
+_NOT_PROVIDED: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 M = TypeVar("M", bound=Message)
 
 
 @contextmanager
-def _failures(what: str) -> Iterator[None]:
+def _translate_errors(what: str) -> Iterator[None]:
     try:
         yield
     except grpc.aio.AioRpcError as error:
         if error.code() is grpc.StatusCode.UNAVAILABLE:
-            raise _gone(what) from error
-        kind = NotFound if error.code() in _LACKS else FailedPrecondition
+            raise _session_ended(what) from error
+        kind = NotFound if error.code() in _NOT_PROVIDED else FailedPrecondition
         raise kind(f"{what}: {error.details()}", remedy="") from error
     except grpc.aio.UsageError as error:
-        raise _gone(what) from error
+        raise _session_ended(what) from error
     except TimeoutError as error:
         raise Unavailable(f"{what}: the client does not answer", remedy="Build again.") from error
     except DecodeError as error:
-        raise faulty(f"{what}: the answer cannot be read") from error
+        raise protocol_error(f"{what}: the answer cannot be read") from error
 
 
-def _gone(what: str) -> SwarmError:
+def _session_ended(what: str) -> SwarmError:
     return Unavailable(f"{what}: the client's session has ended", remedy="Build again.")
 
 
-def faulty(message: str) -> SwarmError:
+def protocol_error(message: str) -> SwarmError:
     return InvalidArgument(message, remedy="This is a fault of the client.")
 
 
@@ -60,16 +60,16 @@ class Stream(Generic[M]):
         self._kind = kind
         self.what = what
 
-    async def read(self, seconds: float | None = SILENCE_SECONDS) -> M | None:
+    async def read(self, seconds: float | None = IDLE_TIMEOUT_SECONDS) -> M | None:
         """Return None at the end of the stream."""
-        with _failures(self.what):
+        with _translate_errors(self.what):
             async with asyncio.timeout(seconds):
                 data = await self._call.read()
             return self._kind.FromString(data) if isinstance(data, bytes) else None
 
     async def write(self, message: M) -> None:
-        with _failures(self.what):
-            async with asyncio.timeout(SILENCE_SECONDS):
+        with _translate_errors(self.what):
+            async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
                 try:
                     await self._call.write(message.SerializeToString())
                 except (asyncio.InvalidStateError, grpc.aio.AioRpcError) as error:
@@ -77,14 +77,14 @@ class Stream(Generic[M]):
                     raise FailedPrecondition(f"{self.what}: {why}", remedy="") from error
 
     async def end_writing(self) -> None:
-        with _failures(self.what):
+        with _translate_errors(self.what):
             await self._call.done_writing()
 
     async def finish(self) -> None:
         """Close the sending side, and wait until the client has accepted everything."""
         await self.end_writing()
         if await self.read() is not None:
-            raise faulty(f"{self.what}: the client goes on after the end")
+            raise protocol_error(f"{self.what}: the client goes on after the end")
 
 
 class Session:
@@ -100,40 +100,42 @@ class Session:
         for _, value in metadata:
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"{what}: {value!r} cannot be asked for", remedy="Use a name in ASCII.")
-        with _failures(what):
+        with _translate_errors(what):
             call = self._channel.stream_stream(method)(metadata=tuple(metadata))
         try:
             yield Stream(call, kind, what)
         finally:
             call.cancel()
 
-    async def _ask(self, method: str, name: str, kind: type[M], what: str) -> M | None:
+    async def _call(self, method: str, name: str, kind: type[M], what: str) -> M | None:
         try:
-            with _failures(what):
-                async with asyncio.timeout(SILENCE_SECONDS):
-                    answer: bytes = await self._channel.unary_unary(method)(kit.Named(name=name).SerializeToString())
-                return kind.FromString(answer)
+            with _translate_errors(what):
+                async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
+                    data: bytes = await self._channel.unary_unary(method)(kit.Named(name=name).SerializeToString())
+                return kind.FromString(data)
         except NotFound:
             return None
 
     async def secret(self, name: str) -> bytes | None:
-        found = await self._ask("/moby.buildkit.secrets.v1.Secrets/GetSecret", name, kit.Piece, f"secret {name}")
-        if found is not None and len(found.data) > SECRET_BYTES_MAX:
+        response = await self._call("/moby.buildkit.secrets.v1.Secrets/GetSecret", name, kit.Piece, f"secret {name}")
+        if response is not None and len(response.data) > SECRET_BYTES_MAX:
             raise InvalidArgument(f"secret {name} has more than 500 KiB", remedy="Mount it from a --build-context.")
-        return None if found is None else found.data
+        return None if response is None else response.data
 
     async def login(self, registry: str) -> runtime_pb2.RegistryLogin | None:
         host = "registry-1.docker.io" if registry == "docker.io" else registry
-        found = await self._ask("/moby.filesync.v1.Auth/Credentials", host, kit.Login, f"the login at {registry}")
-        if found is None or not found.secret:
+        response = await self._call("/moby.filesync.v1.Auth/Credentials", host, kit.Login, f"the login at {registry}")
+        if response is None or not response.secret:
             return None
-        if not found.name:
-            return runtime_pb2.RegistryLogin(identity_token=found.secret)
-        return runtime_pb2.RegistryLogin(password=base64.b64encode(f"{found.name}:{found.secret}".encode()).decode())
+        if not response.name:
+            return runtime_pb2.RegistryLogin(identity_token=response.secret)
+        return runtime_pb2.RegistryLogin(
+            password=base64.b64encode(f"{response.name}:{response.secret}".encode()).decode()
+        )
 
     async def has_agent(self, name: str) -> bool:
         try:
-            return await self._ask("/moby.sshforward.v1.SSH/CheckAgent", name, kit.Nothing, "ssh") is not None
+            return await self._call("/moby.sshforward.v1.SSH/CheckAgent", name, kit.Nothing, "ssh") is not None
         except FailedPrecondition:
             return False  # clients return no specific status for an unknown id
 
@@ -141,14 +143,14 @@ class Session:
         """Yield the context that the client reads from its standard input."""
         metadata = [("urlpath", path), ("urlhost", "buildkit-session")]
         with self.stream("/moby.upload.v1.Upload/Pull", kit.Piece, "failed to read the context", metadata) as stream:
-            while (piece := await stream.read()) is not None:
-                yield piece.data
+            while (chunk := await stream.read()) is not None:
+                yield chunk.data
 
 
-async def keep_session(node: Node, headers: Mapping[str, str], pipe: joining.Pipe) -> None:
+async def serve_session(node: Node, headers: Mapping[str, str], pipe: joining.Pipe) -> None:
     """Register the session named in `headers` for builds, until its connection ends. Raises SwarmError."""
     name = headers.get(ID_HEADER, "")
     key = headers.get("x-docker-expose-session-sharedkey") or name
-    async with joining.calling(node.paths.run) as (channel, own):
-        with node.buildkit.sessions.offering(name, Session(channel, key[-_KEY_CHARACTERS_MAX:])):
-            await joining.splice(pipe, own)
+    async with joining.open_bridged_channel(node.paths.run) as (channel, local_socket):
+        with node.buildkit.sessions.registered(name, Session(channel, key[-_KEY_CHARACTERS_MAX:])):
+            await joining.splice(pipe, local_socket)

@@ -11,20 +11,20 @@ from pyswarm.proto.printable import escape_line, escape_message, escape_text
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
-_News = pb.BuildNews
+_Update = pb.BuildNews
 _UNKNOWN: Final = 2
 """gRPC's UNKNOWN status. Clients have their own messages or handling for most other codes."""
-_PLACED: Final = re.compile(r"([0-9]{1,9}):[0-9]{1,9}: ")
-_EXCERPT: Final = "github.com/moby/buildkit/errdefs.Source+json"
+_LINE_AND_COLUMN: Final = re.compile(r"([0-9]{1,9}):[0-9]{1,9}: ")
+_SOURCE_TYPE_URL: Final = "github.com/moby/buildkit/errdefs.Source+json"
 _SHOWN_BYTES_MAX: Final = 256 * 1024
 _MESSAGE_CHARACTERS_MAX: Final = 8000
 
 
-def moment(seconds: float) -> kit.Moment:
+def timestamp(seconds: float) -> kit.Moment:
     return kit.Moment(seconds=int(seconds), nanos=int(seconds % 1 * 1e9))
 
 
-class Steps:
+class Vertexes:
     """Tracks a build's steps as BuildKit vertexes.
 
     `build` makes their digests differ from those of other builds in the same display. The engine's own steps have
@@ -36,36 +36,36 @@ class Steps:
         self._open: dict[int, kit.Step] = {}
         self._first = ""
 
-    def told(self, news: pb.BuildNews) -> kit.Progress | None:
-        at = moment(news.at)
-        if news.kind == _News.BEGUN and news.name:
+    def update(self, news: pb.BuildNews) -> kit.Progress | None:
+        at = timestamp(news.at)
+        if news.kind == _Update.BEGUN and news.name:
             digest = hashlib.sha256(f"{self._build} {news.step}".encode()).hexdigest()
             self._open[news.step] = kit.Step(id=f"sha256:{digest}", name=escape_line(news.name), begun=at)
             self._first = self._first or self._open[news.step].id
         if (step := self._open.get(news.step)) is None:
             return None
-        if news.kind == _News.OUTPUT:
+        if news.kind == _Update.OUTPUT:
             return kit.Progress(outputs=[kit.Output(step=step.id, at=at, stream=1 + news.is_stderr, data=news.data)])
-        if news.kind == _News.STATUS:
+        if news.kind == _Update.STATUS:
             # Clients append " done" themselves.
             text = news.text.removesuffix(" done")
             return kit.Progress(notes=[kit.Note(text=text, step=step.id, at=at, begun=at, ended=at)])
-        if news.kind != _News.BEGUN:
+        if news.kind != _Update.BEGUN:
             del self._open[news.step]
             step.ended.CopyFrom(at)
-            step.is_cached = news.kind == _News.CACHED
-            step.error = escape_message(news.text) if news.kind == _News.FAILED else ""
+            step.is_cached = news.kind == _Update.CACHED
+            step.error = escape_message(news.text) if news.kind == _Update.FAILED else ""
         return kit.Progress(steps=[step])
 
-    def warned(self, text: str) -> kit.Progress:
+    def warning(self, text: str) -> kit.Progress:
         """Clients show only warnings that belong to a vertex."""
         return kit.Progress(cautions=[kit.Caution(step=self._first, level=1, text=text.encode())])
 
-    def given_up(self, now: float) -> kit.Progress:
+    def cancel_all(self, now: float) -> kit.Progress:
         """End the running vertexes. Clients display exactly this error text as CANCELED."""
         steps, self._open = self._open.values(), {}
         for step in steps:
-            step.ended.CopyFrom(moment(now))
+            step.ended.CopyFrom(timestamp(now))
             step.error = "context canceled"
         return kit.Progress(steps=steps)
 
@@ -73,9 +73,9 @@ class Steps:
 def failure_of(error: SwarmError, name: str = "", text: bytes = b"") -> kit.Failure:
     """Convert an error. One at a line of the Dockerfile `name` includes its `text`, so clients can print an excerpt."""
     message, details = error.message, []
-    place = _PLACED.match(message, len(name) + 1) if message.startswith(f"{name}:") else None
+    location = _LINE_AND_COLUMN.match(message, len(name) + 1) if message.startswith(f"{name}:") else None
     lines = text.split(b"\n") if len(text) <= _SHOWN_BYTES_MAX else []
-    if place and text and 0 < (first := int(place[1])) <= len(lines):
+    if location and text and 0 < (first := int(location[1])) <= len(lines):
         last = first
         while last < len(lines) and lines[last - 1].rstrip().endswith(b"\\"):
             last += 1
@@ -83,8 +83,8 @@ def failure_of(error: SwarmError, name: str = "", text: bytes = b"") -> kit.Fail
             "info": {"filename": name, "data": text, "language": "Dockerfile"},
             "ranges": [{"start": {"line": first}, "end": {"line": last}}],
         }
-        details.append(kit.Detail(type_url=_EXCERPT, value=msgspec.json.encode(source)))
+        details.append(kit.Detail(type_url=_SOURCE_TYPE_URL, value=msgspec.json.encode(source)))
         # Without the line and the caret under it.
-        message = message[place.end() :].rsplit("\n", 2)[0]
+        message = message[location.end() :].rsplit("\n", 2)[0]
     message = message[:_MESSAGE_CHARACTERS_MAX]
     return kit.Failure(code=_UNKNOWN, message=escape_text(f"{message}\n{error.remedy}".rstrip()), details=details)

@@ -16,18 +16,18 @@ TAR: Final = "application/x-tar"
 RAW_STREAM: Final = "application/vnd.docker.raw-stream"
 
 
-Talk = Callable[[Wire], Awaitable[None]]
+HijackHandler = Callable[[Wire], Awaitable[None]]
 
 
 @dataclass(frozen=True)
-class Whole:
+class Buffered:
     status: int
     body: bytes = b""
     content_type: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-class WhenGone(enum.Enum):
+class OnDisconnect(enum.Enum):
     """What happens to a streamed response when its client disconnects."""
 
     NOTICE = "it ends at its next chunk; a client that has only half-closed gets all of it"
@@ -46,11 +46,11 @@ class Streamed:
     yield.
     """
 
-    pieces: AsyncGenerator[bytes, None]
+    chunks: AsyncGenerator[bytes, None]
     content_type: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
-    when_gone: WhenGone = WhenGone.NOTICE
-    last_words: Callable[[str], bytes] | None = None
+    on_disconnect: OnDisconnect = OnDisconnect.NOTICE
+    format_error: Callable[[str], bytes] | None = None
     feeders: tuple[Callable[[], Coroutine[Any, Any, None]], ...] = ()
 
 
@@ -61,29 +61,29 @@ class Hijacked:
     It never reads the request's body. The status is 101 with `upgrade`, and 200 without.
     """
 
-    talk: Talk
+    handler: HijackHandler
     upgrade: str = ""
     content_type: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-Answer = Whole | Streamed | Hijacked
+Response = Buffered | Streamed | Hijacked
 
 
 def json_line(value: Any, end: bytes = b"\n") -> bytes:
     return msgspec.json.encode(value) + end
 
 
-def json_answer(value: Any, status: int = 200) -> Whole:
-    return Whole(status, json_line(value), JSON)
+def json_response(value: Any, status: int = 200) -> Buffered:
+    return Buffered(status, json_line(value), JSON)
 
 
-def empty(status: int = 204) -> Whole:
-    return Whole(status)
+def empty(status: int = 204) -> Buffered:
+    return Buffered(status)
 
 
 def progress(
-    news: AsyncGenerator[Mapping[str, Any] | None, None], *, when_gone: WhenGone = WhenGone.CANCEL
+    news: AsyncGenerator[Mapping[str, Any] | None, None], *, when_gone: OnDisconnect = OnDisconnect.CANCEL
 ) -> Streamed:
     """Return the response of pull, push, load, import and build: one JSON object per line. None sends the headers."""
 
@@ -92,23 +92,25 @@ def progress(
             async for each in news:
                 yield b"" if each is None else json_line(each, b"\r\n")
 
-    def failed(words: str) -> bytes:
+    def failed(message: str) -> bytes:
         # The CLI reads the first, docker-py the second.
-        return json_line({"errorDetail": {"message": words}, "error": words}, b"\r\n")
+        return json_line({"errorDetail": {"message": message}, "error": message}, b"\r\n")
 
-    return Streamed(lines(), JSON, when_gone=when_gone, last_words=failed)
+    return Streamed(lines(), JSON, on_disconnect=when_gone, format_error=failed)
 
 
 def stream_type(version: tuple[int, int], *, tty: bool) -> str:
     return RAW_STREAM if tty or version < (1, 42) else "application/vnd.docker.multiplexed-stream"
 
 
-def log_answer(pieces: AsyncGenerator[bytes, None], version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
+def log_response(chunks: AsyncGenerator[bytes, None], version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
     """Return a log response. `chunks` must already be multiplexed frames, unless the container has a TTY."""
 
-    def failed(words: str) -> bytes:
-        said = f"Error grabbing logs: {words}\n".encode()
-        return said if tty else frame(FAILURE, said)
+    def failed(message: str) -> bytes:
+        line = f"Error grabbing logs: {message}\n".encode()
+        return line if tty else frame(FAILURE, line)
 
     content_type = stream_type(version, tty=tty) if version >= (1, 42) else ""
-    return Streamed(pieces, content_type, when_gone=WhenGone.CANCEL if follow else WhenGone.NOTICE, last_words=failed)
+    return Streamed(
+        chunks, content_type, on_disconnect=OnDisconnect.CANCEL if follow else OnDisconnect.NOTICE, format_error=failed
+    )

@@ -6,18 +6,18 @@ from typing import Final
 
 import h11
 
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.wire import Wire
 
 HEAD_BYTES_MAX: Final = 1 << 20
 HEAD_SECONDS: Final = 30.0
 """From a head's first byte to its last."""
 
-SILENCE_SECONDS: Final = 600.0
+IDLE_TIMEOUT_SECONDS: Final = 600.0
 """Idle timeout within a body, which may come from a slow pipe: `docker save | docker load`."""
 
 
-class Incoming:
+class RequestReader:
     """Reads one request. What follows it stays on the wire: the next request, or a hijacked stream's input."""
 
     def __init__(self, wire: Wire) -> None:
@@ -25,11 +25,11 @@ class Incoming:
         # One parser per request. Responses bypass it, because half of Docker's are not HTTP that h11 would allow.
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._early = b""
-        self._one_reader = asyncio.Lock()
+        self._read_lock = asyncio.Lock()
         self.awaits_continue = False
-        self.has_come = asyncio.Event()
+        self.fully_received = asyncio.Event()
         """Set once the whole request has been read from the wire."""
-        self.failure: Refused | None = None
+        self.failure: HttpError | None = None
         """Why reading the body failed. A gRPC call that was fed from the body fails with a different error."""
 
     async def head(self) -> h11.Request:
@@ -38,54 +38,54 @@ class Incoming:
             async with asyncio.timeout(HEAD_SECONDS):
                 head = await self._next()
         except TimeoutError as error:
-            raise Refused(408, f"the request's head has not come within {HEAD_SECONDS:g} seconds") from error
+            raise HttpError(408, f"the request's head has not come within {HEAD_SECONDS:g} seconds") from error
         if not isinstance(head, h11.Request):
-            raise Refused(400, "malformed HTTP request: it has no head")
+            raise HttpError(400, "malformed HTTP request: it has no head")
         self.awaits_continue = self._parser.they_are_waiting_for_100_continue
-        self._early = self._at_hand()
+        self._early = self._buffered()
         return head
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def chunks(self) -> AsyncIterator[bytes]:
         """Yield the rest of the body. Raises Refused if it is truncated."""
         early, self._early = self._early, b""
         if early:
             yield early
         if self.failure is not None:
             raise self.failure
-        if self.awaits_continue and not self.has_come.is_set():
+        if self.awaits_continue and not self.fully_received.is_set():
             self.awaits_continue = False
             await self._wire.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         try:
-            while not self.has_come.is_set():
-                async with self._one_reader:
-                    data = b"" if self.has_come.is_set() else self._take(await self._next()) + self._at_hand()
+            while not self.fully_received.is_set():
+                async with self._read_lock:
+                    data = b"" if self.fully_received.is_set() else self._take(await self._next()) + self._buffered()
                 if data:
                     yield data
-        except Refused as error:
+        except HttpError as error:
             self.failure = error
             raise
 
-    def _at_hand(self) -> bytes:
+    def _buffered(self) -> bytes:
         """Return the body data that is already buffered: clients send a tar in chunks of half a kilobyte."""
-        pieces = []
-        while not self.has_come.is_set() and (event := self._parse()) is not h11.NEED_DATA:
-            pieces.append(self._take(event))
-        return b"".join(pieces)
+        chunks = []
+        while not self.fully_received.is_set() and (event := self._parse()) is not h11.NEED_DATA:
+            chunks.append(self._take(event))
+        return b"".join(chunks)
 
     def _take(self, event: object) -> bytes:
         if isinstance(event, h11.Data):
             return bytes(event.data)
         self._wire.unread(self._parser.trailing_data[0])
-        self.has_come.set()
+        self.fully_received.set()
         return b""
 
     async def _next(self) -> object:
         while (event := self._parse()) is h11.NEED_DATA:
             try:
-                async with asyncio.timeout(SILENCE_SECONDS):
+                async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
                     self._parser.receive_data(await self._wire.read())
             except TimeoutError as error:
-                raise Refused(408, f"nothing of the request has come for {SILENCE_SECONDS:g} seconds") from error
+                raise HttpError(408, f"nothing of the request has come for {IDLE_TIMEOUT_SECONDS:g} seconds") from error
         return event
 
     def _parse(self) -> object:
@@ -96,4 +96,4 @@ class Incoming:
             reason = str(error).partition(":")[0]
             if error.error_status_hint == 431:
                 reason = f"a head may have {HEAD_BYTES_MAX} bytes at most"
-            raise Refused(error.error_status_hint, f"malformed HTTP request: {reason}") from error
+            raise HttpError(error.error_status_hint, f"malformed HTTP request: {reason}") from error

@@ -6,10 +6,10 @@ from typing import Final
 
 import h11
 
-from pyswarm.engine.http.answers import Answer, Hijacked, Streamed, Whole, json_answer
-from pyswarm.engine.http.body import Incoming
-from pyswarm.engine.http.failures import ClientGone, Refused, status_of, words_of
-from pyswarm.engine.http.reply import Reply
+from pyswarm.engine.http.answers import Buffered, Hijacked, Response, Streamed, json_response
+from pyswarm.engine.http.body import RequestReader
+from pyswarm.engine.http.failures import ClientDisconnected, HttpError, message_of, status_of
+from pyswarm.engine.http.reply import ResponseWriter
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Router
 from pyswarm.engine.http.target import read_target
@@ -26,7 +26,7 @@ LINGER_SECONDS: Final = 2.0
 Closing a socket with unread data resets it, and the client may then lose the response.
 """
 
-UNWANTED_BYTES_MAX: Final = 256 * 1024
+DISCARD_BYTES_MAX: Final = 256 * 1024
 """How much of a body that the route did not read is discarded so that the connection can be reused."""
 
 
@@ -41,7 +41,7 @@ async def serve_connection(wire: Wire, router: Router, node: Node) -> None:
                 if not await _Exchange(wire, router, node).run():
                     await _linger(wire)
                     break
-    except ClientGone:
+    except ClientDisconnected:
         log.debug("client disconnected before the response")
     finally:
         wire.close()
@@ -61,39 +61,39 @@ class _Exchange:
     def __init__(self, wire: Wire, router: Router, node: Node) -> None:
         self._router = router
         self._node = node
-        self._incoming = Incoming(wire)
-        self._reply = Reply(wire, self._incoming, node.newest_version)
+        self._incoming = RequestReader(wire)
+        self._reply = ResponseWriter(wire, self._incoming, node.newest_version)
         self._precondition = 409
-        self._what = ""
+        self._request_line = ""
 
     async def run(self) -> bool:
         """Return whether the connection can take another request."""
         try:
-            await self._send(await self._answer(await self._incoming.head()))
-        except ClientGone:
+            await self._send(await self._dispatch(await self._incoming.head()))
+        except ClientDisconnected:
             raise
         except SwarmError as error:
             await self._fail(self._incoming.failure or error)
         except Exception as error:
-            log.exception("unexpected error while handling a request", request=self._what)
-            await self._fail(Internal(f"{self._what} has failed: {type(error).__name__}"))
-        return self._reply.keeps_alive and await self._read_away()
+            log.exception("unexpected error while handling a request", request=self._request_line)
+            await self._fail(Internal(f"{self._request_line} has failed: {type(error).__name__}"))
+        return self._reply.keeps_alive and await self._discard_body()
 
-    async def _answer(self, head: h11.Request) -> Answer:
+    async def _dispatch(self, head: h11.Request) -> Response:
         headers = _headers(head)
         method = head.method.decode()
-        self._reply.answers(method, is_old=head.http_version < b"1.1", connection=headers.get("connection", ""))
+        self._reply.configure(method, is_http_1_0=head.http_version < b"1.1", connection=headers.get("connection", ""))
         target = read_target(head.target.decode(), self._node.newest_version)
         if target.moved_to:
-            return Whole(301, headers={"Location": target.moved_to})
-        self._what = f"{method} {target.path[:200]}"
-        log.debug("received request", request=self._what)
+            return Buffered(301, headers={"Location": target.moved_to})
+        self._request_line = f"{method} {target.path[:200]}"
+        log.debug("received request", request=self._request_line)
         if method == "OPTIONS":
-            return Whole(200)
-        found = self._router.find(method, target.path)
-        if found is None:
-            raise Refused(404, "page not found")
-        route, name = found
+            return Buffered(200)
+        match = self._router.find(method, target.path)
+        if match is None:
+            raise HttpError(404, "page not found")
+        route, name = match
         self._precondition = route.precondition
         request = Request(
             node=self._node, method=method, path=target.path, name=name, version=target.version, query=target.query,
@@ -101,36 +101,36 @@ class _Exchange:
         )  # fmt: skip
         return await route.handler(request)
 
-    async def _send(self, answer: Answer) -> None:
-        if isinstance(answer, Streamed):
-            await self._reply.stream(answer)
-        elif isinstance(answer, Hijacked):
+    async def _send(self, response: Response) -> None:
+        if isinstance(response, Streamed):
+            await self._reply.stream(response)
+        elif isinstance(response, Hijacked):
             # Some clients send their options in a body: those must not reach a container's stdin.
             self._incoming.awaits_continue = False
-            if not await self._read_away():
-                raise self._incoming.failure or Refused(400, "the request's body does not end")
-            await self._reply.hijack(answer)
+            if not await self._discard_body():
+                raise self._incoming.failure or HttpError(400, "the request's body does not end")
+            await self._reply.hijack(response)
         else:
-            await self._reply.whole(answer)
+            await self._reply.send(response)
 
     async def _fail(self, error: SwarmError) -> None:
         if self._reply.has_begun:
-            log.info("response aborted", request=self._what, reason=error.message)
+            log.info("response aborted", request=self._request_line, reason=error.message)
             self._reply.keeps_alive = False
         else:
             status = status_of(error, precondition=self._precondition)
-            await self._reply.whole(json_answer({"message": words_of(error)}, status))
+            await self._reply.send(json_response({"message": message_of(error)}, status))
 
-    async def _read_away(self) -> bool:
+    async def _discard_body(self) -> bool:
         """Discard the rest of the body; return whether the whole request has been read."""
-        left = UNWANTED_BYTES_MAX
-        if not self._incoming.has_come.is_set():
-            with suppress(Refused, TimeoutError):
+        left = DISCARD_BYTES_MAX
+        if not self._incoming.fully_received.is_set():
+            with suppress(HttpError, TimeoutError):
                 async with asyncio.timeout(LINGER_SECONDS):
-                    async for piece in self._incoming.pieces():
-                        if (left := left - len(piece)) < 0:
+                    async for chunk in self._incoming.chunks():
+                        if (left := left - len(chunk)) < 0:
                             break
-        return self._incoming.has_come.is_set()
+        return self._incoming.fully_received.is_set()
 
 
 def _headers(head: h11.Request) -> dict[str, str]:
@@ -140,5 +140,5 @@ def _headers(head: h11.Request) -> dict[str, str]:
     if "content-length" in values and "transfer-encoding" in values:
         # Request smuggling: a proxy in front may have used the other header, and passed what we would take for a
         # request.
-        raise Refused(400, "malformed HTTP request: it has both Content-Length and Transfer-Encoding")
+        raise HttpError(400, "malformed HTTP request: it has both Content-Length and Transfer-Encoding")
     return {name: ", ".join(each) for name, each in values.items()}

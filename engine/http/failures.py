@@ -8,7 +8,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.printable import escape_message
 
 
-class Refused(SwarmError):
+class HttpError(SwarmError):
     """An error with an explicit HTTP status, for when the status of an error class would be wrong."""
 
     def __init__(self, status: int, message: str, *, remedy: str | None = None) -> None:
@@ -16,7 +16,7 @@ class Refused(SwarmError):
         self.status = status
 
 
-class ClientGone(Exception):
+class ClientDisconnected(Exception):
     """The connection is closed or unusable, so no response can be sent."""
 
 
@@ -35,7 +35,7 @@ _STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
 
 def status_of(error: SwarmError, *, precondition: int = 409) -> int:
     """`precondition` is this route's status for a FailedPrecondition."""
-    if isinstance(error, Refused):
+    if isinstance(error, HttpError):
         return error.status
     for kind in type(error).__mro__:
         if kind in _STATUS_OF:
@@ -43,7 +43,7 @@ def status_of(error: SwarmError, *, precondition: int = 409) -> int:
     return precondition if isinstance(error, errors.FailedPrecondition) else 500
 
 
-def words_of(error: SwarmError) -> str:
+def message_of(error: SwarmError) -> str:
     """Return the message for a client. Docker's CLI prints it as it is, so control characters are escaped here."""
     message = error.message
     if isinstance(error, errors.OutOfSequence):

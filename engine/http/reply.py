@@ -5,92 +5,94 @@ from contextlib import aclosing
 from http import HTTPStatus
 from typing import Final
 
-from pyswarm.engine.http.answers import Hijacked, Streamed, WhenGone, Whole
-from pyswarm.engine.http.body import Incoming
-from pyswarm.engine.http.failures import ClientGone, words_of
+from pyswarm.engine.http.answers import Buffered, Hijacked, OnDisconnect, Streamed
+from pyswarm.engine.http.body import RequestReader
+from pyswarm.engine.http.failures import ClientDisconnected, message_of
 from pyswarm.engine.http.wire import Wire
-from pyswarm.engine.together import beside
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.codec.docker.versions import docker_release, version_text
 from pyswarm.proto.errors import SwarmError
 
 _WITHOUT_BODY: Final = (204, 304)
 
 
-class Reply:
-    def __init__(self, wire: Wire, incoming: Incoming, newest: tuple[int, int]) -> None:
+class ResponseWriter:
+    def __init__(self, wire: Wire, incoming: RequestReader, newest: tuple[int, int]) -> None:
         self._wire = wire
         self._incoming = incoming
-        self._usual = {
+        self._default_headers = {
             "Api-Version": version_text(newest),
             "Docker-Experimental": "false",
             "Ostype": "linux",
             "Server": f"Docker/{docker_release(newest)} (linux)",
         }
         self._head_only = False
-        self._is_old = False
+        self._is_http_1_0 = False
         self.has_begun = False
         self.keeps_alive = False
 
-    def answers(self, method: str, *, is_old: bool, connection: str) -> None:
+    def configure(self, method: str, *, is_http_1_0: bool, connection: str) -> None:
         """Apply what the request implies for its response. HTTP/1.0 has no chunked encoding."""
         self._head_only = method == "HEAD"
-        self._is_old = is_old
-        self.keeps_alive = not is_old and "close" not in connection.lower()
+        self._is_http_1_0 = is_http_1_0
+        self.keeps_alive = not is_http_1_0 and "close" not in connection.lower()
 
-    async def whole(self, answer: Whole) -> None:
-        length = {} if answer.status in _WITHOUT_BODY else {"Content-Length": str(len(answer.body))}
-        head = self._head(answer.status, answer.content_type, {**answer.headers, **length})
-        await self._wire.write(head if self._head_only else head + answer.body)
+    async def send(self, response: Buffered) -> None:
+        length = {} if response.status in _WITHOUT_BODY else {"Content-Length": str(len(response.body))}
+        head = self._head(response.status, response.content_type, {**response.headers, **length})
+        await self._wire.write(head if self._head_only else head + response.body)
 
     async def stream(self, answer: Streamed) -> None:
-        async with aclosing(answer.pieces):
-            watches = (self._fail_when_gone,) if answer.when_gone is WhenGone.CANCEL else ()
-            await beside(self._chunks(answer), *watches, *answer.feeders)
+        async with aclosing(answer.chunks):
+            watches = (self._fail_on_disconnect,) if answer.on_disconnect is OnDisconnect.CANCEL else ()
+            await run_alongside(self._chunks(answer), *watches, *answer.feeders)
 
-    async def hijack(self, answer: Hijacked) -> None:
+    async def hijack(self, response: Hijacked) -> None:
         self.keeps_alive, self.has_begun = False, True
-        headers = {"Content-Type": answer.content_type} if answer.content_type else {}
-        if answer.upgrade:
-            headers |= {"Connection": "Upgrade", "Upgrade": answer.upgrade}
-        status = "101 UPGRADED" if answer.upgrade == "tcp" else "101 Switching Protocols"
+        headers = {"Content-Type": response.content_type} if response.content_type else {}
+        if response.upgrade:
+            headers |= {"Connection": "Upgrade", "Upgrade": response.upgrade}
+        status = "101 UPGRADED" if response.upgrade == "tcp" else "101 Switching Protocols"
         try:
-            await self._wire.write(_head(status if answer.upgrade else "200 OK", {**headers, **answer.headers}))
+            await self._wire.write(_head(status if response.upgrade else "200 OK", {**headers, **response.headers}))
         finally:
             # Run the handler even if the client is gone: it has resources to release.
-            await answer.talk(self._wire)
+            await response.handler(self._wire)
 
-    async def _chunks(self, answer: Streamed) -> None:
+    async def _chunks(self, response: Streamed) -> None:
         try:
-            async for piece in answer.pieces:
-                await self._chunk(answer, piece)
+            async for chunk in response.chunks:
+                await self._chunk(response, chunk)
                 if self._head_only:
                     return
         except SwarmError as error:
-            if not self.has_begun or answer.last_words is None:
+            if not self.has_begun or response.format_error is None:
                 raise
-            await self._chunk(answer, answer.last_words(words_of(self._incoming.failure or error)))
-        await self._chunk(answer, b"")
-        if not (self._is_old or self._head_only):
+            await self._chunk(response, response.format_error(message_of(self._incoming.failure or error)))
+        await self._chunk(response, b"")
+        if not (self._is_http_1_0 or self._head_only):
             await self._wire.write(b"0\r\n\r\n")
 
-    async def _chunk(self, answer: Streamed, piece: bytes) -> None:
+    async def _chunk(self, response: Streamed, chunk: bytes) -> None:
         if not self.has_begun:
-            chunked = {} if self._is_old else {"Transfer-Encoding": "chunked"}
-            await self._write(answer, self._head(200, answer.content_type, {**answer.headers, **chunked}, early=True))
-        if piece and not self._head_only:
-            await self._write(answer, piece if self._is_old else b"%x\r\n%b\r\n" % (len(piece), piece))
+            chunked = {} if self._is_http_1_0 else {"Transfer-Encoding": "chunked"}
+            await self._write(
+                response, self._head(200, response.content_type, {**response.headers, **chunked}, early=True)
+            )
+        if chunk and not self._head_only:
+            await self._write(response, chunk if self._is_http_1_0 else b"%x\r\n%b\r\n" % (len(chunk), chunk))
 
-    async def _write(self, answer: Streamed, data: bytes) -> None:
+    async def _write(self, response: Streamed, data: bytes) -> None:
         try:
             await self._wire.write(data)
-        except ClientGone:
-            if answer.when_gone is not WhenGone.FINISH:
+        except ClientDisconnected:
+            if response.on_disconnect is not OnDisconnect.FINISH:
                 raise
 
-    async def _fail_when_gone(self) -> None:
-        await self._incoming.has_come.wait()
+    async def _fail_on_disconnect(self) -> None:
+        await self._incoming.fully_received.wait()
         if not (ahead := await self._wire.read()):
-            raise ClientGone
+            raise ClientDisconnected
         # A pipelined request. A disconnect of this client is detected by the next write.
         self._wire.unread(ahead)
 
@@ -98,7 +100,7 @@ class Reply:
         """`early`: the route may still read the body."""
         self.has_begun = True
         incoming, before = self._incoming, b""
-        if incoming.awaits_continue and not incoming.has_come.is_set():
+        if incoming.awaits_continue and not incoming.fully_received.is_set():
             incoming.awaits_continue = False
             if early:
                 before = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -109,7 +111,9 @@ class Reply:
             self.keeps_alive = False
         typed = {"Content-Type": content_type} if content_type else {}
         closing = {} if self.keeps_alive else {"Connection": "close"}
-        return before + _head(f"{status} {HTTPStatus(status).phrase}", {**self._usual, **typed, **headers, **closing})
+        return before + _head(
+            f"{status} {HTTPStatus(status).phrase}", {**self._default_headers, **typed, **headers, **closing}
+        )
 
 
 def _head(status: str, headers: Mapping[str, str]) -> bytes:

@@ -5,20 +5,20 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyswarm.engine.http.body import Incoming
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.body import RequestReader
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.node import Node
 from pyswarm.proto.codec.docker.filters import Filters, parse_filters
-from pyswarm.proto.codec.docker.members import Members, parse_json
-from pyswarm.proto.codec.docker.times import parse_moment
+from pyswarm.proto.codec.docker.members import JsonObject, parse_json
+from pyswarm.proto.codec.docker.times import parse_timestamp
 from pyswarm.proto.errors import InvalidArgument
 
-_LARGE_PIECE_BYTES = 1 << 19
+_LARGE_CHUNK_BYTES = 1 << 19
 JSON_BYTES_MAX: Final = 4 << 20
 """A secret or config of the largest size fits, in base64."""
 
 _FALSE: Final = ("", "0", "no", "false", "none")
-_WHOLE = re.compile(r"[-+]?[0-9]{1,18}")
+_INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,27 +34,27 @@ class Request:
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
     """By names in lower case; the values of one name are joined by ", "."""
-    incoming: Incoming
+    incoming: RequestReader
 
-    def text(self, key: str, usual: str = "") -> str:
-        return self.query.get(key, [""])[0] or usual
+    def text(self, key: str, default: str = "") -> str:
+        return self.query.get(key, [""])[0] or default
 
     def texts(self, key: str) -> list[str]:
         return self.query.get(key, [])
 
-    def flag(self, key: str, usual: bool = False) -> bool:
-        return self.text(key).strip().lower() not in _FALSE if key in self.query else usual
+    def flag(self, key: str, default: bool = False) -> bool:
+        return self.text(key).strip().lower() not in _FALSE if key in self.query else default
 
-    def whole(self, key: str) -> int | None:
+    def integer(self, key: str) -> int | None:
         """Return None when it is not given."""
         text = self.text(key)
-        if text and not _WHOLE.fullmatch(text):
+        if text and not _INTEGER.fullmatch(text):
             raise InvalidArgument(f"invalid value for {key}: {text!r}", remedy="Write a whole number.")
         return int(text) if text else None
 
-    def moment(self, key: str) -> float:
+    def timestamp(self, key: str) -> float:
         """Return seconds since the epoch; 0 when it is not given."""
-        return parse_moment(self.text(key), what=key)
+        return parse_timestamp(self.text(key), what=key)
 
     def filters(self, *known: str) -> Filters:
         return parse_filters(self.text("filters"), known)
@@ -63,38 +63,38 @@ class Request:
         """Return None when it is not given."""
         return parse_json(self.text(key), what=key) if self.text(key) else None
 
-    def pieces(self) -> AsyncIterator[bytes]:
+    def chunks(self) -> AsyncIterator[bytes]:
         """Yield the body as it arrives, with no size limit. Raises Refused if it is truncated."""
-        return self.incoming.pieces()
+        return self.incoming.chunks()
 
-    async def large_pieces(self) -> AsyncIterator[bytes]:
+    async def large_chunks(self) -> AsyncIterator[bytes]:
         """Yield the body in large chunks for a daemon: clients send a tar in tiny ones, and each message has a fixed
         cost.
         """
-        waiting = bytearray()
-        async for piece in self.pieces():
-            waiting += piece
-            if len(waiting) >= _LARGE_PIECE_BYTES:
-                yield bytes(waiting)
-                waiting.clear()
-        if waiting:
-            yield bytes(waiting)
+        buffer = bytearray()
+        async for chunk in self.chunks():
+            buffer += chunk
+            if len(buffer) >= _LARGE_CHUNK_BYTES:
+                yield bytes(buffer)
+                buffer.clear()
+        if buffer:
+            yield bytes(buffer)
 
-    async def body(self, most_bytes: int = JSON_BYTES_MAX) -> bytes:
-        too_long = Refused(413, f"the request's body is too large: it may have {most_bytes} bytes at most")
-        if int(self.headers.get("content-length", "0")) > most_bytes:
+    async def body(self, max_bytes: int = JSON_BYTES_MAX) -> bytes:
+        too_long = HttpError(413, f"the request's body is too large: it may have {max_bytes} bytes at most")
+        if int(self.headers.get("content-length", "0")) > max_bytes:
             raise too_long
         body = bytearray()
-        async for piece in self.pieces():
-            body += piece
-            if len(body) > most_bytes:
+        async for chunk in self.chunks():
+            body += chunk
+            if len(body) > max_bytes:
                 raise too_long
         return bytes(body)
 
-    async def json(self, *, typed: bool = False) -> Members:
+    async def json(self, *, typed: bool = False) -> JsonObject:
         """Return the body's JSON object; an empty body is an empty object. `typed`: require a JSON Content-Type."""
         body = await self.body()
-        said = self.headers.get("content-type", "")
-        if typed and body and said.partition(";")[0].strip().lower() != "application/json":
-            raise InvalidArgument(f"Content-Type specified ({said}) must be 'application/json'")
-        return Members(parse_json(body) if body.strip() else None)
+        content_type = self.headers.get("content-type", "")
+        if typed and body and content_type.partition(";")[0].strip().lower() != "application/json":
+            raise InvalidArgument(f"Content-Type specified ({content_type}) must be 'application/json'")
+        return JsonObject(parse_json(body) if body.strip() else None)

@@ -17,7 +17,7 @@ class Revoked(NamedTuple):
     only: frozenset[int] = frozenset()
     """If there are any, all others are revoked."""
 
-    def holds(self, serial: int) -> bool:
+    def includes(self, serial: int) -> bool:
         return serial in self.serials or (bool(self.only) and serial not in self.only)
 
 
@@ -25,13 +25,13 @@ def parse_revoked(text: str) -> Revoked:
     """Raises InvalidArgument on a bad line: skipping it could admit a client that was meant to be revoked."""
     serials, only = set[int](), set[int]()
     for number, line in enumerate(text.splitlines(), 1):
-        if said := " ".join(line.partition("#")[0].split()):
-            if (found := _LINE.fullmatch(said)) is None:
+        if entry := " ".join(line.partition("#")[0].split()):
+            if (match := _LINE.fullmatch(entry)) is None:
                 raise InvalidArgument(
                     f"line {number} names no certificate",
                     remedy="Write what `openssl x509 -noout -serial -in cert.pem` prints, or `only` before that.",
                 )
-            (only if found[1] else serials).add(int(found[2], 16))
+            (only if match[1] else serials).add(int(match[2], 16))
     return Revoked(frozenset(serials), frozenset(only))
 
 
@@ -40,13 +40,13 @@ class RevokedFile:
         self.path = path
         self._read: tuple[tuple[int, int, int], Revoked] | None = None
 
-    def now(self) -> Revoked:
+    def current(self) -> Revoked:
         """Without the file nothing is revoked. Raises OSError, InvalidArgument."""
         try:
-            found = self.path.stat()
+            file_stat = self.path.stat()
         except FileNotFoundError:
             return Revoked()
-        state = (found.st_ino, found.st_ctime_ns, found.st_size)
+        state = (file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)
         if self._read is None or self._read[0] != state:
             self._read = state, parse_revoked(self.path.read_text(errors="replace"))
         return self._read[1]

@@ -4,10 +4,10 @@ import importlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from pyswarm.engine.http.answers import Answer
+from pyswarm.engine.http.answers import Response
 from pyswarm.engine.http.request import Request
 
-Handler = Callable[[Request], Awaitable[Answer]]
+Handler = Callable[[Request], Awaitable[Response]]
 
 
 @dataclass(frozen=True)

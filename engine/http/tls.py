@@ -12,9 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from pyswarm.engine.http.failures import ClientGone
+from pyswarm.engine.http.failures import ClientDisconnected
 from pyswarm.engine.http.revoked import RevokedFile
-from pyswarm.engine.http.wire import PIECE_BYTES, Wire
+from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
 from pyswarm.proto.engine_sockets import CLIENT_UNIT, SERVER_UNIT, EngineSettings
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.log import get_logger
@@ -41,10 +41,10 @@ class TlsWire(Wire):
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out, server_side=True)
         self._has_ended = False
-        self.is_still_welcome: Callable[[], bool] = lambda: True
+        self.is_still_authorized: Callable[[], bool] = lambda: True
         """Checked on every read and write, because a connection may last for months."""
 
-    async def shake_hands(self) -> Mapping[str, Any]:
+    async def handshake(self) -> Mapping[str, Any]:
         """Perform the handshake and return the client's verified certificate. Raises OSError."""
         first = await super()._receive()
         if first and first[0] != _HANDSHAKE_RECORD:
@@ -69,21 +69,21 @@ class TlsWire(Wire):
         super().end_writing()
 
     async def _receive(self) -> bytes:
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         while not self._has_ended:
             try:
-                pieces.append(self._tls.read(PIECE_BYTES))
-                self._has_ended = not pieces[-1]
+                chunks.append(self._tls.read(CHUNK_BYTES))
+                self._has_ended = not chunks[-1]
             except ssl.SSLWantReadError:
-                if pieces:
+                if chunks:
                     break
                 # A TCP EOF is not passed to OpenSSL, which would then refuse to write.
                 await self._fill()
-        self._check_welcome()
-        return b"".join(pieces)
+        self._check_authorized()
+        return b"".join(chunks)
 
-    def _check_welcome(self) -> None:
-        if not self.is_still_welcome():
+    def _check_authorized(self) -> None:
+        if not self.is_still_authorized():
             self._writer.transport.abort()
             raise ConnectionError("its certificate is revoked")
 
@@ -93,11 +93,11 @@ class TlsWire(Wire):
         self._in.write(data)
 
     def _send(self, data: bytes) -> None:
-        self._check_welcome()
+        self._check_authorized()
         try:
             self._tls.write(data)
         except ssl.SSLError as error:
-            raise ClientGone from error
+            raise ClientDisconnected from error
         self._flush()
 
     def _flush(self) -> None:
@@ -105,7 +105,7 @@ class TlsWire(Wire):
             self._writer.write(self._out.read())
 
 
-class Doorkeeper:
+class TlsAcceptor:
     """Authenticates TCP clients. The files are checked for each client: they may be renewed, or the node may leave."""
 
     def __init__(self, paths: NodePaths, settings: EngineSettings) -> None:
@@ -114,7 +114,7 @@ class Doorkeeper:
         authority = paths.certificates / ROOT_CA if self._trusts_cluster else folder / settings.client_ca
         self._files = (folder / settings.certificate, folder / settings.key, authority)
         self._revoked = RevokedFile(folder / REVOKED)
-        self._made: tuple[object, ssl.SSLContext] | None = None
+        self._cached_context: tuple[object, ssl.SSLContext] | None = None
         self._handshakes: dict[asyncio.StreamWriter, None] = {}
 
     async def admit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Wire | None:
@@ -134,22 +134,22 @@ class Doorkeeper:
         peer = writer.get_extra_info("peername")
         try:
             async with asyncio.timeout(HANDSHAKE_SECONDS):
-                certificate = await wire.shake_hands()
+                certificate = await wire.handshake()
         except OSError as error:
             log.info("a client is refused", peer=peer, reason=str(error) or "its handshake takes too long")
             return None
         finally:
             self._handshakes.pop(writer, None)
         units = [value for part in certificate["subject"] for name, value in part if name == "organizationalUnitName"]
-        if not may_pass(units, trusts_cluster=self._trusts_cluster):
+        if not is_client_certificate(units, trusts_cluster=self._trusts_cluster):
             log.warning("a client is refused", peer=peer, reason=f"its certificate is none of a {CLIENT_UNIT}")
             return None
-        wire.is_still_welcome = partial(self._is_welcome, certificate["serialNumber"], peer)
-        return wire if wire.is_still_welcome() else None
+        wire.is_still_authorized = partial(self._is_authorized, certificate["serialNumber"], peer)
+        return wire if wire.is_still_authorized() else None
 
-    def _is_welcome(self, serial: str, peer: object) -> bool:
+    def _is_authorized(self, serial: str, peer: object) -> bool:
         try:
-            is_revoked = self._revoked.now().holds(int(serial, 16))
+            is_revoked = self._revoked.current().includes(int(serial, 16))
         except (OSError, InvalidArgument) as error:
             log.error("no client is served over TCP", file=self._revoked.path, reason=str(error))
             return False
@@ -159,7 +159,7 @@ class Doorkeeper:
 
     def _context(self) -> ssl.SSLContext:
         state = [_state_of(file) for file in self._files]
-        if self._made is None or self._made[0] != state:
+        if self._cached_context is None or self._cached_context[0] != state:
             certificate, key, authority = self._files
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -169,11 +169,11 @@ class Doorkeeper:
             context.num_tickets = 0
             context.load_cert_chain(certificate, key, password="")
             context.load_verify_locations(authority)
-            self._made = state, context
-        return self._made[1]
+            self._cached_context = state, context
+        return self._cached_context[1]
 
 
-def may_pass(units: list[str], *, trusts_cluster: bool) -> bool:
+def is_client_certificate(units: list[str], *, trusts_cluster: bool) -> bool:
     """Decide from a verified certificate's organizational units whether it may use the API.
 
     A node certificate never may, even if the administrator has configured the cluster's CA as the client CA: every
@@ -183,5 +183,5 @@ def may_pass(units: list[str], *, trusts_cluster: bool) -> bool:
 
 
 def _state_of(file: Path) -> tuple[int, int]:
-    found = file.stat()
-    return found.st_ino, found.st_ctime_ns
+    file_stat = file.stat()
+    return file_stat.st_ino, file_stat.st_ctime_ns

@@ -17,7 +17,7 @@ _LENGTH_BYTES: Final = {126: 2, 127: 8}
 _GUID: Final = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
-def accepting(key: str) -> str:
+def accept_key(key: str) -> str:
     """Return the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`."""
     return base64.b64encode(hashlib.sha1((key + _GUID).encode(), usedforsecurity=False).digest()).decode()
 
@@ -29,7 +29,7 @@ def message(opcode: int, data: bytes) -> bytes:
     return bytes([_FINAL | opcode, mark]) + len(data).to_bytes(_LENGTH_BYTES[mark]) + data
 
 
-def closing(code: int) -> bytes:
+def close_frame(code: int) -> bytes:
     return message(_CLOSE, code.to_bytes(2))
 
 
@@ -43,16 +43,16 @@ class Reader:
         self._left = 0
         self._mask = b""
 
-    def take(self, data: bytes) -> tuple[bytes, bytes]:
+    def feed(self, data: bytes) -> tuple[bytes, bytes]:
         """Return (the client's payload data, the pongs for its pings)."""
         rest = memoryview(self._held + data)
-        said, pongs = [], []
+        payloads, pongs = [], []
         while rest and not self.close_code:
             if self._left:
-                piece, rest = rest[: self._left], rest[self._left :]
-                said.append(_unmasked(piece, self._mask))
-                turn = len(piece) % 4
-                self._left, self._mask = self._left - len(piece), self._mask[turn:] + self._mask[:turn]
+                chunk, rest = rest[: self._left], rest[self._left :]
+                payloads.append(_unmasked(chunk, self._mask))
+                rotation = len(chunk) % 4
+                self._left, self._mask = self._left - len(chunk), self._mask[rotation:] + self._mask[:rotation]
                 continue
             if len(rest) < 2:
                 break
@@ -74,7 +74,7 @@ class Reader:
                 self.close_code = NORMAL
             rest = rest[end:]
         self._held = b"" if self.close_code else bytes(rest)
-        return b"".join(said), b"".join(pongs)
+        return b"".join(payloads), b"".join(pongs)
 
 
 def _unmasked(data: memoryview, mask: bytes) -> bytes:

@@ -9,11 +9,11 @@ import termios
 from contextlib import suppress
 from typing import Final
 
-from pyswarm.engine.http.failures import ClientGone
+from pyswarm.engine.http.failures import ClientDisconnected
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 
-_TAKEN_SECONDS: Final = (0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512)
+_DRAIN_POLL_SECONDS: Final = (0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512)
 _NOTHING: Final = bytes(4)
 
 
@@ -25,11 +25,11 @@ class Wire:
         self._writer = writer
         self._ahead = b""
         # The gRPC task that reads a body may still be waiting for a chunk after its call has failed.
-        self._one_reader = asyncio.Lock()
+        self._read_lock = asyncio.Lock()
 
     async def read(self) -> bytes:
         """Return the data received, or b"" once the client has half-closed or disconnected."""
-        async with self._one_reader:
+        async with self._read_lock:
             if self._ahead:
                 data, self._ahead = self._ahead, b""
                 return data
@@ -45,20 +45,20 @@ class Wire:
     async def write(self, data: bytes) -> None:
         """Raises ClientGone."""
         if self._writer.is_closing():
-            raise ClientGone
+            raise ClientDisconnected
         try:
             self._send(data)
             await self._writer.drain()
         except OSError as error:
-            raise ClientGone from error
+            raise ClientDisconnected from error
 
-    async def until_taken(self) -> None:
+    async def until_consumed(self) -> None:
         """Wait up to a second until a unix socket's client has read everything. The kernel has no event for that."""
-        own = self._writer.get_extra_info("socket")
-        for seconds in _TAKEN_SECONDS:
-            if self._writer.is_closing() or own.family != socket.AF_UNIX:
+        sock = self._writer.get_extra_info("socket")
+        for seconds in _DRAIN_POLL_SECONDS:
+            if self._writer.is_closing() or sock.family != socket.AF_UNIX:
                 return
-            if fcntl.ioctl(own.fileno(), termios.TIOCOUTQ, _NOTHING) == _NOTHING:
+            if fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, _NOTHING) == _NOTHING:
                 return
             await asyncio.sleep(seconds)
 
@@ -91,7 +91,7 @@ class Wire:
         self._writer.close()
 
     async def _receive(self) -> bytes:
-        return await self._reader.read(PIECE_BYTES)
+        return await self._reader.read(CHUNK_BYTES)
 
     def _send(self, data: bytes) -> None:
         self._writer.write(data)

@@ -3,15 +3,15 @@
 from collections.abc import Callable
 
 from pyswarm.engine.http import websocket
-from pyswarm.engine.http.answers import RAW_STREAM, Answer, Hijacked, Talk, empty, stream_type
+from pyswarm.engine.http.answers import RAW_STREAM, Hijacked, HijackHandler, Response, empty, stream_type
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.http.wire import Wire
-from pyswarm.engine.lookup import find_container, must_run, tell
-from pyswarm.engine.routes.logs import chosen_streams, must_keep_a_log
-from pyswarm.engine.streams.call import Call
-from pyswarm.engine.streams.ends import End, WebSocketEnd
-from pyswarm.engine.streams.relay import Input, Relay
+from pyswarm.engine.lookup import emit_event, find_container, must_run
+from pyswarm.engine.routes.logs import chosen_streams, require_readable_log
+from pyswarm.engine.streams.call import ProcessCall
+from pyswarm.engine.streams.ends import ClientStream, WebSocketStream
+from pyswarm.engine.streams.relay import InputOptions, Relay
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.detach_keys import DEFAULT_KEYS, parse_keys
 from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, log_bytes
@@ -24,15 +24,17 @@ _SIZE_MAX = 65535
 
 
 @routes.on("POST", "/containers/{name}/attach")
-async def attach(request: Request) -> Answer:
+async def attach(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     tty, streams = container.config.tty, chosen_streams(request)
-    talk = await _attached(request, container, request.flag("stdin"), lambda wire: End(wire, streams, framed=not tty))
-    return hijacked(request, talk, tty=tty)
+    handler = await _prepare_attach(
+        request, container, request.flag("stdin"), lambda wire: ClientStream(wire, streams, framed=not tty)
+    )
+    return hijacked(request, handler, tty=tty)
 
 
 @routes.on("GET", "/containers/{name}/attach/ws")
-async def attach_websocket(request: Request) -> Answer:
+async def attach_websocket(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     key = request.headers.get("sec-websocket-key", "")
     if not key or request.headers.get("upgrade", "").lower() != "websocket":
@@ -40,12 +42,12 @@ async def attach_websocket(request: Request) -> Answer:
     chooses = request.version >= (1, 42)
     streams = chosen_streams(request) if chooses else (STDOUT, STDERR)
     stdin = request.flag("stdin") or not chooses
-    talk = await _attached(request, container, stdin, lambda wire: WebSocketEnd(wire, streams))
-    return Hijacked(talk, "websocket", headers={"Sec-WebSocket-Accept": websocket.accepting(key)})
+    handler = await _prepare_attach(request, container, stdin, lambda wire: WebSocketStream(wire, streams))
+    return Hijacked(handler, "websocket", headers={"Sec-WebSocket-Accept": websocket.accept_key(key)})
 
 
 @routes.on("POST", "/containers/{name}/resize")
-async def resize(request: Request) -> Answer:
+async def resize(request: Request) -> Response:
     size = size_in(request)
     container = await find_container(request.node, request.name)
     must_run(container)
@@ -54,7 +56,7 @@ async def resize(request: Request) -> Answer:
 
 
 def size_in(request: Request) -> pb.TerminalSize:
-    return terminal_size(request.whole("h"), request.whole("w"))
+    return terminal_size(request.integer("h"), request.integer("w"))
 
 
 def terminal_size(rows: int | None, columns: int | None) -> pb.TerminalSize:
@@ -63,23 +65,25 @@ def terminal_size(rows: int | None, columns: int | None) -> pb.TerminalSize:
     return pb.TerminalSize(rows=rows, columns=columns)
 
 
-def hijacked(request: Request, talk: Talk, *, tty: bool) -> Hijacked:
+def hijacked(request: Request, handler: HijackHandler, *, tty: bool) -> Hijacked:
     """As in Docker, any `Upgrade` header is accepted, and only an upgraded stream declares that it is multiplexed."""
     if "upgrade" in request.headers:
-        return Hijacked(talk, "tcp", stream_type(request.version, tty=tty))
-    return Hijacked(talk, content_type=RAW_STREAM)
+        return Hijacked(handler, "tcp", stream_type(request.version, tty=tty))
+    return Hijacked(handler, content_type=RAW_STREAM)
 
 
-async def _attached(request: Request, container: pb.Container, stdin: bool, end_of: Callable[[Wire], End]) -> Talk:
+async def _prepare_attach(
+    request: Request, container: pb.Container, stdin: bool, make_stream: Callable[[Wire], ClientStream]
+) -> HijackHandler:
     """Return once the runtime has attached the client, which starts the container as soon as it gets the headers."""
     node, config = request.node, container.config
     keys = parse_keys(request.text("detachKeys", DEFAULT_KEYS))
     if container.state == pb.CONTAINER_PAUSED:
         raise FailedPrecondition(f"container {request.name} is paused, unpause the container before attach")
     if request.flag("logs"):
-        must_keep_a_log(container)
+        require_readable_log(container)
     await request.body()
-    given = Input(
+    input_options = InputOptions(
         is_read=stdin and config.open_stdin,
         keys=keys if config.tty else b"",
         cannot_end=config.tty or not config.stdin_once,
@@ -88,25 +92,25 @@ async def _attached(request: Request, container: pb.Container, stdin: bool, end_
     if request.flag("stream"):
         if not config.restartable:
             must_run(container)
-        first = pb.AttachConfig(container=container.id, stdin=given.is_read)
-        call = Call(node.runtime.AttachContainer, pb.ExecInput(attach=first))
+        first = pb.AttachConfig(container=container.id, stdin=input_options.is_read)
+        call = ProcessCall(node.runtime.AttachContainer, pb.ExecInput(attach=first))
         since = (await call.first()).attached or SYSTEM_CLOCK.now()
 
-    async def talk(wire: Wire) -> None:
-        end = end_of(wire)
+    async def handler(wire: Wire) -> None:
+        client = make_stream(wire)
         try:
             if request.flag("logs"):
                 past = pb.ReadLogsRequest(id=container.id, tail=-1, until=since, in_pieces=True, joined=True)
                 async for record in node.runtime.ReadLogs(past):
-                    await end.write(log_bytes(record, end.streams, framed=end.framed))
+                    await client.write(log_bytes(record, client.streams, framed=client.framed))
             if call is not None:
-                relay = Relay(call, end, given)
+                relay = Relay(call, client, input_options)
                 await relay.until_either_ends()
-                if relay.keys_were_typed and config.restartable:
-                    await tell(node, container, "detach")
+                if relay.detach_keys_typed and config.restartable:
+                    await emit_event(node, container, "detach")
         finally:
             if call is not None:
                 call.close()
-        await end.finish()
+        await client.finish()
 
-    return talk
+    return handler

@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 
 from pyswarm.engine.heap import roomy_heap
-from pyswarm.engine.http.answers import Answer, WhenGone, empty, json_answer, progress
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import OnDisconnect, Response, empty, json_response, progress
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOR_EVER_SECONDS
+from pyswarm.engine.node import FOREVER_SECONDS
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.build import ClassicLines, short
 from pyswarm.proto.codec.docker.image_login import logins_of
@@ -30,7 +30,7 @@ routes = Routes()
 
 _NETWORK_SECONDS = 60.0
 _QUESTIONS_MAX = 256
-_REFUSED = ("squash", "cpusetcpus", "cpusetmems", "cgroupparent", "outputs")
+_UNSUPPORTED = ("squash", "cpusetcpus", "cpusetmems", "cgroupparent", "outputs")
 
 
 class Ulimit(msgspec.Struct, rename="pascal"):
@@ -40,72 +40,72 @@ class Ulimit(msgspec.Struct, rename="pascal"):
 
 
 @routes.on("POST", "/build", precondition=400)
-async def build(request: Request) -> Answer:
+async def build(request: Request) -> Response:
     if request.text("version") == "2":
         from pyswarm.engine.routes import buildkit_classic
 
         return await buildkit_classic.build(request)
     # A client may half-close after sending its tar, and a step may produce no output for a long time.
-    return progress(_lines(request, _wanted(request)), when_gone=WhenGone.CANCEL)
+    return progress(_lines(request, _build_request(request)), when_gone=OnDisconnect.CANCEL)
 
 
-def typed(request: Request, key: str, kind: Any) -> Any:
+def typed_query(request: Request, key: str, kind: Any) -> Any:
     try:
         return msgspec.convert(request.query_json(key), kind | None) or {}
     except msgspec.ValidationError as error:
         raise InvalidArgument(f"invalid value for {key}: {error}", remedy="See Docker's API for its form.") from error
 
 
-def _wanted(request: Request) -> pb.BuildRequest:
-    for key in _REFUSED:
+def _build_request(request: Request) -> pb.BuildRequest:
+    for key in _UNSUPPORTED:
         if request.flag(key) and request.text(key) not in ("null", "[]"):
             raise InvalidArgument(f"{key} is not supported for builds", remedy="Leave it out.")
     remote, network = request.text("remote"), request.text("networkmode")
-    quota, period = request.whole("cpuquota") or 0, request.whole("cpuperiod") or 100_000
-    arguments = typed(request, "buildargs", dict[str, str | None])
+    quota, period = request.integer("cpuquota") or 0, request.integer("cpuperiod") or 100_000
+    arguments = typed_query(request, "buildargs", dict[str, str | None])
     return pb.BuildRequest(
         context=pb.BuildContext(address=remote) if remote else pb.BuildContext(archive=True),
         dockerfile=request.text("dockerfile"),
         tags=filter(None, request.texts("t")),
         target=request.text("target"),
         arguments={name: value for name, value in arguments.items() if value is not None},
-        labels=typed(request, "labels", dict[str, str]),
+        labels=typed_query(request, "labels", dict[str, str]),
         platform=request.text("platform"),
         no_cache=request.flag("nocache"),
         pull=request.flag("pull"),
         network=network if network in ("none", "host") else "",
         extra_hosts=[extra_host(text) for text in request.texts("extrahosts") if text],
-        shm_bytes=max(0, request.whole("shmsize") or 0),
+        shm_bytes=max(0, request.integer("shmsize") or 0),
         ulimits=[
             types_pb2.Ulimit(name=each.name, soft=each.soft, hard=each.hard)
-            for each in typed(request, "ulimits", list[Ulimit])
+            for each in typed_query(request, "ulimits", list[Ulimit])
         ],
         limits=types_pb2.Resources(
-            memory_bytes=request.whole("memory") or 0, nano_cpus=min(max(0, quota * 10**9 // period), 10**15)
+            memory_bytes=request.integer("memory") or 0, nano_cpus=min(max(0, quota * 10**9 // period), 10**15)
         ),
         one_at_a_time=True,
     )
 
 
-async def _lines(request: Request, wanted: pb.BuildRequest) -> AsyncGenerator[dict[str, Any] | None, None]:
+async def _lines(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerator[dict[str, Any] | None, None]:
     """Nothing is yielded before the first step or pull, so that an invalid Dockerfile gets an error status."""
     lines, is_quiet, has_begun = ClassicLines(), request.flag("q"), False
     try:
-        async with aclosing(_outputs(request, wanted)) as outputs:
+        async with aclosing(_outputs(request, rpc_request)) as outputs:
             async for output in outputs:
                 if output.HasField("result"):
                     for last in _end(output.result, is_quiet=is_quiet):
                         yield last
                     continue
                 for line in (
-                    [{"stream": f"[WARNING]: {output.warning}\n"}] if output.warning else lines.told(output.news)
+                    [{"stream": f"[WARNING]: {output.warning}\n"}] if output.warning else lines.lines_for(output.news)
                 ):
                     has_begun = True
                     yield None if is_quiet else line
     except SwarmError as error:
         if not has_begun:
             # Clients take a 404 here for an engine without this route.
-            raise Refused(400, str(error)) if isinstance(error, NotFound) else error from None
+            raise HttpError(400, str(error)) if isinstance(error, NotFound) else error from None
         code = {"code": lines.exit_code} if lines.exit_code else {}
         yield {"errorDetail": {**code, "message": str(error)}, "error": str(error)}
 
@@ -117,17 +117,17 @@ def _end(result: pb.BuildResult, *, is_quiet: bool) -> list[dict[str, Any]]:
     return [{"aux": {"ID": result.image_id}}, {"stream": f"Successfully built {short(result.image_id)}\n"}, *tagged]
 
 
-async def _outputs(request: Request, wanted: pb.BuildRequest) -> AsyncGenerator[pb.BuildOutput, None]:
+async def _outputs(request: Request, rpc_request: pb.BuildRequest) -> AsyncGenerator[pb.BuildOutput, None]:
     questions: asyncio.Queue[pb.BuildQuestion | None] = asyncio.Queue(_QUESTIONS_MAX)
 
     async def inputs() -> AsyncIterator[pb.BuildInput]:
-        yield pb.BuildInput(request=wanted)
+        yield pb.BuildInput(request=rpc_request)
         while (question := await questions.get()) is not None:
             try:
                 async for answer in _answers(request, question, calls):
                     answer.number = question.number
                     yield pb.BuildInput(answer=answer)
-            except (SwarmError, Refused, TimeoutError) as error:
+            except (SwarmError, HttpError, TimeoutError) as error:
                 why = str(error) or "the worker did not provide a network for the build"
                 yield pb.BuildInput(answer=pb.BuildAnswer(number=question.number, error=why))
 
@@ -151,42 +151,42 @@ async def _outputs(request: Request, wanted: pb.BuildRequest) -> AsyncGenerator[
 async def _answers(request: Request, question: pb.BuildQuestion, calls: ExitStack) -> AsyncIterator[pb.BuildAnswer]:
     match question.WhichOneof("kind"):
         case "archive":
-            async for piece in request.large_pieces():
-                yield pb.BuildAnswer(data=piece)
+            async for chunk in request.large_chunks():
+                yield pb.BuildAnswer(data=chunk)
             yield pb.BuildAnswer(is_last=True)
         case "login":
             login = logins_of(request.headers.get("x-registry-config", "")).get(question.login)
             yield pb.BuildAnswer(login=login, missing=login is None)
         case "network":
             network = request.text("networkmode")
-            wanted = local_pb2.LendNetworkRequest(network="" if network == "default" else network)
-            call = request.node.local_networks.LendNetwork(wanted)
+            rpc_request = local_pb2.LendNetworkRequest(network="" if network == "default" else network)
+            call = request.node.local_networks.LendNetwork(rpc_request)
             calls.callback(call.cancel)
             async with asyncio.timeout(_NETWORK_SECONDS):
-                lent = await anext(aiter(call))
-            yield pb.BuildAnswer(network=lent)
+                build_network = await anext(aiter(call))
+            yield pb.BuildAnswer(network=build_network)
         case _:
             yield pb.BuildAnswer(missing=True)
 
 
 @routes.on("POST", "/build/cancel")
-async def cancel(request: Request) -> Answer:
+async def cancel(request: Request) -> Response:
     """Only version 2 builds have an id. Cancelling a finished build is not an error."""
     if not request.text("id"):
         raise InvalidArgument("build ID not provided", remedy="Give id.")
-    if (job := request.node.buildkit.builds.offers.get(request.text("id"))) is not None:
+    if (job := request.node.buildkit.builds.entries.get(request.text("id"))) is not None:
         job.end()
     return empty(200)
 
 
 @routes.on("POST", "/build/prune")
-async def prune(request: Request) -> Answer:
-    wanted = build_cache_request(
+async def prune(request: Request) -> Response:
+    rpc_request = build_cache_request(
         request.filters(*BUILD_CACHE_FILTERS),
         everything=request.flag("all"),
-        keep_bytes=max(0, request.whole("keep-storage") or request.whole("reserved-space") or 0),
+        keep_bytes=max(0, request.integer("keep-storage") or request.integer("reserved-space") or 0),
         now=SYSTEM_CLOCK.now(),
     )
-    removed = (await request.node.builder.PruneBuildCache(wanted, timeout=FOR_EVER_SECONDS)).records
+    removed = (await request.node.builder.PruneBuildCache(rpc_request, timeout=FOREVER_SECONDS)).records
     freed = sum(each.size_bytes for each in removed if not each.is_shared)
-    return json_answer({"CachesDeleted": [each.id for each in removed] or None, "SpaceReclaimed": freed})
+    return json_response({"CachesDeleted": [each.id for each in removed] or None, "SpaceReclaimed": freed})

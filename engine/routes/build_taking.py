@@ -6,56 +6,58 @@ from typing import Any
 import msgspec
 
 from pyswarm.engine.heap import roomy_heap
-from pyswarm.engine.http.answers import Answer, WhenGone, json_answer, progress
+from pyswarm.engine.http.answers import OnDisconnect, Response, json_response, progress
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, is_own
-from pyswarm.engine.node import FOR_EVER_SECONDS
-from pyswarm.proto.codec.docker.build import passed_on
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.engine.lookup import find_container, is_standalone
+from pyswarm.engine.node import FOREVER_SECONDS
+from pyswarm.proto.codec.docker.build import committed_config
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, runtime_pb2
 
 routes = Routes()
 
-_MEMBERS = ("User", "WorkingDir", "StopSignal", "Env", "Entrypoint", "Cmd", "Shell", "OnBuild", "Healthcheck")
+_REPLACED = ("User", "WorkingDir", "StopSignal", "Env", "Entrypoint", "Cmd", "Shell", "OnBuild", "Healthcheck")
 _MERGED = ("Labels", "ExposedPorts", "Volumes")
 
 
 @routes.on("GET", "/containers/{name}/changes")
-async def changes(request: Request) -> Answer:
+async def changes(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    found = (
-        await request.node.builder.ListChanges(runtime_pb2.ContainerId(id=container.id), timeout=FOR_EVER_SECONDS)
+    file_changes = (
+        await request.node.builder.ListChanges(runtime_pb2.ContainerId(id=container.id), timeout=FOREVER_SECONDS)
     ).changes
-    return json_answer([{"Path": each.path.decode(errors="replace"), "Kind": each.kind} for each in found] or None)
+    return json_response(
+        [{"Path": each.path.decode(errors="replace"), "Kind": each.kind} for each in file_changes] or None
+    )
 
 
 @routes.on("POST", "/commit")
-async def commit(request: Request) -> Answer:
+async def commit(request: Request) -> Response:
     given = await request.json(typed=True)
     container = await find_container(request.node, request.text("container"))
     config: dict[str, Any] = {}
-    if is_own(container):
-        own = await request.node.local.GetOwnContainer(local_pb2.OwnContainerName(container=container.id))
-        config = passed_on(own.spec)
-    wanted = pb.CommitContainerRequest(
+    if is_standalone(container):
+        standalone = await request.node.local.GetOwnContainer(local_pb2.OwnContainerName(container=container.id))
+        config = committed_config(standalone.spec)
+    rpc_request = pb.CommitContainerRequest(
         id=container.id,
         name=_name(request),
         author=request.text("author"),
         comment=request.text("comment"),
         changes=request.texts("changes"),
         no_pause=not request.flag("pause", True),
-        config_json=msgspec.json.encode(_over(config, given)),
+        config_json=msgspec.json.encode(_merge_config(config, given)),
     )
-    return json_answer(
-        {"Id": (await request.node.builder.CommitContainer(wanted, timeout=FOR_EVER_SECONDS)).image_id}, 201
+    return json_response(
+        {"Id": (await request.node.builder.CommitContainer(rpc_request, timeout=FOREVER_SECONDS)).image_id}, 201
     )
 
 
-def _over(config: dict[str, Any], given: Members) -> dict[str, Any]:
+def _merge_config(config: dict[str, Any], given: JsonObject) -> dict[str, Any]:
     sent = {name.lower(): value for name, value in given.sent.items() if value}
-    config = config | {name: sent[name.lower()] for name in _MEMBERS if name.lower() in sent}
+    config = config | {name: sent[name.lower()] for name in _REPLACED if name.lower() in sent}
     for name in _MERGED:
         if isinstance(more := sent.get(name.lower()), dict):
             config[name] = {**config.get(name, {}), **more}
@@ -70,7 +72,7 @@ def _name(request: Request) -> str:
     return f"{path}{slash}{last.partition(':')[0]}:{tag}"
 
 
-def import_image(request: Request) -> Answer:
+def import_image(request: Request) -> Response:
     source = request.text("fromSrc")
     address = "" if source == "-" else source if "://" in source else f"http://{source}"
 
@@ -82,12 +84,12 @@ def import_image(request: Request) -> Answer:
             platform=request.text("platform"),
             address=address,
         )
-        async for piece in request.large_pieces():
-            yield pb.ImportImageInput(data=piece)
+        async for chunk in request.large_chunks():
+            yield pb.ImportImageInput(data=chunk)
 
     async def lines() -> AsyncGenerator[dict[str, str], None]:
         with roomy_heap():
-            imported = await request.node.builder.ImportImage(inputs(), timeout=FOR_EVER_SECONDS)
+            imported = await request.node.builder.ImportImage(inputs(), timeout=FOREVER_SECONDS)
         yield {"status": imported.image_id}
 
-    return progress(lines(), when_gone=WhenGone.NOTICE)
+    return progress(lines(), when_gone=OnDisconnect.NOTICE)

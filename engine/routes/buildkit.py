@@ -5,8 +5,8 @@ from functools import partial
 
 from pyswarm.engine.buildkit import joining
 from pyswarm.engine.buildkit.control import Control
-from pyswarm.engine.buildkit.session import ID_HEADER, keep_session
-from pyswarm.engine.http.answers import Answer, Hijacked
+from pyswarm.engine.buildkit.session import ID_HEADER, serve_session
+from pyswarm.engine.http.answers import Hijacked, Response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.http.wire import Wire
@@ -21,18 +21,18 @@ def _must_upgrade(request: Request) -> None:
 
 
 @routes.on("POST", "/grpc")
-async def control(request: Request) -> Answer:
+async def control(request: Request) -> Response:
     _must_upgrade(request)
 
-    async def talk(wire: Wire) -> None:
+    async def handler(wire: Wire) -> None:
         async with aclosing(Control(request.node)) as calls:
             await joining.serve(wire, calls.handlers(), request.node.paths.run)
 
-    return Hijacked(talk, upgrade="h2c")
+    return Hijacked(handler, upgrade="h2c")
 
 
 @routes.on("POST", "/session")
-async def session(request: Request) -> Answer:
+async def session(request: Request) -> Response:
     _must_upgrade(request)
-    request.node.buildkit.sessions.must_be_free(request.headers.get(ID_HEADER, ""))
-    return Hijacked(partial(keep_session, request.node, request.headers), upgrade="h2c")
+    request.node.buildkit.sessions.check_unused(request.headers.get(ID_HEADER, ""))
+    return Hijacked(partial(serve_session, request.node, request.headers), upgrade="h2c")

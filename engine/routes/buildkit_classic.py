@@ -10,17 +10,17 @@ import msgspec
 
 from pyswarm.engine.buildkit.control import host_gateway
 from pyswarm.engine.buildkit.job import Job
-from pyswarm.engine.buildkit.solving import Failed, Solving
+from pyswarm.engine.buildkit.solving import SolveFailed, Solver
 from pyswarm.engine.buildkit.wishes import UPLOAD
-from pyswarm.engine.http.answers import Answer, empty, progress
+from pyswarm.engine.http.answers import Response, empty, progress
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.routes.build import Ulimit, typed
-from pyswarm.engine.together import beside
+from pyswarm.engine.routes.build import Ulimit, typed_query
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
 _UPLOAD: Final = "upload-request"
-_AS_THEY_ARE: Final = {
+_FRONTEND_ATTRS: Final = {
     "dockerfile": "filename",
     "target": "target",
     "platform": "platform",
@@ -34,22 +34,25 @@ class _Output(msgspec.Struct, rename="pascal"):
     attrs: dict[str, str] | None = None
 
 
-async def build(request: Request) -> Answer:
+async def build(request: Request) -> Response:
     name = request.text("buildid")
     if name.startswith(f"{_UPLOAD}:"):
-        return await _offer_upload(request, name.removeprefix(f"{_UPLOAD}:"))
-    order, wish = _order(request), kit.Wish(frontend="dockerfile.v0", options=await _options(request))
-    job, failures, has_ended = Job(order), list[str](), asyncio.Event()
-    solving = Solving(request.node, order, job.tell, lambda: _archive(request))
+        return await _register_upload(request, name.removeprefix(f"{_UPLOAD}:"))
+    solve_request, frontend_request = (
+        _solve_request(request),
+        kit.Wish(frontend="dockerfile.v0", options=await _options(request)),
+    )
+    job, failures, has_ended = Job(solve_request), list[str](), asyncio.Event()
+    solver = Solver(request.node, solve_request, job.publish, lambda: _archive(request))
 
     async def solve() -> None:
-        job.result = await solving.run(wish)
+        job.result = await solver.run(frontend_request)
 
     async def work() -> None:
         try:
-            with request.node.buildkit.builds.offering(order.build, job):
-                await beside(solve(), job.fail_when_over)
-        except (Failed, SwarmError) as error:
+            with request.node.buildkit.builds.registered(solve_request.build, job):
+                await run_alongside(solve(), job.fail_when_over)
+        except (SolveFailed, SwarmError) as error:
             failures.append(str(error))
         finally:
             job.end()
@@ -57,8 +60,8 @@ async def build(request: Request) -> Answer:
 
     async def lines() -> AsyncGenerator[dict[str, Any] | None, None]:
         yield None
-        async with aclosing(job.follow()) as news:
-            async for each in news:
+        async with aclosing(job.follow()) as updates:
+            async for each in updates:
                 if not request.flag("q"):
                     yield {"id": "moby.buildkit.trace", "aux": each.SerializeToString()}
         await has_ended.wait()
@@ -72,13 +75,13 @@ async def build(request: Request) -> Answer:
     return replace(progress(lines()), feeders=(work,))
 
 
-def _order(request: Request) -> kit.Order:
+def _solve_request(request: Request) -> kit.Order:
     if not request.text("session"):
         raise InvalidArgument("a build of version 2 needs a session", remedy="Open one, or leave `version` out.")
     if request.flag("squash"):
         raise InvalidArgument("squash is not supported for builds", remedy="Leave it out.")
     exporters = []
-    for each in typed(request, "outputs", list[_Output]) or [_Output("moby")]:
+    for each in typed_query(request, "outputs", list[_Output]) or [_Output("moby")]:
         exporters.append(kit.Choice(kind="" if each.type == "cacheonly" else each.type, options=each.attrs))
         if any(request.texts("t")):
             exporters[-1].options["name"] = ",".join(request.texts("t"))
@@ -91,11 +94,11 @@ def _order(request: Request) -> kit.Order:
 
 
 async def _options(request: Request) -> dict[str, str]:
-    options = {option: request.text(key) for key, option in _AS_THEY_ARE.items() if request.text(key)}
-    arguments = typed(request, "buildargs", dict[str, str | None])
+    options = {option: request.text(key) for key, option in _FRONTEND_ATTRS.items() if request.text(key)}
+    arguments = typed_query(request, "buildargs", dict[str, str | None])
     options |= {f"build-arg:{name}": value for name, value in arguments.items() if value is not None}
-    options |= {f"label:{name}": value for name, value in typed(request, "labels", dict[str, str]).items()}
-    options["ulimit"] = ",".join(f"{u.name}={u.soft}:{u.hard}" for u in typed(request, "ulimits", list[Ulimit]))
+    options |= {f"label:{name}": value for name, value in typed_query(request, "labels", dict[str, str]).items()}
+    options["ulimit"] = ",".join(f"{u.name}={u.soft}:{u.hard}" for u in typed_query(request, "ulimits", list[Ulimit]))
     hosts = ",".join(request.texts("extrahosts"))
     if ":host-gateway" in hosts:
         hosts = hosts.replace(":host-gateway", f":{await host_gateway(request.node)}")
@@ -111,16 +114,16 @@ async def _options(request: Request) -> dict[str, str]:
     return options
 
 
-async def _offer_upload(request: Request, name: str) -> Answer:
+async def _register_upload(request: Request, name: str) -> Response:
     """The context arrives in a separate request, since clients read no response until they have sent the whole body."""
-    meetings = request.node.buildkit
-    with meetings.uploads.offering(name, request):
-        await (await meetings.builds.find(name)).is_over.wait()
+    state = request.node.buildkit
+    with state.uploads.registered(name, request):
+        await (await state.builds.find(name)).is_over.wait()
     return empty(200)
 
 
 async def _archive(request: Request) -> AsyncGenerator[bytes, None]:
     if request.text("remote") == _UPLOAD:
         request = await request.node.buildkit.uploads.find(request.text("buildid"))
-    async for piece in request.pieces():
-        yield piece
+    async for chunk in request.chunks():
+        yield chunk

@@ -9,19 +9,19 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.engine.http.answers import JSON, Answer, Whole, empty, json_answer
+from pyswarm.engine.http.answers import JSON, Buffered, Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container_id
-from pyswarm.engine.node import FOR_EVER_SECONDS, Node
-from pyswarm.engine.routes.containers_life import kernel_warnings, own_or_tasks
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.containers_life import dispatch_by_owner, kernel_warnings
 from pyswarm.engine.routes.images_found import image_named
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import container_list
-from pyswarm.proto.codec.docker.container_body.create import read_creation
+from pyswarm.proto.codec.docker.container_body.create import parse_create_request
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_rows import Rows
-from pyswarm.proto.codec.docker.container_state import UP, Seen, joined
+from pyswarm.proto.codec.docker.container_rows import RowCache
+from pyswarm.proto.codec.docker.container_state import UP, ContainerView, join_records
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.image_list import no_such_image
 from pyswarm.proto.codec.docker.image_progress import platform_in, platform_mismatch
@@ -37,90 +37,96 @@ from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()
-_rows = Rows()
+_rows = RowCache()
 
 _CHANGE_SECONDS = 600.0
 """Filling a volume from an image, or deleting one, takes as long as the disk needs."""
 
 
 @routes.on("POST", "/containers/create", precondition=400)
-async def create(request: Request) -> Answer:
+async def create(request: Request) -> Response:
     node = request.node
-    spec, warnings = read_creation(await request.json(typed=True), name=request.text("name"), version=request.version)
+    spec, warnings = parse_create_request(
+        await request.json(typed=True), name=request.text("name"), version=request.version
+    )
     inner = spec.container_spec
     platform = platform_in(request.text("platform"))
-    if platform and (words := platform_mismatch(inner.image, await image_named(node, inner.image), platform)):
-        raise NotFound(words, remedy="")
+    if platform and (message := platform_mismatch(inner.image, await image_named(node, inner.image), platform)):
+        raise NotFound(message, remedy="")
     if spec.no_entrypoint and not inner.args:
         # An empty `Entrypoint` keeps the image's command, which the runtime's `no_entrypoint` does not.
         command = (await _image_settings(node, inner.image)).get("Cmd") or ()
         spec = replace(spec, container_spec=replace(inner, args=tuple(command)))
     warnings += await kernel_warnings(node, inner.tuning, spec.limits)
-    asked = local_pb2.CreateOwnContainerRequest(spec=to_message(spec, local_pb2.OwnSpec))
-    made = await node.local.CreateOwnContainer(asked, timeout=_CHANGE_SECONDS)
-    return json_answer({"Id": made.container.id, "Warnings": [*warnings, *made.warnings]}, 201)
+    rpc_request = local_pb2.CreateOwnContainerRequest(spec=to_message(spec, local_pb2.OwnSpec))
+    created = await node.local.CreateOwnContainer(rpc_request, timeout=_CHANGE_SECONDS)
+    return json_response({"Id": created.container.id, "Warnings": [*warnings, *created.warnings]}, 201)
 
 
 @routes.on("GET", "/containers/json")
-async def listed(request: Request) -> Answer:
+async def listed(request: Request) -> Response:
     filters = request.filters(*container_list.FILTERS)
     bounds = {key: (request.text(key),) for key in ("before", "since") if request.text(key)}
     filters = await resolve_bounds(Filters({**filters.given, **bounds}), partial(find_container_id, request.node))
-    limit, with_sizes = max(request.whole("limit") or 0, 0), request.flag("size")
-    containers, images = await everything(request.node, with_sizes=with_sizes)
-    found = container_list.chosen(containers, images, filters, every=request.flag("all") or limit > 0)[: limit or None]
+    limit, with_sizes = max(request.integer("limit") or 0, 0), request.flag("size")
+    containers, images = await list_containers_and_images(request.node, with_sizes=with_sizes)
+    matching = container_list.filter_containers(
+        containers, images, filters, include_all=request.flag("all") or limit > 0
+    )[: limit or None]
     if not with_sizes:
-        _rows.keep_only(containers)
-        return Whole(200, _rows.encoded(found, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)
-    written, now = await _written(request.node, found), SYSTEM_CLOCK.now()
-    return json_answer(container_list.list_json(found, images, now=now, version=request.version, written=written))
+        _rows.retain(containers)
+        return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)
+    written, now = await _writable_layer_sizes(request.node, matching), SYSTEM_CLOCK.now()
+    return json_response(container_list.list_json(matching, images, now=now, version=request.version, written=written))
 
 
-async def everything(node: Node, *, with_sizes: bool = False) -> tuple[list[Seen], container_list.Images]:
+async def list_containers_and_images(
+    node: Node, *, with_sizes: bool = False
+) -> tuple[list[ContainerView], container_list.Images]:
     """Return the node's containers, the newest first, and its images: three calls, however many there are."""
     containers = node.runtime.ListContainers(pb.ListContainersRequest())
     records = node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
     images = node.runtime.ListImages(
         pb.ListImagesRequest(with_details=True, with_sizes=with_sizes), timeout=_CHANGE_SECONDS
     )
-    answers = await asyncio.gather(containers, records, images)
-    return joined(answers[0].containers, answers[1]), {each.id: each for each in answers[2].images}
+    responses = await asyncio.gather(containers, records, images)
+    return join_records(responses[0].containers, responses[1]), {each.id: each for each in responses[2].images}
 
 
 @routes.on("GET", "/containers/{name}/json")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     node = request.node
-    seen = await _seen(node, request.name)
+    view = await _container_view(node, request.name)
     settings: Mapping[str, Any] = {}
     with suppress(NotFound):  # a damaged image is dropped, but its containers remain
-        settings = await _image_settings(node, seen.container.image_id)
-    told = inspect_json(seen, settings, version=request.version, exec_ids=node.execs.ids_of(seen.container.id))
+        settings = await _image_settings(node, view.container.image_id)
+    result = inspect_json(view, settings, version=request.version, exec_ids=node.execs.ids_of(view.container.id))
     if request.flag("size"):
-        told["SizeRw"] = told["SizeRootFs"] = (await _written(node, [seen])).get(seen.container.id, 0)
+        result["SizeRw"] = result["SizeRootFs"] = (await _writable_layer_sizes(node, [view])).get(view.container.id, 0)
         with suppress(NotFound):
-            image = await image_named(node, seen.container.image_id, with_sizes=True)
-            told["SizeRootFs"] += image.details.unpacked_bytes
-    return json_answer(told)
+            image = await image_named(node, view.container.image_id, with_sizes=True)
+            result["SizeRootFs"] += image.details.unpacked_bytes
+    return json_response(result)
 
 
-async def _seen(node: Node, name: str) -> Seen:
-    async def own() -> Seen:
+async def _container_view(node: Node, name: str) -> ContainerView:
+    async def for_standalone() -> ContainerView:
         began = SYSTEM_CLOCK.now()
         record = await node.local.GetOwnContainer(local_pb2.OwnContainerName(container=name))
         container = await node.runtime.GetContainer(pb.ContainerId(id=record.id))
         if container.started_at >= began:
             # It has started in between, and would be shown running without its addresses and ports.
             record = await node.local.GetOwnContainer(local_pb2.OwnContainerName(container=record.id))
-        return Seen(container, record)
+        return ContainerView(container, record)
 
-    async def tasks(container: pb.Container) -> Seen:
-        if name == container.id != Seen(container).id:
+    async def for_task(container: pb.Container) -> ContainerView:
+        if name == container.id != ContainerView(container).id:
             # `docker inspect $(docker service ps -q X)` means the task, but tries containers first.
             raise NotFound(f"No such container: {name}", remedy="It is the id of a task.")
         records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
-        return Seen(container, *(each for each in records.tasks if each.id == container.id))
+        return ContainerView(container, *(each for each in records.tasks if each.id == container.id))
 
-    return await own_or_tasks(node, name, own, tasks)
+    return await dispatch_by_owner(node, name, for_standalone, for_task)
 
 
 async def _image_settings(node: Node, image: str) -> Mapping[str, Any]:
@@ -132,15 +138,15 @@ async def _image_settings(node: Node, image: str) -> Mapping[str, Any]:
     return settings
 
 
-async def _written(node: Node, containers: list[Seen]) -> Mapping[str, int]:
+async def _writable_layer_sizes(node: Node, containers: list[ContainerView]) -> Mapping[str, int]:
     if not containers:
         return {}
-    asked = pb.GetDiskUsageRequest(containers_only=True, ids=[each.container.id for each in containers])
-    return dict((await node.runtime.GetDiskUsage(asked, timeout=FOR_EVER_SECONDS)).written)
+    rpc_request = pb.GetDiskUsageRequest(containers_only=True, ids=[each.container.id for each in containers])
+    return dict((await node.runtime.GetDiskUsage(rpc_request, timeout=FOREVER_SECONDS)).written)
 
 
 @routes.on("DELETE", "/containers/{name}")
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     if request.flag("link"):
         raise InvalidArgument("a link cannot be removed", remedy="Recreate the container without it.")
     await _remove(request.node, request.name, force=request.flag("force"), with_volumes=request.flag("v"))
@@ -148,34 +154,34 @@ async def remove(request: Request) -> Answer:
 
 
 async def _remove(node: Node, name: str, *, force: bool, with_volumes: bool) -> None:
-    async def own() -> None:
-        asked = local_pb2.RemoveOwnContainerRequest(container=name, force=force, with_volumes=with_volumes)
-        await node.local.RemoveOwnContainer(asked, timeout=_CHANGE_SECONDS)
+    async def for_standalone() -> None:
+        rpc_request = local_pb2.RemoveOwnContainerRequest(container=name, force=force, with_volumes=with_volumes)
+        await node.local.RemoveOwnContainer(rpc_request, timeout=_CHANGE_SECONDS)
 
-    async def tasks(container: pb.Container) -> None:
-        seen = Seen(container)
-        if seen.state in UP and not force:
+    async def for_task(container: pb.Container) -> None:
+        view = ContainerView(container)
+        if view.state in UP and not force:
             raise FailedPrecondition(
-                f"You cannot remove a {seen.state} container {seen.id}. Stop the container before attempting removal "
+                f"You cannot remove a {view.state} container {view.id}. Stop the container before attempting removal "
                 "or force remove",
                 remedy="",
             )
-        asked = pb.RemoveContainerRequest(id=container.id, force=force)
-        await node.runtime.RemoveContainer(asked, timeout=_CHANGE_SECONDS)
+        rpc_request = pb.RemoveContainerRequest(id=container.id, force=force)
+        await node.runtime.RemoveContainer(rpc_request, timeout=_CHANGE_SECONDS)
 
-    await own_or_tasks(node, name, own, tasks)
+    await dispatch_by_owner(node, name, for_standalone, for_task)
 
 
 @routes.on("POST", "/containers/prune")
-async def prune(request: Request) -> Answer:
+async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*COMMON_FILTERS)
-    found = select_containers(*await everything(node), filters, now=SYSTEM_CLOCK.now())
-    written = await _written(node, found)
+    matching = select_containers(*await list_containers_and_images(node), filters, now=SYSTEM_CLOCK.now())
+    written = await _writable_layer_sizes(node, matching)
     deleted, reclaimed = [], 0
-    for seen in found:
+    for view in matching:
         with suppress(NotFound, FailedPrecondition):  # it was removed or started meanwhile
-            await _remove(node, seen.container.id, force=False, with_volumes=False)
-            deleted.append(seen.id)
-            reclaimed += written.get(seen.container.id, 0)
+            await _remove(node, view.container.id, force=False, with_volumes=False)
+            deleted.append(view.id)
+            reclaimed += written.get(view.container.id, 0)
     await node.runtime.TellEvent(prune_event("container", reclaimed))
-    return json_answer({"ContainersDeleted": deleted or None, "SpaceReclaimed": reclaimed})
+    return json_response({"ContainersDeleted": deleted or None, "SpaceReclaimed": reclaimed})

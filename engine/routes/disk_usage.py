@@ -3,11 +3,11 @@
 from collections import Counter
 from typing import Any, Final
 
-from pyswarm.engine.http.answers import Answer, json_answer
+from pyswarm.engine.http.answers import Response, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOR_EVER_SECONDS, Node
-from pyswarm.engine.routes.containers import everything
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.containers import list_containers_and_images
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.container_list import list_json
 from pyswarm.proto.codec.docker.image_json import summary_json
@@ -19,38 +19,38 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()
 
-_MEMBERS: Final = {"container": "Containers", "image": "Images", "volume": "Volumes", "build-cache": "BuildCache"}
+_FIELDS: Final = {"container": "Containers", "image": "Images", "volume": "Volumes", "build-cache": "BuildCache"}
 
 
 @routes.on("GET", "/system/df")
-async def disk_usage(request: Request) -> Answer:
+async def disk_usage(request: Request) -> Response:
     node, version = request.node, request.version
-    kinds = (request.texts("type") if version >= (1, 42) else ()) or tuple(_MEMBERS)
-    if unknown := [kind for kind in kinds if kind not in _MEMBERS]:
-        raise InvalidArgument(f"unknown object type: {unknown[0]}", remedy=f"There are: {', '.join(_MEMBERS)}.")
-    containers, images = await everything(node, with_sizes=True)
-    usage = await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOR_EVER_SECONDS)
+    kinds = (request.texts("type") if version >= (1, 42) else ()) or tuple(_FIELDS)
+    if unknown := [kind for kind in kinds if kind not in _FIELDS]:
+        raise InvalidArgument(f"unknown object type: {unknown[0]}", remedy=f"There are: {', '.join(_FIELDS)}.")
+    containers, images = await list_containers_and_images(node, with_sizes=True)
+    usage = await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOREVER_SECONDS)
     volumes = (await node.runtime.ListVolumes(pb.ListVolumesRequest())).volumes
     cache = await _build_cache(node) if "build-cache" in kinds else []
     users = Counter(each.container.image_id for each in containers)
-    found = {
+    by_kind = {
         "image": [summary_json(each, version, containers=users[each.id], is_shared=True) for each in images.values()],
         "container": list_json(containers, images, now=SYSTEM_CLOCK.now(), version=version, written=usage.written),
         "volume": [volume_json(each, usage.volumes) for each in volumes],
         "build-cache": cache,
     }
     layers = {layer for image in usage.images for layer in image.layers} if "image" in kinds else set()
-    return json_answer(
+    return json_response(
         {
             "LayersSize": sum(usage.layers.get(layer, 0) for layer in layers),
-            **{member: found[kind] if kind in kinds else None for kind, member in _MEMBERS.items()},
+            **{field: by_kind[kind] if kind in kinds else None for kind, field in _FIELDS.items()},
             **({"BuilderSize": sum(each["Size"] for each in cache)} if version < (1, 42) else {}),
         }
     )
 
 
 async def _build_cache(node: Node) -> list[dict[str, Any]]:
-    cache = await node.builder.ListBuildCache(build_pb2.ListBuildCacheRequest(), timeout=FOR_EVER_SECONDS)
+    cache = await node.builder.ListBuildCache(build_pb2.ListBuildCacheRequest(), timeout=FOREVER_SECONDS)
     return [
         {
             "ID": each.id,

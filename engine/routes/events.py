@@ -6,29 +6,29 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final
 
-from pyswarm.engine.http.answers import JSON, Answer, Streamed, WhenGone, json_line
+from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.facts import cluster_events
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.events import FILTERS, event_json, passes
+from pyswarm.proto.codec.docker.events import FILTERS, event_json, matches_filters
 from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()
 
-_WAITING_MAX: Final = 64
+_QUEUE_SIZE: Final = 64
 
 Event = dict[str, Any]
 
 
 @routes.on("GET", "/events")
-async def events(request: Request) -> Answer:
+async def events(request: Request) -> Response:
     node, filters = request.node, request.filters(*FILTERS)
-    since, until, now = request.moment("since"), request.moment("until"), SYSTEM_CLOCK.now()
+    since, until, now = request.timestamp("since"), request.timestamp("until"), SYSTEM_CLOCK.now()
     if until and until < since:
         raise InvalidArgument(
             f"`since` time ({request.text('since')}) cannot be after `until` time ({request.text('until')})"
@@ -39,33 +39,35 @@ async def events(request: Request) -> Answer:
         since = max(since, 1.0)
     filters = await add_current_ids(filters, "container", partial(find_container_id, node))
     is_past = bool(until) and until <= now
-    waiting: asyncio.Queue[Event | None] = asyncio.Queue(_WAITING_MAX)
+    queue: asyncio.Queue[Event | None] = asyncio.Queue(_QUEUE_SIZE)
 
     async def lines() -> AsyncGenerator[bytes, None]:
         yield b""
         if since:
             end = until if is_past else now
-            past = [each for source in (_of_node, cluster_events) async for each in source(node, since, end)]
+            past = [each for source in (_node_events, cluster_events) async for each in source(node, since, end)]
             past.sort(key=lambda each: each["timeNano"])
-            yield b"".join(json_line(each) for each in past if passes(each, filters))
-        while not is_past and (event := await waiting.get()) is not None:
-            if passes(event, filters):
+            yield b"".join(json_line(each) for each in past if matches_filters(each, filters))
+        while not is_past and (event := await queue.get()) is not None:
+            if matches_filters(event, filters):
                 yield json_line(event)
 
     # Start from the time of the request, so that no event is lost between sending the headers and subscribing.
-    async def hear_node() -> None:
-        async with aclosing(_of_node(node, max(now, since), until)) as source:
-            await _pour(source, waiting)
-        await waiting.put(None)
+    async def follow_node() -> None:
+        async with aclosing(_node_events(node, max(now, since), until)) as source:
+            await _forward(source, queue)
+        await queue.put(None)
 
-    async def hear_cluster() -> None:
+    async def follow_cluster() -> None:
         async with aclosing(cluster_events(node, max(now, since), until)) as source:
-            await _pour(source, waiting)
+            await _forward(source, queue)
 
-    return Streamed(lines(), JSON, when_gone=WhenGone.CANCEL, feeders=() if is_past else (hear_node, hear_cluster))
+    return Streamed(
+        lines(), JSON, on_disconnect=OnDisconnect.CANCEL, feeders=() if is_past else (follow_node, follow_cluster)
+    )
 
 
-async def _of_node(node: Node, since: float, until: float) -> AsyncGenerator[Event, None]:
+async def _node_events(node: Node, since: float, until: float) -> AsyncGenerator[Event, None]:
     call = node.runtime.WatchEvents(pb.WatchEventsRequest(since=since, until=until, all_kinds=True))
     try:
         async for event in call:
@@ -74,6 +76,6 @@ async def _of_node(node: Node, since: float, until: float) -> AsyncGenerator[Eve
         call.cancel()
 
 
-async def _pour(source: AsyncIterator[Event], into: "asyncio.Queue[Event | None]") -> None:
+async def _forward(source: AsyncIterator[Event], into: "asyncio.Queue[Event | None]") -> None:
     async for event in source:
         await into.put(event)

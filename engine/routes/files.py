@@ -4,10 +4,10 @@ import base64
 import stat
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 
-from pyswarm.engine.http.answers import TAR, Answer, Streamed, Whole, empty, json_line
+from pyswarm.engine.http.answers import TAR, Buffered, Response, Streamed, empty, json_line
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, tell
+from pyswarm.engine.lookup import emit_event, find_container
 from pyswarm.proto.codec.docker.file_stat import stat_json
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -16,13 +16,13 @@ routes = Routes()
 
 
 @routes.on("HEAD", "/containers/{name}/archive")
-async def stat_path(request: Request) -> Answer:
+async def stat_path(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    return Whole(200, headers=_stat_header(request, await _stat(request, _file(request, container))))
+    return Buffered(200, headers=_stat_header(request, await _stat(request, _file(request, container))))
 
 
 @routes.on("GET", "/containers/{name}/archive")
-async def read(request: Request) -> Answer:
+async def read(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     file = _file(request, container)
     headers = _stat_header(request, await _stat(request, file))
@@ -30,32 +30,32 @@ async def read(request: Request) -> Answer:
 
 
 @routes.on("GET", "/containers/{name}/export")
-async def export(request: Request) -> Answer:
+async def export(request: Request) -> Response:
     container = await find_container(request.node, request.name)
-    pieces = request.node.builder.ExportContainer(pb.ContainerId(id=container.id))
-    return Streamed(_tar(request, container, pieces, "export"), TAR)
+    chunks = request.node.builder.ExportContainer(pb.ContainerId(id=container.id))
+    return Streamed(_tar(request, container, chunks, "export"), TAR)
 
 
 @routes.on("PUT", "/containers/{name}/archive", precondition=403)
-async def write(request: Request) -> Answer:
+async def write(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     folder = _file(request, container)
     folder.follow = True
     if not stat.S_ISDIR((await _stat(request, folder)).mode):
         raise InvalidArgument("extraction point is not a directory")
 
-    async def pieces() -> AsyncIterator[pb.WriteFilesRequest]:
+    async def chunks() -> AsyncIterator[pb.WriteFilesRequest]:
         yield pb.WriteFilesRequest(
             id=container.id,
             path=folder.path,
             replaces_kinds=not request.flag("noOverwriteDirNonDir"),
             as_its_user=request.flag("copyUIDGID"),
         )
-        async for piece in request.pieces():
-            yield pb.WriteFilesRequest(data=piece)
+        async for chunk in request.chunks():
+            yield pb.WriteFilesRequest(data=chunk)
 
-    await request.node.runtime.WriteFiles(pieces())
-    await tell(request.node, container, "extract-to-dir")
+    await request.node.runtime.WriteFiles(chunks())
+    await emit_event(request.node, container, "extract-to-dir")
     return empty(200)
 
 
@@ -72,14 +72,14 @@ async def _stat(request: Request, file: pb.FileRequest) -> pb.FileStat:
         raise NotFound(f"Could not find the file {file.path} in container {request.name}") from error
 
 
-def _stat_header(request: Request, found: pb.FileStat) -> dict[str, str]:
-    written = json_line(stat_json(request.text("path"), found), b"")
+def _stat_header(request: Request, file_stat: pb.FileStat) -> dict[str, str]:
+    written = json_line(stat_json(request.text("path"), file_stat), b"")
     return {"X-Docker-Container-Path-Stat": base64.b64encode(written).decode()}
 
 
 async def _tar(
-    request: Request, container: pb.Container, pieces: AsyncIterable[pb.TarPiece], event: str
+    request: Request, container: pb.Container, chunks: AsyncIterable[pb.TarPiece], event: str
 ) -> AsyncGenerator[bytes, None]:
-    async for piece in pieces:
-        yield piece.data
-    await tell(request.node, container, event)
+    async for chunk in chunks:
+        yield chunk.data
+    await emit_event(request.node, container, event)

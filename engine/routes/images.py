@@ -4,11 +4,11 @@ from contextlib import suppress
 
 import msgspec
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import Response, empty, json_response
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOR_EVER_SECONDS, Node
+from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.engine.routes.images_found import all_images, image_named
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import image_list
@@ -28,37 +28,37 @@ routes = Routes()
 
 
 @routes.on("GET", "/images/json")
-async def listed(request: Request) -> Answer:
+async def listed(request: Request) -> Response:
     filters = request.filters(*image_list.FILTERS)
     if request.text("filter") and request.version < (1, 41):
         filters = filters.adding("reference", request.text("filter"))
-    found = image_list.chosen(await all_images(request.node), filters, SYSTEM_CLOCK.now())
+    matching = image_list.filter_images(await all_images(request.node), filters, SYSTEM_CLOCK.now())
     is_shared = request.flag("shared-size") and request.version >= (1, 42)
-    return json_answer([summary_json(image, request.version, is_shared=is_shared) for image in found])
+    return json_response([summary_json(image, request.version, is_shared=is_shared) for image in matching])
 
 
 @routes.on("GET", "/images/search")
-async def search(_: Request) -> Answer:
-    raise Refused(501, "searching for images is not supported", remedy="Use the registry's own pages.")
+async def search(_: Request) -> Response:
+    raise HttpError(501, "searching for images is not supported", remedy="Use the registry's own pages.")
 
 
 @routes.on("GET", "/images/{name}/json")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     image = await image_named(request.node, request.name, with_sizes=True)
     config = await request.node.runtime.GetImageConfig(pb.GetImageConfigRequest(reference=image.id))
-    return json_answer(inspect_json(image, msgspec.json.decode(config.json), request.version))
+    return json_response(inspect_json(image, msgspec.json.decode(config.json), request.version))
 
 
 @routes.on("GET", "/images/{name}/history")
-async def history(request: Request) -> Answer:
+async def history(request: Request) -> Response:
     image = await image_named(request.node, request.name)
-    asked = pb.GetImageConfigRequest(reference=image.id, with_layer_sizes=True)
-    config = await request.node.runtime.GetImageConfig(asked, timeout=FOR_EVER_SECONDS)
-    return json_answer(history_json(image, msgspec.json.decode(config.json), config.layer_sizes))
+    rpc_request = pb.GetImageConfigRequest(reference=image.id, with_layer_sizes=True)
+    config = await request.node.runtime.GetImageConfig(rpc_request, timeout=FOREVER_SECONDS)
+    return json_response(history_json(image, msgspec.json.decode(config.json), config.layer_sizes))
 
 
 @routes.on("POST", "/images/{name}/tag")
-async def tag(request: Request) -> Answer:
+async def tag(request: Request) -> Response:
     target, _ = reference_in(request.text("repo"), request.text("tag"))
     try:
         await request.node.runtime.TagImage(pb.TagImageRequest(source=request.name, target=str(target)))
@@ -68,38 +68,36 @@ async def tag(request: Request) -> Answer:
 
 
 @routes.on("DELETE", "/images/{name}")
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     node, force = request.node, request.flag("force")
     image = await image_named(node, request.name)
     containers = (await node.runtime.ListContainers(pb.ListContainersRequest())).containers
     check_removal(request.name, image, [each for each in containers if each.image_id == image.id], force=force)
-    asked = pb.RemoveImageRequest(reference=request.name, force=force)
+    rpc_request = pb.RemoveImageRequest(reference=request.name, force=force)
     if not force and len(image.references) > 1 and not image_list.is_called(image, request.name):
         await _untag_all_but_one(node, image)
-    return json_answer(removal_json(image, await node.runtime.RemoveImage(asked, timeout=FOR_EVER_SECONDS)))
+    return json_response(removal_json(image, await node.runtime.RemoveImage(rpc_request, timeout=FOREVER_SECONDS)))
 
 
 async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
     """The runtime removes an image with several names only by force, which would also untag an image that is in use."""
     for name in image.references[1:]:
-        await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=name), timeout=FOR_EVER_SECONDS)
+        await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=name), timeout=FOREVER_SECONDS)
 
 
 @routes.on("POST", "/images/prune")
-async def prune(request: Request) -> Answer:
+async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*IMAGE_FILTERS)
     before = await all_images(node)
     used = {each.image_id for each in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
     kept = read_kept_images(node.paths.kept_images_file)
-    told = []
+    removals = []
     for image in select_images(before, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
             await _untag_all_but_one(node, image)
-            removed = await node.runtime.RemoveImage(
-                pb.RemoveImageRequest(reference=image.id), timeout=FOR_EVER_SECONDS
-            )
-            told += removal_json(image, removed)
-    deleted = {each["Deleted"] for each in told if "Deleted" in each}
+            removed = await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=image.id), timeout=FOREVER_SECONDS)
+            removals += removal_json(image, removed)
+    deleted = {each["Deleted"] for each in removals if "Deleted" in each}
     reclaimed = image_list.freed_bytes(before, deleted)
     await node.runtime.TellEvent(prune_event("image", reclaimed))
-    return json_answer({"ImagesDeleted": told or None, "SpaceReclaimed": reclaimed})
+    return json_response({"ImagesDeleted": removals or None, "SpaceReclaimed": reclaimed})

@@ -10,11 +10,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.engine.heap import roomy_heap
-from pyswarm.engine.http.answers import TAR, Answer, Streamed, WhenGone, json_answer, progress
-from pyswarm.engine.http.failures import ClientGone, Refused
+from pyswarm.engine.http.answers import TAR, OnDisconnect, Response, Streamed, json_response, progress
+from pyswarm.engine.http.failures import ClientDisconnected, HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOR_EVER_SECONDS, Node
+from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.engine.routes.build_taking import import_image
 from pyswarm.engine.routes.images_found import image_named
 from pyswarm.proto.codec.docker.image_json import distribution_json
@@ -24,10 +24,10 @@ from pyswarm.proto.codec.docker.image_progress import (
     loaded_lines,
     platform_in,
     platform_mismatch,
+    pull_error,
     pulled_line,
     push_lines,
     reference_in,
-    refusal_of_pull,
 )
 from pyswarm.proto.codec.image_reference import ImageReference
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
@@ -36,56 +36,56 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 routes = Routes()
 
 _Lines = AsyncGenerator[dict[str, Any] | None, None]
-_ASKING_SECONDS = 120.0
+_REGISTRY_SECONDS = 120.0
 """Allows for the runtime's retries against a registry that does not respond."""
 
 
 @routes.on("POST", "/images/create", precondition=400)
-async def create(request: Request) -> Answer:
+async def create(request: Request) -> Response:
     if request.text("fromSrc") and not request.text("fromImage"):
         return import_image(request)
     if not request.text("fromImage"):
         raise InvalidArgument("no image is named", remedy="Give fromImage to pull one, or fromSrc to import one.")
     wanted, is_all = reference_in(request.text("fromImage"), request.text("tag"))
-    asked = pb.PullImageRequest(login=_login(request), platform=platform_in(request.text("platform")))
-    return progress(_pulled(request.node, wanted, asked, is_all=is_all), when_gone=WhenGone.FINISH)
+    rpc_request = pb.PullImageRequest(login=_login(request), platform=platform_in(request.text("platform")))
+    return progress(_pulled(request.node, wanted, rpc_request, is_all=is_all), when_gone=OnDisconnect.FINISH)
 
 
-async def _pulled(node: Node, wanted: ImageReference, asked: pb.PullImageRequest, *, is_all: bool) -> _Lines:
+async def _pulled(node: Node, wanted: ImageReference, rpc_request: pb.PullImageRequest, *, is_all: bool) -> _Lines:
     references, is_newer = [wanted], False
     try:
         if is_all:
-            listing = pb.ResolveImageRequest(reference=str(wanted), login=asked.login)
-            tags = (await node.runtime.ListRemoteTags(listing, timeout=_ASKING_SECONDS)).tags
+            listing = pb.ResolveImageRequest(reference=str(wanted), login=rpc_request.login)
+            tags = (await node.runtime.ListRemoteTags(listing, timeout=_REGISTRY_SECONDS)).tags
             references = [replace(wanted, tag=tag) for tag in tags]
         for reference in references:
             before = pb.Image()
             with suppress(NotFound):
                 before = await image_named(node, str(reference))
-            asked.reference, lines = str(reference), PullLines(reference)
-            async for step in node.runtime.PullImage(asked):
+            rpc_request.reference, lines = str(reference), PullLines(reference)
+            async for step in node.runtime.PullImage(rpc_request):
                 for line in lines.of(step):
                     yield line
                 if step.HasField("image"):
-                    if words := platform_mismatch(reference.familiar, step.image, asked.platform):
-                        raise NotFound(words, remedy="")
+                    if message := platform_mismatch(reference.familiar, step.image, rpc_request.platform):
+                        raise NotFound(message, remedy="")
                     is_newer = is_newer or step.image.id != before.id
     except (NotFound, PermissionDenied) as error:
-        raise refusal_of_pull(wanted, error) from error
+        raise pull_error(wanted, error) from error
     except Unavailable as error:
-        raise Refused(500, error.message, remedy=error.remedy) from error
+        raise HttpError(500, error.message, remedy=error.remedy) from error
     yield pulled_line((replace(wanted, tag="") if is_all else wanted).familiar, is_newer=is_newer)
 
 
 @routes.on("POST", "/images/{name}/push")
-async def push(request: Request) -> Answer:
+async def push(request: Request) -> Response:
     wanted, is_all = reference_in(request.name, request.text("tag"))
-    asked = pb.PushImageRequest(reference=str(wanted), all_tags=is_all, login=_login(request))
+    rpc_request = pb.PushImageRequest(reference=str(wanted), all_tags=is_all, login=_login(request))
 
     async def lines() -> _Lines:
         yield {"status": f"The push refers to repository [{wanted.name}]"}
         try:
-            async for step in request.node.runtime.PushImage(asked):
+            async for step in request.node.runtime.PushImage(rpc_request):
                 for line in push_lines(step):
                     yield line
         except NotFound as error:
@@ -96,14 +96,14 @@ async def push(request: Request) -> Answer:
         except PermissionDenied as error:
             raise PermissionDenied(f"denied: {error.message}", remedy="Log in with `docker login`.") from error
 
-    return progress(lines(), when_gone=WhenGone.FINISH)
+    return progress(lines(), when_gone=OnDisconnect.FINISH)
 
 
 @routes.on("GET", "/distribution/{name}/json")
-async def distribution(request: Request) -> Answer:
-    asked = pb.ResolveImageRequest(reference=str(reference_in(request.name, "")[0]), login=_login(request))
-    return json_answer(
-        distribution_json(await request.node.runtime.DescribeRemoteImage(asked, timeout=_ASKING_SECONDS))
+async def distribution(request: Request) -> Response:
+    rpc_request = pb.ResolveImageRequest(reference=str(reference_in(request.name, "")[0]), login=_login(request))
+    return json_response(
+        distribution_json(await request.node.runtime.DescribeRemoteImage(rpc_request, timeout=_REGISTRY_SECONDS))
     )
 
 
@@ -112,20 +112,20 @@ def _login(request: Request) -> pb.RegistryLogin:
 
 
 @routes.on("POST", "/images/load", precondition=400)
-async def load(request: Request) -> Answer:
+async def load(request: Request) -> Response:
     broken: list[Exception] = []
 
     async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
         # gRPC would turn a failure in here into a cancellation. The runtime refuses an archive that ends early.
         try:
-            async for piece in request.large_pieces():
-                yield pb.LoadImageChunk(data=piece)
-        except (SwarmError, ClientGone) as error:
+            async for chunk in request.large_chunks():
+                yield pb.LoadImageChunk(data=chunk)
+        except (SwarmError, ClientDisconnected) as error:
             broken.append(error)
 
     try:
         with roomy_heap():
-            loaded = await request.node.runtime.LoadImage(chunks(), timeout=FOR_EVER_SECONDS)
+            loaded = await request.node.runtime.LoadImage(chunks(), timeout=FOREVER_SECONDS)
     except SwarmError as error:
         raise (broken[0] if broken else error) from None
 
@@ -137,28 +137,28 @@ async def load(request: Request) -> Answer:
 
 
 @routes.on("GET", "/images/get")
-async def save_several(request: Request) -> Answer:
+async def save_several(request: Request) -> Response:
     return _saved(request.node, request.texts("names"))
 
 
 @routes.on("GET", "/images/{name}/get")
-async def save(request: Request) -> Answer:
+async def save(request: Request) -> Response:
     return _saved(request.node, [request.name])
 
 
-def _saved(node: Node, names: list[str]) -> Answer:
+def _saved(node: Node, names: list[str]) -> Response:
     if not names:
         raise InvalidArgument("no image is named", remedy="Give `names`.")
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def archive_chunks() -> AsyncGenerator[bytes, None]:
         call = node.runtime.SaveImages(pb.SaveImagesRequest(references=names))
         try:
             with roomy_heap():
-                async for piece in call:
-                    yield piece.data
+                async for chunk in call:
+                    yield chunk.data
         except NotFound as error:
             raise NotFound(error.message.replace(" on this node:", ":", 1), remedy="") from error
         finally:
             call.cancel()
 
-    return Streamed(pieces(), TAR)
+    return Streamed(archive_chunks(), TAR)

@@ -7,7 +7,7 @@ import platform
 import uuid
 from pathlib import Path
 
-from pyswarm.engine.http.answers import Answer, json_answer
+from pyswarm.engine.http.answers import Response, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.facts import swarm_info
@@ -22,7 +22,7 @@ routes = Routes()
 
 
 @routes.on("GET", "/info")
-async def info(request: Request) -> Answer:
+async def info(request: Request) -> Response:
     node = request.node
     runtime, containers, images = await asyncio.gather(
         node.runtime.GetVersion(pb.GetVersionRequest()),
@@ -30,13 +30,13 @@ async def info(request: Request) -> Answer:
         node.runtime.ListImages(pb.ListImagesRequest()),
     )
     swarm, warnings = await swarm_info(node)
-    in_force = settings_in_force(node.paths)
-    told = info_json(
-        _machine(node.paths), runtime, containers.containers, settings_of(in_force.settings),
+    effective = settings_in_force(node.paths)
+    result = info_json(
+        _machine(node.paths), runtime, containers.containers, settings_of(effective.settings),
         images=len(images.images), now=SYSTEM_CLOCK.now(), newest=node.newest_version,
     )  # fmt: skip
-    warnings += [f"WARNING: {each}" for each in in_force.warnings]
-    return json_answer(told | {"Swarm": swarm, "Warnings": warnings or None})
+    warnings += [f"WARNING: {each}" for each in effective.warnings]
+    return json_response(result | {"Swarm": swarm, "Warnings": warnings or None})
 
 
 def _machine(paths: NodePaths) -> Machine:

@@ -4,11 +4,11 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Final
 
-from pyswarm.engine.http.answers import JSON, Answer, Streamed, WhenGone, json_line, log_answer
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line, log_response
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, is_own, is_up
+from pyswarm.engine.lookup import find_container, is_standalone, is_up
 from pyswarm.engine.node import Node
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, log_bytes
@@ -27,41 +27,41 @@ _ENGINE_FAILED: Final = 125
 
 
 @routes.on("GET", "/containers/{name}/logs")
-async def logs(request: Request) -> Answer:
+async def logs(request: Request) -> Response:
     if not (streams := chosen_streams(request)):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     container = await find_container(request.node, request.name)
-    must_keep_a_log(container)
+    require_readable_log(container)
     tty, timestamps, details = container.config.tty, request.flag("timestamps"), request.flag("details")
     # As in Docker, a value that is not a number means all lines.
     tail = whole_number(request.text("tail"), most=1 << 62)
-    asked = pb.ReadLogsRequest(
+    rpc_request = pb.ReadLogsRequest(
         id=container.id, follow=request.flag("follow") and is_up(container),
-        tail=-1 if tail is None else tail, since=request.moment("since"), until=request.moment("until"),
+        tail=-1 if tail is None else tail, since=request.timestamp("since"), until=request.timestamp("until"),
         in_pieces=True, joined=not timestamps,
     )  # fmt: skip
     # The `docker` CLI only copies frames, with one system call each, which costs more than a line costs here.
     by_lines = not request.headers.get("user-agent", "").startswith("Docker-Client/")
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> AsyncGenerator[bytes, None]:
         yield b""
-        async for record in request.node.runtime.ReadLogs(asked):
+        async for record in request.node.runtime.ReadLogs(rpc_request):
             yield log_bytes(record, streams, framed=not tty, timestamps=timestamps, details=details, by_lines=by_lines)
 
-    return log_answer(pieces(), request.version, tty=tty, follow=asked.follow)
+    return log_response(chunks(), request.version, tty=tty, follow=rpc_request.follow)
 
 
 def chosen_streams(request: Request) -> tuple[int, ...]:
     return tuple(stream for stream, name in ((STDOUT, "stdout"), (STDERR, "stderr")) if request.flag(name))
 
 
-def must_keep_a_log(container: pb.Container) -> None:
+def require_readable_log(container: pb.Container) -> None:
     if (driver := container.config.log_driver.name) and driver not in READABLE:
-        raise Refused(501, "configured logging driver does not support reading")
+        raise HttpError(501, "configured logging driver does not support reading")
 
 
 @routes.on("POST", "/containers/{name}/wait")
-async def wait(request: Request) -> Answer:
+async def wait(request: Request) -> Response:
     condition = request.text("condition") if request.version >= (1, 30) else ""
     if condition and condition not in CONDITIONS and request.version >= (1, 42):
         raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"There are: {', '.join(CONDITIONS)}.")
@@ -69,13 +69,15 @@ async def wait(request: Request) -> Answer:
     container = await find_container(request.node, request.name)
     ends = _ends(request.node, container, condition if condition in CONDITIONS else CONDITIONS[0], began)
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> AsyncGenerator[bytes, None]:
         async with aclosing(ends):
             async for end in ends:
                 # The client starts the container as soon as it has the headers.
                 yield _result(end.exit_code, end.error) if end.has_ended else b""
 
-    return Streamed(pieces(), JSON, when_gone=WhenGone.CANCEL, last_words=lambda words: _result(_ENGINE_FAILED, words))
+    return Streamed(
+        chunks(), JSON, on_disconnect=OnDisconnect.CANCEL, format_error=lambda message: _result(_ENGINE_FAILED, message)
+    )
 
 
 def _result(exit_code: int, error: str) -> bytes:
@@ -86,11 +88,11 @@ async def _ends(
     node: Node, container: pb.Container, condition: str, began: float
 ) -> AsyncGenerator[local_pb2.OwnEnd, None]:
     """Yield an empty message once the wait is registered, then the exit status."""
-    if is_own(container):
+    if is_standalone(container):
         # The worker responds once the name and ports are released. While it is down, the runtime's events suffice.
         with suppress(Unavailable):
-            asked = local_pb2.WaitOwnContainerRequest(container=container.id, condition=condition)
-            async for end in node.local.WaitOwnContainer(asked):
+            rpc_request = local_pb2.WaitOwnContainerRequest(container=container.id, condition=condition)
+            async for end in node.local.WaitOwnContainer(rpc_request):
                 yield end
             return
     yield local_pb2.OwnEnd()

@@ -2,12 +2,12 @@
 
 from contextlib import suppress
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import Response, empty, json_response
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, is_own
-from pyswarm.engine.routes.network_keepers import ask_managers, find_network, of_cluster, of_node
+from pyswarm.engine.lookup import find_container, is_standalone
+from pyswarm.engine.routes.network_keepers import call_managers, cluster_networks, find_network, local_networks
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import networks as shown
 from pyswarm.proto.codec.docker.container_body.endpoints import endpoint_of
@@ -20,7 +20,7 @@ from pyswarm.proto.codec.docker.prune import (
 )
 from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.objects import Network
@@ -36,123 +36,127 @@ routes = Routes()
 
 @routes.on("GET", "/networks")
 @routes.on("GET", "/networks/")
-async def list_networks(request: Request) -> Answer:
+async def list_networks(request: Request) -> Response:
     filters = request.filters(*shown.LIST_FILTERS)
-    networks, used = await of_node(request.node)
+    networks, used = await local_networks(request.node)
     if filters.exact("scope", "swarm"):
-        stored, in_use = await of_cluster(request.node, must_answer=filters.values("scope") == ("swarm",))
+        stored, in_use = await cluster_networks(request.node, required=filters.values("scope") == ("swarm",))
         networks, used = networks + stored, used | in_use
-    kept = shown.passing(networks, filters, used=used)
-    return json_answer([shown.network_json(network, NetworkNews(), {}) for network in kept])
+    matching = shown.passing(networks, filters, used=used)
+    return json_response([shown.network_json(network, NetworkNews(), {}) for network in matching])
 
 
 @routes.on("GET", "/networks/{name}")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     node = request.node
     network, view = await find_network(node, request.name, scope=request.text("scope"), with_view=True)
     records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
     containers = (await node.runtime.ListContainers(runtime_pb2.ListContainersRequest())).containers
     is_up = (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
     live = {each.id: name_of(each) for each in containers if each.state in is_up}
-    on_it = shown.containers_on(network, records, live, shown_id)
-    return json_answer(shown.network_json(network, view, on_it, verbose=request.flag("verbose")))
+    attached = shown.containers_on(network, records, live, shown_id)
+    return json_response(shown.network_json(network, view, attached, verbose=request.flag("verbose")))
 
 
 @routes.on("POST", "/networks/create", precondition=403)
-async def create(request: Request) -> Answer:
+async def create(request: Request) -> Response:
     node, (spec, is_of_cluster) = request.node, new_network(await request.json(typed=True))
     if spec.name in shown.PREDEFINED:
-        raise Refused(403, f"{spec.name} is a pre-defined network and cannot be created", remedy="Choose another name.")
-    asked = pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
+        raise HttpError(
+            403, f"{spec.name} is a pre-defined network and cannot be created", remedy="Choose another name."
+        )
+    rpc_request = pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
     if is_of_cluster:
         node.must_be_manager()
         taken = AlreadyExists(f"network with name {spec.name} already exists", remedy="Choose another name.")
-        if any(each.spec.name.casefold() == spec.name.casefold() for each in (await of_node(node))[0]):
+        if any(each.spec.name.casefold() == spec.name.casefold() for each in (await local_networks(node))[0]):
             raise taken
         try:
-            made = await ask_managers(node, "CreateNetwork", asked)
+            created = await call_managers(node, "CreateNetwork", rpc_request)
         except AlreadyExists as error:
             raise (taken if error.message.startswith("a network called") else error) from error
     else:
-        made = await node.local_networks.CreateLocalNetwork(asked)
-    return json_answer({"Id": made.network.id, "Warning": " ".join(made.warnings)}, 201)
+        created = await node.local_networks.CreateLocalNetwork(rpc_request)
+    return json_response({"Id": created.network.id, "Warning": " ".join(created.warnings)}, 201)
 
 
 @routes.on("DELETE", "/networks/{name}", precondition=403)
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     node = request.node
     network, _ = await find_network(node, request.name)
-    if is_own_id(network.id):
+    if is_standalone_id(network.id):
         await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
     else:
         node.must_be_manager()
-        await ask_managers(node, "RemoveNetwork", pb.RemoveNetworkRequest(id=network.id))
+        await call_managers(node, "RemoveNetwork", pb.RemoveNetworkRequest(id=network.id))
     return empty(204)
 
 
 @routes.on("POST", "/networks/{name}/connect", precondition=403)
-async def connect(request: Request) -> Answer:
+async def connect(request: Request) -> Response:
     node, body = request.node, await request.json(typed=True)
     container = await find_container(node, body.text("Container"))
     endpoint = endpoint_of(request.name, body.inner("EndpointConfig"))
     try:
-        if is_own(container):
-            wish = to_message(endpoint, local_pb2.OwnEndpoint)
-            asked = local_pb2.ConnectOwnContainerRequest(container=container.id, endpoint=wish)
-            await node.local_networks.ConnectOwnContainer(asked, timeout=CONNECT_SECONDS)
+        if is_standalone(container):
+            endpoint_message = to_message(endpoint, local_pb2.OwnEndpoint)
+            rpc_request = local_pb2.ConnectOwnContainerRequest(container=container.id, endpoint=endpoint_message)
+            await node.local_networks.ConnectOwnContainer(rpc_request, timeout=CONNECT_SECONDS)
         else:
             await _connect_task(request, container.id, endpoint)
     except AlreadyExists as error:
-        raise Refused(403, error.message, remedy=error.remedy) from error
+        raise HttpError(403, error.message, remedy=error.remedy) from error
     return empty(200)
 
 
 @routes.on("POST", "/networks/{name}/disconnect", precondition=403)
-async def disconnect(request: Request) -> Answer:
+async def disconnect(request: Request) -> Response:
     node, body = request.node, await request.json(typed=True)
     container = await find_container(node, body.text("Container"))
-    if is_own(container):
-        asked = local_pb2.DisconnectOwnContainerRequest(
+    if is_standalone(container):
+        rpc_request = local_pb2.DisconnectOwnContainerRequest(
             container=container.id, network=request.name, force=body.flag("Force")
         )
-        await node.local_networks.DisconnectOwnContainer(asked, timeout=CONNECT_SECONDS)
+        await node.local_networks.DisconnectOwnContainer(rpc_request, timeout=CONNECT_SECONDS)
     else:
-        parting = pb.DisconnectContainerRequest(network=(await _for_task(request)).id, container_id=container.id)
-        await ask_managers(node, "DisconnectContainer", parting)
+        disconnect_request = pb.DisconnectContainerRequest(
+            network=(await _for_task(request)).id, container_id=container.id
+        )
+        await call_managers(node, "DisconnectContainer", disconnect_request)
     return empty(200)
 
 
 @routes.on("POST", "/networks/prune")
-async def prune(request: Request) -> Answer:
+async def prune(request: Request) -> Response:
     node, filters, names = request.node, request.filters(*COMMON_FILTERS), []
 
     def unused(networks: list[Network], used: set[str]) -> list[Network]:
         return select_networks(networks, filters, used_ids=used, now=SYSTEM_CLOCK.now())
 
-    for network in unused(*await of_node(node)):
+    for network in unused(*await local_networks(node)):
         with suppress(NotFound, FailedPrecondition):  # removed, or taken into use, in the meantime
             await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
             names.append(network.spec.name)
     if (record := node.record()) is not None and record.is_manager:
-        ids = [each.id for each in unused(*await of_cluster(node))]
-        names += (await ask_managers(node, "PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names if ids else ()
+        ids = [each.id for each in unused(*await cluster_networks(node))]
+        names += (await call_managers(node, "PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names if ids else ()
     await node.runtime.TellEvent(prune_event("network", 0))
-    return json_answer({"NetworksDeleted": names or None})
+    return json_response({"NetworksDeleted": names or None})
 
 
 async def _connect_task(request: Request, id: str, endpoint: OwnEndpoint) -> None:
     network = await _for_task(request)
     if endpoint.address6 or endpoint.hardware_address or endpoint.links or endpoint.options:
-        raise Refused(400, "of an endpoint's settings, a task's container supports only aliases and an IPv4 address")
-    asked = pb.ConnectContainerRequest(
+        raise HttpError(400, "of an endpoint's settings, a task's container supports only aliases and an IPv4 address")
+    rpc_request = pb.ConnectContainerRequest(
         network=network.id, container_id=id, aliases=endpoint.aliases, address=endpoint.address
     )
-    await ask_managers(request.node, "ConnectContainer", asked)
+    await call_managers(request.node, "ConnectContainer", rpc_request)
 
 
 async def _for_task(request: Request) -> Network:
     network, _ = await find_network(request.node, request.name)
-    if is_own_id(network.id):
+    if is_standalone_id(network.id):
         raise FailedPrecondition(
             f"a task's container on network {network.spec.name}, which is this node's alone, is not supported",
             remedy="Use an attachable network of the cluster.",

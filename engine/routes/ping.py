@@ -1,6 +1,6 @@
 """`/_ping`, which every client calls first. It needs no other daemon."""
 
-from pyswarm.engine.http.answers import Answer, Whole
+from pyswarm.engine.http.answers import Buffered, Response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 
@@ -8,6 +8,6 @@ routes = Routes()
 
 
 @routes.on("GET", "/_ping")
-async def ping(_: Request) -> Answer:
+async def ping(_: Request) -> Response:
     headers = {"Cache-Control": "no-cache, no-store, must-revalidate", "Pragma": "no-cache", "Builder-Version": "2"}
-    return Whole(200, b"OK", "text/plain; charset=utf-8", headers)
+    return Buffered(200, b"OK", "text/plain; charset=utf-8", headers)

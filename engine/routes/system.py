@@ -3,13 +3,13 @@
 import os
 import sys
 
-from pyswarm.engine.http.answers import Answer, json_answer
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import Response, json_response
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.proto.codec.docker.image_login import login_in
 from pyswarm.proto.codec.docker.versions import version_json
-from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, registry_at
+from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, normalize_registry
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -19,36 +19,38 @@ _LOGIN_SECONDS = 120.0
 
 
 @routes.on("GET", "/version")
-async def version(request: Request) -> Answer:
+async def version(request: Request) -> Response:
     system, python = os.uname(), ".".join(map(str, sys.version_info[:3]))
     newest = request.node.newest_version
-    return json_answer(version_json(newest, architecture=system.machine, kernel=system.release, python=python))
+    return json_response(version_json(newest, architecture=system.machine, kernel=system.release, python=python))
 
 
 @routes.on("POST", "/auth")
-async def check_login(request: Request) -> Answer:
+async def check_login(request: Request) -> Response:
     """Only validates the credentials: the client stores them, and sends them with each pull."""
-    sent = await request.json()
-    if not (login := login_in(sent.sent).password):
+    body = await request.json()
+    if not (login := login_in(body.sent).password):
         raise InvalidArgument("a login can be checked by its username and password only", remedy="Send both.")
-    asked = pb.CheckLoginRequest(registry=registry_at(sent.text("serveraddress") or DEFAULT_REGISTRY), login=login)
+    rpc_request = pb.CheckLoginRequest(
+        registry=normalize_registry(body.text("serveraddress") or DEFAULT_REGISTRY), login=login
+    )
     try:
-        await request.node.runtime.CheckLogin(asked, timeout=_LOGIN_SECONDS)
+        await request.node.runtime.CheckLogin(rpc_request, timeout=_LOGIN_SECONDS)
     except PermissionDenied as error:
-        raise Refused(401, f"unauthorized: {error.message}") from error
-    return json_answer({"IdentityToken": "", "Status": "Login Succeeded"})
+        raise HttpError(401, f"unauthorized: {error.message}") from error
+    return json_response({"IdentityToken": "", "Status": "Login Succeeded"})
 
 
 @routes.on("GET", "/plugins")
-async def plugins(_: Request) -> Answer:
-    return json_answer([])
+async def plugins(_: Request) -> Response:
+    return json_response([])
 
 
 @routes.on("GET", "/plugins/privileges")
 @routes.on("POST", "/plugins/pull")
 @routes.on("POST", "/plugins/create")
-async def add_plugin(_: Request) -> Answer:
-    raise Refused(501, "managed plugins are not supported", remedy="Run a volume plugin as a program of the machine.")
+async def add_plugin(_: Request) -> Response:
+    raise HttpError(501, "managed plugins are not supported", remedy="Run a volume plugin as a program of the machine.")
 
 
 @routes.on("GET", "/plugins/{name}/json")
@@ -58,5 +60,5 @@ async def add_plugin(_: Request) -> Answer:
 @routes.on("POST", "/plugins/{name}/push")
 @routes.on("POST", "/plugins/{name}/set")
 @routes.on("POST", "/plugins/{name}/upgrade")
-async def plugin(request: Request) -> Answer:
+async def plugin(request: Request) -> Response:
     raise NotFound(f'plugin "{request.name}" not found')

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from pyswarm.engine.http.answers import JSON, Answer, Streamed, WhenGone, json_answer, json_line
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line, json_response
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, must_run, tell
+from pyswarm.engine.lookup import emit_event, find_container, must_run
 from pyswarm.engine.node import Node
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.container_state import name_of
@@ -24,17 +24,17 @@ SAMPLE_SECONDS: Final = 1.0
 
 
 @routes.on("GET", "/containers/{name}/top")
-async def top(request: Request) -> Answer:
+async def top(request: Request) -> Response:
     container = await find_container(request.node, request.name)
     must_run(container)
     processes = await request.node.runtime.TopContainer(pb.ContainerId(id=container.id))
-    answer = json_answer(top_json(processes, request.text("ps_args"), SYSTEM_CLOCK.now()))
-    await tell(request.node, container, "top")
-    return answer
+    response = json_response(top_json(processes, request.text("ps_args"), SYSTEM_CLOCK.now()))
+    await emit_event(request.node, container, "top")
+    return response
 
 
 @routes.on("GET", "/containers/{name}/stats")
-async def stats(request: Request) -> Answer:
+async def stats(request: Request) -> Response:
     streams, one_shot = request.flag("stream", True), request.flag("one-shot") and request.version >= (1, 41)
     if streams and one_shot:
         raise InvalidArgument("cannot have stream=true and one-shot=true")
@@ -44,9 +44,9 @@ async def stats(request: Request) -> Answer:
     first = await _sample(node, container.id)
     if not streams:
         if one_shot or not first.read_at:
-            return json_answer(stats_json(first, pb.ContainerStats(), **names))
+            return json_response(stats_json(first, pb.ContainerStats(), **names))
         await asyncio.sleep(SAMPLE_SECONDS)
-        return json_answer(stats_json(await _sample(node, container.id), first, **names))
+        return json_response(stats_json(await _sample(node, container.id), first, **names))
 
     async def samples() -> AsyncGenerator[bytes, None]:
         before, now = pb.ContainerStats(), first
@@ -58,16 +58,16 @@ async def stats(request: Request) -> Answer:
             except NotFound:
                 return
 
-    return Streamed(samples(), JSON, when_gone=WhenGone.CANCEL)
+    return Streamed(samples(), JSON, on_disconnect=OnDisconnect.CANCEL)
 
 
 async def _sample(node: Node, container_id: str) -> pb.ContainerStats:
     """Return empty stats while the container is not running. Raises NotFound once it is removed."""
-    answer = await node.runtime.GetStats(pb.GetStatsRequest(ids=[container_id], details=True))
-    return next((each for each in answer.stats if each.HasField("details")), pb.ContainerStats())
+    response = await node.runtime.GetStats(pb.GetStatsRequest(ids=[container_id], details=True))
+    return next((each for each in response.stats if each.HasField("details")), pb.ContainerStats())
 
 
 @routes.on("GET", "/containers/{name}/checkpoints")
 @routes.on("POST", "/containers/{name}/checkpoints")
-async def checkpoints(_: Request) -> Answer:
-    raise Refused(501, "checkpoints are not supported", remedy="Keep what must outlast a container in a volume.")
+async def checkpoints(_: Request) -> Response:
+    raise HttpError(501, "checkpoints are not supported", remedy="Keep what must outlast a container in a volume.")

@@ -3,10 +3,10 @@
 import secrets
 from contextlib import suppress
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
+from pyswarm.engine.http.answers import Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOR_EVER_SECONDS, Node
+from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.prune import (
     VOLUME_FILTERS,
@@ -14,7 +14,7 @@ from pyswarm.proto.codec.docker.prune import (
     select_volumes,
 )
 from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.docker.volume_json import FILTERS, chosen, volume_json
+from pyswarm.proto.codec.docker.volume_json import FILTERS, filter_volumes, volume_json
 from pyswarm.proto.codec.volume_options import LOCAL
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.kept_volumes import read_kept_volumes
@@ -27,23 +27,23 @@ _ON_EACH_NODE = "Let the service's mount name a driver and options: each node th
 
 
 @routes.on("GET", "/volumes")
-async def listed(request: Request) -> Answer:
+async def listed(request: Request) -> Response:
     filters = request.filters(*FILTERS)
-    found = chosen(await _volumes(request.node), filters)
-    return json_answer({"Volumes": [volume_json(each) for each in found], "Warnings": None})
+    matching = filter_volumes(await _volumes(request.node), filters)
+    return json_response({"Volumes": [volume_json(each) for each in matching], "Warnings": None})
 
 
 @routes.on("GET", "/volumes/{name}")
-async def inspect(request: Request) -> Answer:
-    return json_answer(volume_json(await _named(request.node, request.name)))
+async def inspect(request: Request) -> Response:
+    return json_response(volume_json(await _named(request.node, request.name)))
 
 
 @routes.on("POST", "/volumes/create", precondition=400)
-async def create(request: Request) -> Answer:
+async def create(request: Request) -> Response:
     body = await request.json(typed=True)
     if body.value("ClusterVolumeSpec") and request.version >= (1, 42):
         raise InvalidArgument(_NO_CLUSTER_VOLUMES, remedy=_ON_EACH_NODE)
-    asked = pb.CreateVolumeRequest(
+    rpc_request = pb.CreateVolumeRequest(
         name=body.text("Name") or secrets.token_hex(32),
         anonymous=not body.text("Name"),
         labels=body.text_map("Labels"),
@@ -51,25 +51,25 @@ async def create(request: Request) -> Answer:
         options=body.text_map("DriverOpts"),
     )
     try:
-        volume = await request.node.runtime.CreateVolume(asked, timeout=FOR_EVER_SECONDS)
+        volume = await request.node.runtime.CreateVolume(rpc_request, timeout=FOREVER_SECONDS)
     except AlreadyExists:
         # Docker answers with the volume as it is, unless another driver is asked for.
-        volume = await _named(request.node, asked.name)
-        if asked.driver not in ("", volume.driver or LOCAL):
+        volume = await _named(request.node, rpc_request.name)
+        if rpc_request.driver not in ("", volume.driver or LOCAL):
             raise
-    return json_answer(volume_json(volume), 201)
+    return json_response(volume_json(volume), 201)
 
 
 @routes.on("PUT", "/volumes/{name}")
-async def update(_: Request) -> Answer:
+async def update(_: Request) -> Response:
     raise InvalidArgument(f"can only update cluster volumes, and {_NO_CLUSTER_VOLUMES}", remedy=_ON_EACH_NODE)
 
 
 @routes.on("DELETE", "/volumes/{name}")
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     node, name = request.node, request.name
     try:
-        await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOR_EVER_SECONDS)
+        await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOREVER_SECONDS)
     except (NotFound, InvalidArgument) as error:
         if not request.flag("force"):
             raise _no_such_volume(name) from error
@@ -83,25 +83,27 @@ async def remove(request: Request) -> Answer:
 
 
 @routes.on("POST", "/volumes/prune")
-async def prune(request: Request) -> Answer:
+async def prune(request: Request) -> Response:
     node = request.node
     if request.version >= (1, 42):
         filters = request.filters(*VOLUME_FILTERS)
     else:
         filters = request.filters("label", "label!").adding("all", "true")
     service_data = read_kept_volumes(node.paths.kept_volumes_file)
-    found = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
+    matching = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
     usage = (
-        await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOR_EVER_SECONDS) if found else pb.DiskUsage()
+        await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOREVER_SECONDS)
+        if matching
+        else pb.DiskUsage()
     )
     deleted = []
-    for name in found:
+    for name in matching:
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
-            await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOR_EVER_SECONDS)
+            await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOREVER_SECONDS)
             deleted.append(name)
     reclaimed = sum(usage.volumes.get(name, 0) for name in deleted)
     await node.runtime.TellEvent(prune_event("volume", reclaimed))
-    return json_answer({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})
+    return json_response({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})
 
 
 async def _volumes(node: Node) -> list[pb.Volume]:

@@ -7,26 +7,26 @@ from typing import Any, Final
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-FIRST_SECONDS: Final = 60.0
+FIRST_OUTPUT_SECONDS: Final = 60.0
 
-_WAITING_MAX: Final = 4
+_QUEUE_SIZE: Final = 4
 
 
-class Call:
+class ProcessCall:
     """The caller must always close it."""
 
     def __init__(self, method: Callable[[AsyncIterator[pb.ExecInput]], Any], first: pb.ExecInput) -> None:
-        self._inputs: asyncio.Queue[pb.ExecInput | None] = asyncio.Queue(_WAITING_MAX)
+        self._inputs: asyncio.Queue[pb.ExecInput | None] = asyncio.Queue(_QUEUE_SIZE)
         self._inputs.put_nowait(first)
         self._is_closed = False
-        self._call = method(self._said())
+        self._call = method(self._requests())
         self._outputs: AsyncIterator[pb.ExecOutput] = aiter(self._call)
 
     async def first(self) -> pb.ExecOutput:
         """Return the runtime's first message. On failure, closes the call and raises SwarmError."""
         try:
-            async with asyncio.timeout(FIRST_SECONDS):
-                if (first := await self.hear()) is not None:
+            async with asyncio.timeout(FIRST_OUTPUT_SECONDS):
+                if (first := await self.receive()) is not None:
                     return first
         except TimeoutError as error:
             self.close()
@@ -37,11 +37,11 @@ class Call:
         self.close()
         raise Unavailable("the runtime ended the call without a response", remedy="Try again.")
 
-    async def hear(self) -> pb.ExecOutput | None:
+    async def receive(self) -> pb.ExecOutput | None:
         """Return None at the end of the stream. Raises SwarmError."""
         return await anext(self._outputs, None)
 
-    async def say(self, message: pb.ExecInput) -> None:
+    async def send(self, message: pb.ExecInput) -> None:
         """Blocks while the process does not read its input."""
         if not self._is_closed:
             await self._inputs.put(message)
@@ -54,6 +54,6 @@ class Call:
             self._inputs.get_nowait()
         self._inputs.put_nowait(None)
 
-    async def _said(self) -> AsyncIterator[pb.ExecInput]:
+    async def _requests(self) -> AsyncIterator[pb.ExecInput]:
         while (message := await self._inputs.get()) is not None:
             yield message

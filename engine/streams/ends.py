@@ -4,12 +4,12 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from pyswarm.engine.http import websocket
-from pyswarm.engine.http.failures import ClientGone
+from pyswarm.engine.http.failures import ClientDisconnected
 from pyswarm.engine.http.wire import Wire
 from pyswarm.proto.codec.docker.frames import frame
 
 
-class End:
+class ClientStream:
     """Sends the client the output of `streams`, multiplexed if `framed`."""
 
     def __init__(self, wire: Wire, streams: Collection[int], *, framed: bool) -> None:
@@ -33,10 +33,10 @@ class End:
             self._has_begun = True
             # docker-py reads the headers through a buffer and the rest from the socket, so data sent with the headers
             # is lost.
-            await self.wire.until_taken()
+            await self.wire.until_consumed()
         await self.wire.write(data)
 
-    async def until_gone(self) -> None:
+    async def until_disconnected(self) -> None:
         """Wait until a client that has half-closed disconnects completely."""
         await self.wire.until_closed()
 
@@ -45,14 +45,14 @@ class End:
         self.wire.end_writing()
 
 
-class WebSocketEnd(End):
+class WebSocketStream(ClientStream):
     def __init__(self, wire: Wire, streams: Collection[int]) -> None:
         super().__init__(wire, streams, framed=False)
         self._reader = websocket.Reader()
 
     async def read(self) -> bytes:
         while not self._reader.close_code and (data := await self.wire.read()):
-            payload, pongs = self._reader.take(data)
+            payload, pongs = self._reader.feed(data)
             await self.wire.write(pongs)
             if payload:
                 return payload
@@ -61,10 +61,10 @@ class WebSocketEnd(End):
     async def write(self, data: bytes) -> None:
         await super().write(websocket.message(websocket.BINARY, data))
 
-    async def until_gone(self) -> None:
+    async def until_disconnected(self) -> None:
         """A WebSocket has no half-close: it ends with its input."""
 
     async def finish(self) -> None:
-        with suppress(ClientGone):
-            await self.wire.write(websocket.closing(self._reader.close_code or websocket.NORMAL))
+        with suppress(ClientDisconnected):
+            await self.wire.write(websocket.close_frame(self._reader.close_code or websocket.NORMAL))
         await super().finish()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 from pyswarm.proto.errors import NotFound, ResourceExhausted
 
 if TYPE_CHECKING:
-    from pyswarm.engine.streams.call import Call
+    from pyswarm.engine.streams.call import ProcessCall
     from pyswarm.proto.v1.runtime_pb2 import ExecConfig
 
 BYTES_MAX: Final = 8 << 20
@@ -23,7 +23,7 @@ class Exec:
     streams: tuple[int, ...]
     keys: bytes
     was_started: bool = False
-    call: "Call | None" = None
+    call: "ProcessCall | None" = None
     pid: int = 0
     exit_code: int | None = None
 
@@ -38,7 +38,7 @@ class Execs:
         """Raises ResourceExhausted."""
         size = _RECORD_BYTES + new.config.ByteSize()
         while self._bytes + size > BYTES_MAX:
-            self._forget_oldest()
+            self._evict_oldest()
         self._all[new.config.id] = new, size
         self._by_container.setdefault(new.config.container, {})[new.config.id] = new
         self._bytes += size
@@ -53,7 +53,7 @@ class Execs:
         known = self._by_container.get(container_id, {})
         return [exec_id for exec_id, each in known.items() if each.call is not None or not each.was_started]
 
-    def _forget_oldest(self) -> None:
+    def _evict_oldest(self) -> None:
         oldest = next((each.config for each, _ in self._all.values() if each.call is None), None)
         if oldest is None:
             raise ResourceExhausted(f"{len(self._all)} execs are running, which is the limit", remedy="End some.")

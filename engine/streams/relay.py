@@ -4,10 +4,10 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from pyswarm.engine.http.failures import ClientGone
-from pyswarm.engine.streams.call import Call
-from pyswarm.engine.streams.ends import End
-from pyswarm.engine.together import beside
+from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.engine.streams.call import ProcessCall
+from pyswarm.engine.streams.ends import ClientStream
+from pyswarm.engine.together import run_alongside
 from pyswarm.proto.codec.detach_keys import DetachKeys
 from pyswarm.proto.codec.docker.frames import STDERR, STDOUT
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -17,7 +17,7 @@ LAST_INPUT_SECONDS: Final = 0.2
 
 
 @dataclass(frozen=True, kw_only=True)
-class Input:
+class InputOptions:
     """How to treat a client's input. `keys` detach it; so does EOF if the process's input `cannot_end`."""
 
     is_read: bool
@@ -26,53 +26,53 @@ class Input:
 
 
 class Relay:
-    def __init__(self, call: Call, end: End, given: Input) -> None:
+    def __init__(self, call: ProcessCall, client: ClientStream, options: InputOptions) -> None:
         self._call = call
-        self._end = end
-        self._input = given
-        self._has_left = asyncio.Event()
+        self._client = client
+        self._input = options
+        self._detached = asyncio.Event()
         self.outcome: pb.ExecEnd | None = None
-        self.keys_were_typed = False
+        self.detach_keys_typed = False
 
     async def until_either_ends(self) -> None:
         """Raises SwarmError."""
-        await beside(self._has_left.wait(), self._hear, self._feed)
+        await run_alongside(self._detached.wait(), self._pump_output, self._pump_input)
 
     async def until_the_process_ends(self) -> None:
         """Output after the client has detached is discarded. Raises SwarmError."""
-        await beside(self._hear(), self._feed, self._see_off)
+        await run_alongside(self._pump_output(), self._pump_input, self._close_after_detach)
 
-    async def _hear(self) -> None:
-        while (output := await self._call.hear()) is not None:
+    async def _pump_output(self) -> None:
+        while (output := await self._call.receive()) is not None:
             if output.HasField("end"):
                 self.outcome = output.end
-            elif not self._has_left.is_set():
+            elif not self._detached.is_set():
                 try:
-                    await self._end.send(STDOUT, output.stdout)
-                    await self._end.send(STDERR, output.stderr)
-                except ClientGone:
-                    self._has_left.set()
-        self._has_left.set()
+                    await self._client.send(STDOUT, output.stdout)
+                    await self._client.send(STDERR, output.stderr)
+                except ClientDisconnected:
+                    self._detached.set()
+        self._detached.set()
 
-    async def _feed(self) -> None:
-        given = self._input
-        keys = DetachKeys(given.keys) if given.keys else None
+    async def _pump_input(self) -> None:
+        options = self._input
+        keys = DetachKeys(options.keys) if options.keys else None
         try:
-            while not self.keys_were_typed and (data := await self._end.read()):
-                if given.is_read:
-                    data, self.keys_were_typed = keys.pass_on(data) if keys else (data, False)
-                    await self._call.say(pb.ExecInput(data=data))
-        except ClientGone:
-            self._has_left.set()
-        if given.is_read and not self.keys_were_typed:
-            await self._call.say(pb.ExecInput(close=True))
-        if not (given.is_read and (self.keys_were_typed or given.cannot_end)):
-            await self._end.until_gone()
-        if given.is_read:
+            while not self.detach_keys_typed and (data := await self._client.read()):
+                if options.is_read:
+                    data, self.detach_keys_typed = keys.feed(data) if keys else (data, False)
+                    await self._call.send(pb.ExecInput(data=data))
+        except ClientDisconnected:
+            self._detached.set()
+        if options.is_read and not self.detach_keys_typed:
+            await self._call.send(pb.ExecInput(close=True))
+        if not (options.is_read and (self.detach_keys_typed or options.cannot_end)):
+            await self._client.until_disconnected()
+        if options.is_read:
             await asyncio.sleep(LAST_INPUT_SECONDS)
-        self._has_left.set()
+        self._detached.set()
 
-    async def _see_off(self) -> None:
-        await self._has_left.wait()
+    async def _close_after_detach(self) -> None:
+        await self._detached.wait()
         if self.outcome is None:
-            self._end.wire.close()
+            self._client.wire.close()

@@ -20,7 +20,7 @@ from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import Network, Task
 from pyswarm.proto.model.states import TaskState
 
-RESTING_MAX: Final = 16_384
+QUARANTINED_MAX: Final = 16_384
 """An address leaves quarantine once this many were freed after it, so that a /8 need not be remembered in full."""
 
 
@@ -29,195 +29,197 @@ def lacks_address(task: Task) -> bool:
     return task.state is TaskState.PENDING and task.status.err.startswith(NO_ADDRESS)
 
 
-class _Turn:
+class _AddressPool:
     """The allocation order of one network's addresses: one pass through all of them, then in the order they
     were freed.
     """
 
-    def __init__(self, seen: Snapshot, network: Network) -> None:
+    def __init__(self, snapshot: Snapshot, network: Network) -> None:
         self.hosts = hosts_of(network)
-        self.why_full = no_address_on(network)
+        self.full_message = no_address_on(network)
         self.ready: OrderedDict[str, None] = OrderedDict()
         """Free and not yet allocated."""
-        self.given: dict[str, str] = {}
+        self.unwritten: dict[str, str] = {}
         """Task id by address, until the write comes back from the store as an event."""
-        self.resting: OrderedDict[str, None] = OrderedDict()
-        self.line: OrderedDict[str, None] = OrderedDict()
+        self.quarantined: OrderedDict[str, None] = OrderedDict()
+        self.waiting: OrderedDict[str, None] = OrderedDict()
         """Ids of the tasks that wait for an address."""
         span = self.hosts.span
-        start = self._recall(seen, network)
-        self._round: Iterator[int] = chain(range(start, span.stop), range(span.start, start))
+        start = self._recover_position(snapshot, network)
+        self._first_pass: Iterator[int] = chain(range(start, span.stop), range(span.start, start))
 
-    def _recall(self, seen: Snapshot, network: Network) -> int:
+    def _recover_position(self, snapshot: Snapshot, network: Network) -> int:
         """Rebuild the quarantine from the task history; return the address at which the previous leader
         would continue.
         """
         span = self.hosts.span
-        had = [(t, a) for t in tasks_on(seen, network.id) for a in t.addresses if number_of(a) in span]
+        had = [(t, a) for t in tasks_on(snapshot, network.id) for a in t.addresses if number_of(a) in span]
         for _, address in sorted((task.version, address) for task, address in had if task.state.is_terminal):
-            self.rest(address)
+            self.quarantine(address)
         newest = max(((task.created_at, number_of(address)) for task, address in had), default=None)
         return span.start if newest is None else newest[1] + 1
 
-    def rest(self, address: str) -> None:
-        self.resting[address] = None
-        self.resting.move_to_end(address)
+    def quarantine(self, address: str) -> None:
+        self.quarantined[address] = None
+        self.quarantined.move_to_end(address)
 
-    def prepare(self, seen: Snapshot, wanted: int) -> int:
+    def prepare(self, snapshot: Snapshot, wanted: int) -> int:
         """Make `wanted` addresses ready, or all that are free; return how many are ready."""
         # A service or a container may have taken one since it was found.
-        while taken := [address for address in islice(self.ready, wanted) if seen.holder_of(address)]:
+        while taken := [address for address in islice(self.ready, wanted) if snapshot.holder_of(address)]:
             for address in taken:
                 del self.ready[address]
         while len(self.ready) < wanted and (address := self._next()):
             # Events lag behind snapshots: an address may be allocated again before the event that frees it arrives.
-            if not seen.holder_of(address) and address not in self.given:
+            if not snapshot.holder_of(address) and address not in self.unwritten:
                 self.ready[address] = None
         return min(wanted, len(self.ready))
 
-    def give(self, task_id: str) -> str:
+    def allocate(self, task_id: str) -> str:
         address, _ = self.ready.popitem(last=False)
-        self.given[address] = task_id
+        self.unwritten[address] = task_id
         return address
 
     def _next(self) -> str:
-        if len(self.resting) <= RESTING_MAX:
-            for number in self._round:
-                if number not in self.hosts.reserved and (address := text_of(number)) not in self.resting:
+        if len(self.quarantined) <= QUARANTINED_MAX:
+            for number in self._first_pass:
+                if number not in self.hosts.reserved and (address := text_of(number)) not in self.quarantined:
                     return address
-        return self.resting.popitem(last=False)[0] if self.resting else ""
+        return self.quarantined.popitem(last=False)[0] if self.quarantined else ""
 
 
 class AddressTable:
     """Address pools of all networks. The scheduler owns the table and passes it every store event."""
 
     def __init__(self) -> None:
-        self._turns: dict[str, _Turn] = {}
-        self._by_prefix: dict[int, dict[int, _Turn]] = {}
+        self._pools: dict[str, _AddressPool] = {}
+        self._by_prefix: dict[int, dict[int, _AddressPool]] = {}
         """The same pools, by the number of host bits of their subnet and then by its prefix."""
-        self._awaited: dict[str, _Turn] = {}
+        self._waiting_on: dict[str, _AddressPool] = {}
         """The pool that a task is queued for, by task id."""
-        self._emptier: dict[_Turn, None] = {}
+        self._pools_to_retry: dict[_AddressPool, None] = {}
         """Pools that have waiting tasks and may have a free address."""
 
     # -- the scheduler's decisions
 
-    def room(self, seen: Snapshot, references: Sequence[NetworkReference], wanted: int) -> tuple[int, NetworkReference]:
+    def available(
+        self, seen: Snapshot, references: Sequence[NetworkReference], wanted: int
+    ) -> tuple[int, NetworkReference]:
         """Return how many tasks, up to `wanted`, can get an address on all these networks, and the scarcest network."""
         scarcest = references[0]
         for reference in references:
             if reference.network_id not in BUILT_IN:
-                turn = self._turn(seen, reference.network_id)
-                if (free := 0 if turn is None else turn.prepare(seen, wanted)) < wanted:
+                pool = self._pool(seen, reference.network_id)
+                if (free := 0 if pool is None else pool.prepare(seen, wanted)) < wanted:
                     wanted, scarcest = free, reference
         return wanted, scarcest
 
-    def give(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
+    def allocate(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
         """Allocate the addresses of one task. `available` must have counted it."""
-        return tuple([self._turns[id].give(task.id) for id in network_ids])
+        return tuple([self._pools[id].allocate(task.id) for id in network_ids])
 
-    def refuse(self, seen: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> str:
+    def enqueue(self, snapshot: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> str:
         """Queue tasks for a network that is full; return the message that explains why they wait."""
-        turn = self._turn(seen, reference.network_id)
-        if turn is None:
+        pool = self._pool(snapshot, reference.network_id)
+        if pool is None:
             return f"network {reference.network_name} was removed"
         for task in tasks:
-            self._leave_line(task.id)
-            turn.line[task.id] = None
-            self._awaited[task.id] = turn
-        return turn.why_full
+            self._dequeue(task.id)
+            pool.waiting[task.id] = None
+            self._waiting_on[task.id] = pool
+        return pool.full_message
 
-    def take_back(self, task: Task) -> None:
+    def release_unwritten(self, task: Task) -> None:
         """Free the addresses that were allocated for a task but not written."""
-        self._settle(task)
+        self._clear_unwritten(task)
         self._free(task.addresses)
 
-    def is_in_line(self, task_id: str) -> bool:
-        return task_id in self._awaited
+    def is_queued(self, task_id: str) -> bool:
+        return task_id in self._waiting_on
 
     @property
-    def has_news(self) -> bool:
+    def has_freed_addresses(self) -> bool:
         """Whether `dequeue_ready` may return a task."""
-        return bool(self._emptier)
+        return bool(self._pools_to_retry)
 
-    def next_in_line(self, seen: Snapshot) -> list[str]:
+    def dequeue_ready(self, snapshot: Snapshot) -> list[str]:
         """Dequeue as many tasks as there are freed addresses, and return their ids."""
         ids: list[str] = []
-        for turn in list(self._emptier):
+        for pool in list(self._pools_to_retry):
             # The pool stays marked until the addresses are used up, because the dequeued tasks may find no node.
-            following = list(islice(turn.line, turn.prepare(seen, len(turn.line))))
+            following = list(islice(pool.waiting, pool.prepare(snapshot, len(pool.waiting))))
             if not following:
-                del self._emptier[turn]
+                del self._pools_to_retry[pool]
             ids += following
         for id in ids:
-            self._leave_line(id)
+            self._dequeue(id)
         return ids
 
     # -- store events
 
     def task_changed(self, old: Task | None, new: Task | None) -> None:
         """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
-        if not self._turns:
+        if not self._pools:
             return
         task = new or old
         if task is not None and (new is None or new.state is not TaskState.PENDING or not new.is_wanted):
-            self._leave_line(task.id)
+            self._dequeue(task.id)
         if new is not None and new.addresses and (old is None or not old.addresses):
-            self._settle(new)
+            self._clear_unwritten(new)
         if old is not None and (new is None or new.state.is_terminal):
             self._free(addresses_held(old))
 
     def other_changed(self, event: Event) -> None:
         """Apply a change of a network, a service or an attachment."""
         claims = KIND_NAMED[event.kind].claims
-        if not self._turns or claims is None:
+        if not self._pools or claims is None:
             return
         if not isinstance(event.object, Network):
             had = () if event.old is None else claims.of(event.old)
             has = () if event.action == "delete" else claims.of(event.object)
             self._free([address for address in had if address not in has])
-        elif event.action == "delete" and (turn := self._turns.pop(event.object.id, None)) is not None:
+        elif event.action == "delete" and (pool := self._pools.pop(event.object.id, None)) is not None:
             bits, prefix = _prefix_of(event.object)
-            if self._by_prefix[bits].get(prefix) is turn:
+            if self._by_prefix[bits].get(prefix) is pool:
                 del self._by_prefix[bits][prefix]
 
     # -- internals
 
-    def _turn(self, seen: Snapshot, network_id: str) -> _Turn | None:
-        network = seen.find(Network, network_id)
+    def _pool(self, snapshot: Snapshot, network_id: str) -> _AddressPool | None:
+        network = snapshot.find(Network, network_id)
         if network is None:
             return None
-        turn = self._turns.get(network_id)
-        if turn is None:
-            turn = self._turns[network_id] = _Turn(seen, network)
+        pool = self._pools.get(network_id)
+        if pool is None:
+            pool = self._pools[network_id] = _AddressPool(snapshot, network)
             bits, prefix = _prefix_of(network)
-            self._by_prefix.setdefault(bits, {})[prefix] = turn
-        return turn
+            self._by_prefix.setdefault(bits, {})[prefix] = pool
+        return pool
 
-    def _turns_of(self, address: str) -> list[_Turn]:
+    def _pools_of(self, address: str) -> list[_AddressPool]:
         """Return the pools that contain an address: two, while the deletion event of an earlier network is
         outstanding.
         """
         number = number_of(address)
-        found = (turns.get(number >> bits) for bits, turns in self._by_prefix.items())
-        return [t for t in found if t is not None and number in t.hosts.span and number not in t.hosts.reserved]
+        candidates = (pools.get(number >> bits) for bits, pools in self._by_prefix.items())
+        return [t for t in candidates if t is not None and number in t.hosts.span and number not in t.hosts.reserved]
 
-    def _settle(self, task: Task) -> None:
+    def _clear_unwritten(self, task: Task) -> None:
         for address in task.addresses:
-            for turn in self._turns_of(address):
-                if turn.given.get(address) == task.id:
-                    del turn.given[address]
+            for pool in self._pools_of(address):
+                if pool.unwritten.get(address) == task.id:
+                    del pool.unwritten[address]
 
     def _free(self, addresses: Sequence[str]) -> None:
         for address in addresses:
-            for turn in self._turns_of(address):
-                turn.rest(address)
-                if turn.line:
-                    self._emptier[turn] = None
+            for pool in self._pools_of(address):
+                pool.quarantine(address)
+                if pool.waiting:
+                    self._pools_to_retry[pool] = None
 
-    def _leave_line(self, task_id: str) -> None:
-        if (turn := self._awaited.pop(task_id, None)) is not None:
-            del turn.line[task_id]
+    def _dequeue(self, task_id: str) -> None:
+        if (pool := self._waiting_on.pop(task_id, None)) is not None:
+            del pool.waiting[task_id]
 
 
 def _prefix_of(network: Network) -> tuple[int, int]:

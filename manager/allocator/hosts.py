@@ -11,13 +11,15 @@ from zlib import crc32
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Network
 
-NETWORKS_KEPT: Final = 8_192
+NETWORK_CACHE_SIZE: Final = 8_192
 
 UPPER_TRIES: Final = 8
 """How many addresses of the upper half are tried before all others. Tasks are allocated from the lower end."""
 
 NO_ADDRESS: Final = "no address is left on network"
-MAKE_ROOM: Final = "Scale a service on it down, or move services to a larger one: `pyswarm network create --subnet …`."
+NETWORK_FULL_REMEDY: Final = (
+    "Scale a service on it down, or move services to a larger one: `pyswarm network create --subnet …`."
+)
 
 
 class Hosts(NamedTuple):
@@ -36,7 +38,7 @@ def hosts_of(network: Network) -> Hosts:
     return _hosts(subnet.subnet, subnet.ip_range, (subnet.gateway, *subnet.aux_addresses.values()))
 
 
-@lru_cache(maxsize=NETWORKS_KEPT)
+@lru_cache(maxsize=NETWORK_CACHE_SIZE)
 def _hosts(subnet: str, ip_range: str, reserved: tuple[str, ...]) -> Hosts:
     whole, part = IPv4Network(subnet), IPv4Network(ip_range or subnet)
     first = max(int(whole.network_address) + 1, int(part.network_address))
@@ -54,7 +56,7 @@ def number_of(address: str) -> int:
     return int.from_bytes(map(int, address.split(".")), "big")
 
 
-def address_for(seen: Snapshot, network: Network, name: str) -> str:
+def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
     """Return a free address for the object called `name`, or "" if the network is full.
 
     The search starts in the upper half, at a position derived from the name. A recreated object thus gets the address
@@ -63,7 +65,7 @@ def address_for(seen: Snapshot, network: Network, name: str) -> str:
     span, reserved = hosts_of(network)
     seed = crc32(name.casefold().encode())
     for number in chain(islice(_scattered(span[len(span) // 2 :], seed), UPPER_TRIES), _scattered(span, seed)):
-        if number not in reserved and not seen.holder_of(address := text_of(number)):
+        if number not in reserved and not snapshot.holder_of(address := text_of(number)):
             return address
     return ""
 

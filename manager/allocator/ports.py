@@ -20,23 +20,23 @@ DYNAMIC_PORTS = range(30000, 32768)
 """The range for automatically assigned published ports (SwarmKit portallocator.go)."""
 
 
-def check_ports(seen: Snapshot, spec: ServiceSpec, service_id: str) -> None:
+def check_ports(snapshot: Snapshot, spec: ServiceSpec, service_id: str) -> None:
     """Raise AlreadyExists naming the service that holds a port which `spec` wants."""
     for port in spec.endpoint_spec.ports:
         if not port.published_port:
             continue
         number = f"{port.published_port}/{port.protocol}"
         # Ports in host mode share their number with each other.
-        stands_against = number if port.publish_mode is PublishMode.INGRESS else f"{INGRESS} {number}"
-        if _is_held(seen, stands_against, service_id):
-            holders = (s for s in seen.found_by(Service, "port", stands_against) if s.id != service_id)
+        conflict_key = number if port.publish_mode is PublishMode.INGRESS else f"{INGRESS} {number}"
+        if _is_held(snapshot, conflict_key, service_id):
+            holders = (s for s in snapshot.found_by(Service, "port", conflict_key) if s.id != service_id)
             raise AlreadyExists(
                 f"port {number} is already published by service {next(holders).spec.name}",
                 remedy="Publish another port, or remove it from that service.",
             )
 
 
-def allocate_ports(seen: Snapshot, spec: ServiceSpec, service: Service | None) -> tuple[PortConfig, ...]:
+def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | None) -> tuple[PortConfig, ...]:
     """Return the spec's ports with every published port filled in; a service keeps those it was given before.
 
     Tasks on the network `host` listen on their node itself: nothing is published for them.
@@ -44,9 +44,9 @@ def allocate_ports(seen: Snapshot, spec: ServiceSpec, service: Service | None) -
     if not spec.endpoint_spec.ports or any(each.network_id == HOST for each in spec.task_template.networks):
         return ()
     service_id = service.id if service is not None else ""
-    check_ports(seen, spec, service_id)
+    check_ports(snapshot, spec, service_id)
     before = service.ports if service is not None else ()
-    own = {(p.target_port, p.protocol): p.published_port for p in before}
+    previous = {(p.target_port, p.protocol): p.published_port for p in before}
     used = {(p.published_port, p.protocol) for p in spec.endpoint_spec.ports if p.published_port}
     # Also avoid ports that another port entry of the service may keep.
     held = {(p.published_port, p.protocol) for p in before}
@@ -55,25 +55,25 @@ def allocate_ports(seen: Snapshot, spec: ServiceSpec, service: Service | None) -
     for port in spec.endpoint_spec.ports:
         if not port.published_port and port.publish_mode is PublishMode.INGRESS:
             protocol = port.protocol
-            kept = own.get((port.target_port, protocol), 0)
-            if not kept or (kept, protocol) in used or _is_held(seen, f"{kept}/{protocol}", service_id):
-                numbers = free.setdefault(protocol, _free_numbers(seen, protocol, service_id))
-                kept = next((n for n in numbers if (n, protocol) not in used and (n, protocol) not in held), 0)
-            if not kept:
+            number = previous.get((port.target_port, protocol), 0)
+            if not number or (number, protocol) in used or _is_held(snapshot, f"{number}/{protocol}", service_id):
+                numbers = free.setdefault(protocol, _free_numbers(snapshot, protocol, service_id))
+                number = next((n for n in numbers if (n, protocol) not in used and (n, protocol) not in held), 0)
+            if not number:
                 raise ResourceExhausted(
                     f"all ports from {DYNAMIC_PORTS.start} to {DYNAMIC_PORTS.stop - 1} are published",
                     remedy="Name the published port, outside that range.",
                 )
-            used.add((kept, protocol))
-            port = replace(port, published_port=kept)
+            used.add((number, protocol))
+            port = replace(port, published_port=number)
         ports.append(port)
     return tuple(ports)
 
 
-def _free_numbers(seen: Snapshot, protocol: str, service_id: str) -> Iterator[int]:
-    return (n for n in DYNAMIC_PORTS if not _is_held(seen, f"{n}/{protocol}", service_id))
+def _free_numbers(snapshot: Snapshot, protocol: str, service_id: str) -> Iterator[int]:
+    return (n for n in DYNAMIC_PORTS if not _is_held(snapshot, f"{n}/{protocol}", service_id))
 
 
-def _is_held(seen: Snapshot, port: str, but_for: str) -> bool:
+def _is_held(snapshot: Snapshot, port: str, except_id: str) -> bool:
     """Whether a service other than `except_id` publishes a port."""
-    return any(id != but_for for id in seen.ids_by(Service, "port", port))
+    return any(id != except_id for id in snapshot.ids_by(Service, "port", port))

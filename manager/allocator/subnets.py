@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final, NamedTuple
 
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.proto.codec.subnet_text import AnySubnet, parse_subnet
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_SUBNET_SIZE, NetworkSpec, Subnet
@@ -24,7 +24,7 @@ from pyswarm.proto.model.spec import ClusterSpec
 FIRST_VNI: Final = 4097
 """Docker gives 4096 to its ingress network and counts up from there."""
 
-TEXTS_KEPT: Final = 16_384
+PARSE_CACHE_SIZE: Final = 16_384
 
 _IPV6: Final = 1 << 128
 """Added to the numbers of IPv6 addresses, so that one ordered list holds the subnets of both families."""
@@ -35,7 +35,7 @@ class _Span(NamedTuple):
 
     first: int
     last: int
-    told: str = ""
+    description: str = ""
 
 
 class _Spans:
@@ -44,61 +44,61 @@ class _Spans:
     def __init__(self, spans: Iterable[_Span]) -> None:
         """Subnets overlap only by lying in each other: of such the largest is kept."""
         self._spans: list[_Span] = []
-        for span in sorted(spans, key=lambda span: (span.first, -span.last, span.told)):
+        for span in sorted(spans, key=lambda span: (span.first, -span.last, span.description)):
             if not self._spans or span.first > self._spans[-1].last:
                 self._spans.append(span)
 
     def add(self, span: _Span) -> None:
         insort(self._spans, span)
 
-    def touching(self, span: _Span) -> _Span | None:
+    def overlapping(self, span: _Span) -> _Span | None:
         """Return the last of those that overlap `span`."""
         before = bisect_left(self._spans, (span.last + 1,)) - 1
         return self._spans[before] if before >= 0 and self._spans[before].last >= span.first else None
 
 
-class Allotment(NamedTuple):
+class SubnetAllocation(NamedTuple):
     subnets: tuple[Subnet, ...]
     vni: int
     warnings: tuple[str, ...]
 
 
-class Subnets:
+class SubnetAllocator:
     """Tracks what is free in one snapshot, minus what was allocated since: one decision may create many networks."""
 
-    def __init__(self, seen: Snapshot) -> None:
-        self._seen = seen
-        networks = list(seen.all(Network))
-        self._taken = _Spans(_held(each.subnet, network) for network in networks for each in network.subnets)
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        networks = list(snapshot.all(Network))
+        self._taken = _Spans(_span_of_network(each.subnet, network) for network in networks for each in network.subnets)
         vnis = {network.vni for network in networks}
         self._vnis = (vni for vni in count(FIRST_VNI) if vni not in vnis)
-        spec = seen.cluster.spec if seen.cluster is not None else ClusterSpec()
+        spec = snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()
         self._pools = [parse_subnet(text) for text in spec.default_address_pools or DEFAULT_ADDRESS_POOLS]
         self._size = spec.subnet_size or DEFAULT_SUBNET_SIZE
         self._free = self._best_first()
-        self._free6 = self._free_in(ula_prefix(seen.cluster.id if seen.cluster is not None else ""), 64)
+        self._free6 = self._free_in(ula_prefix(snapshot.cluster.id if snapshot.cluster is not None else ""), 64)
 
     def reserve(self, spec: NetworkSpec) -> None:
         """Take the subnets that `spec` names; raise AlreadyExists for one that overlaps another network's."""
         for named in spec.subnets:
             span = _span(parse_subnet(named.subnet), f"{named.subnet} of network {spec.name}")
-            if (other := self._taken.touching(span)) is not None:
+            if (other := self._taken.overlapping(span)) is not None:
                 raise AlreadyExists(
-                    f"network {spec.name}: subnet {named.subnet} overlaps {other.told}",
+                    f"network {spec.name}: subnet {named.subnet} overlaps {other.description}",
                     remedy="Name another subnet, or none to have a free one chosen.",
                 )
             self._taken.add(span)
 
-    def allot(self, spec: NetworkSpec) -> Allotment:
+    def allocate(self, spec: NetworkSpec) -> SubnetAllocation:
         """Return the subnets of a network. The subnets that `spec` names must have been reserved.
 
         Raises ResourceExhausted if the pools are used up, and InvalidArgument if the IPv6 subnet is smaller than the
         IPv4 one.
         """
         named = {subnet.version: (subnet, each) for each in spec.subnets if (subnet := parse_subnet(each.subnet))}
-        subnet, wish = named.get(4) or (self._choose(self._free, spec), Subnet())
-        gateway = str(IPv4Address(wish.gateway) if wish.gateway else subnet[1])
-        subnets = [Subnet(str(subnet), wish.ip_range, gateway, wish.aux_addresses)]
+        subnet, requested = named.get(4) or (self._choose(self._free, spec), Subnet())
+        gateway = str(IPv4Address(requested.gateway) if requested.gateway else subnet[1])
+        subnets = [Subnet(str(subnet), requested.ip_range, gateway, requested.aux_addresses)]
         if spec.ipv6:
             subnet6 = named[6][0] if 6 in named else self._choose(self._free6, spec)
             if subnet6.num_addresses < subnet.num_addresses:
@@ -106,15 +106,15 @@ class Subnets:
                     f"network {spec.name}: {subnet6} has fewer addresses than {subnet}, and each needs one of it",
                     remedy="Use a larger IPv6 subnet, such as a /64.",
                 )
-            subnets.append(Subnet(str(subnet6), gateway=twin_of(gateway, subnet=str(subnet), subnet6=str(subnet6))))
-        return Allotment(tuple(subnets), next(self._vnis), self._warnings(spec, subnet))
+            subnets.append(Subnet(str(subnet6), gateway=derive_ipv6(gateway, subnet=str(subnet), subnet6=str(subnet6))))
+        return SubnetAllocation(tuple(subnets), next(self._vnis), self._warnings(spec, subnet))
 
     def _warnings(self, spec: NetworkSpec, subnet: AnySubnet) -> tuple[str, ...]:
-        other = self._routed.touching(_span(subnet))
+        other = self._routed.overlapping(_span(subnet))
         if other is None:
             return ()
         return (
-            f"network {spec.name}: subnet {subnet} overlaps {other.told}; containers on the network cannot reach what "
+            f"network {spec.name}: subnet {subnet} overlaps {other.description}; containers on the network cannot reach what "
             "has an address of the subnet there. If they have to, give it another subnet.",
         )
 
@@ -145,7 +145,7 @@ class Subnets:
         size = 1 << pool.max_prefixlen - length
         while first <= last:
             span = _Span(first, first + size - 1)
-            other = self._taken.touching(span) or (avoided.touching(span) if avoided is not None else None)
+            other = self._taken.overlapping(span) or (avoided.overlapping(span) if avoided is not None else None)
             if other is None:
                 yield type(pool)((first % _IPV6, length))
             first = (max(span.last, other.last if other is not None else 0) // size + 1) * size
@@ -157,15 +157,19 @@ class Subnets:
     @cached_property
     def _routes(self) -> list[_Span]:
         """What nodes have routes to, and their own addresses."""
-        told: dict[str, str] = {}
-        for node in self._seen.nodes():
+        descriptions: dict[str, str] = {}
+        for node in self._snapshot.nodes():
             name, path = node.description.hostname or node.id, node.description.data_path
             for text in path.routed if path is not None else ():
-                if text not in told:
-                    told[text] = f"{text}, which node {name} has a route to"
+                if text not in descriptions:
+                    descriptions[text] = f"{text}, which node {name} has a route to"
             for address in (node.status.addr, path.address if path is not None else ""):
-                told.setdefault(address, f"{address}, the address of node {name}")
-        return [_span(subnet, words) for text, words in told.items() if (subnet := _read(text)) is not None]
+                descriptions.setdefault(address, f"{address}, the address of node {name}")
+        return [
+            _span(subnet, description)
+            for text, description in descriptions.items()
+            if (subnet := _parse_or_none(text)) is not None
+        ]
 
 
 def ula_prefix(cluster_id: str) -> IPv6Network:
@@ -173,20 +177,20 @@ def ula_prefix(cluster_id: str) -> IPv6Network:
     return IPv6Network((b"\xfd" + sha256(cluster_id.encode()).digest()[:5] + bytes(10), 48))
 
 
-def _held(text: str, network: Network) -> _Span:
+def _span_of_network(text: str, network: Network) -> _Span:
     going = ", which was removed and lets go of it when its last tasks have ended" if network.is_going else ""
-    subnet = _read(text)
+    subnet = _parse_or_none(text)
     assert subnet is not None, "stored subnets were written here"
     return _span(subnet, f"{text} of network {network.spec.name}{going}")
 
 
-def _span(subnet: AnySubnet, told: str = "") -> _Span:
+def _span(subnet: AnySubnet, description: str = "") -> _Span:
     first = int(subnet.network_address) + (0 if isinstance(subnet, IPv4Network) else _IPV6)
-    return _Span(first, first + (1 << subnet.max_prefixlen - subnet.prefixlen) - 1, told)
+    return _Span(first, first + (1 << subnet.max_prefixlen - subnet.prefixlen) - 1, description)
 
 
-@lru_cache(maxsize=TEXTS_KEPT)
-def _read(text: str) -> AnySubnet | None:
+@lru_cache(maxsize=PARSE_CACHE_SIZE)
+def _parse_or_none(text: str) -> AnySubnet | None:
     """Return None if `text` is neither a subnet nor an address: nodes may report anything."""
     try:
         return ip_network(text, strict=False)

@@ -106,7 +106,7 @@ class _Issuer:
                 certified_node(self._store.view, caller.node_id), Role(request.role), shown=caller.role
             )
             # A deposed leader that has not noticed yet must not certify a role that has since been revoked.
-            await self._writer.update(lambda seen: renewal(seen, caller, role, now=now))
+            await self._writer.update(lambda snapshot: renewal(snapshot, caller, role, now=now))
         except PermissionDenied as error:
             log.warning("certificate refused", node=caller.node_id, reason=error.message, peer=caller.peer)
             raise
@@ -147,9 +147,9 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
             role=role,
         )
 
-        def admit(seen: Snapshot) -> Plan:
+        def admit(snapshot: Snapshot) -> Plan:
             # Validate the token again inside the write: it may have been rotated meanwhile.
-            current = seen.cluster
+            current = snapshot.cluster
             assert current is not None
             self._role(current, request.token)
             return Plan((Expect("cluster", current.id, current.version), Create(node)), why="it showed a join token")
@@ -177,8 +177,8 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
             raise
         issued_at = expired.not_valid_before_utc.timestamp()
         caller = Caller(identity.node_id, identity.role, identity.cluster_id, peer=peer, issued_at=issued_at)
-        wanted = pb.RenewNodeCertificateRequest(csr_pem=request.csr_pem, role=int(identity.role))  # type: ignore[arg-type]
-        return await self.renew(wanted, caller)
+        renewal_request = pb.RenewNodeCertificateRequest(csr_pem=request.csr_pem, role=int(identity.role))  # type: ignore[arg-type]
+        return await self.renew(renewal_request, caller)
 
     def _role(self, cluster: Cluster, token: str) -> Role:
         try:
@@ -242,6 +242,6 @@ def _availability(number: int) -> Availability:
         raise InvalidArgument(f"no such availability: {number}") from error
 
 
-def manager_addresses(seen: Snapshot) -> list[str]:
+def manager_addresses(snapshot: Snapshot) -> list[str]:
     """Return the API addresses of the managers, sorted."""
-    return sorted(node.manager_status.addr for node in seen.managers() if node.manager_status is not None)
+    return sorted(node.manager_status.addr for node in snapshot.managers() if node.manager_status is not None)

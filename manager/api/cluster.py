@@ -38,15 +38,15 @@ class ClusterMethods:
 
     async def GetCluster(self, request: pb.GetClusterRequest, context: Any) -> types_pb2.Cluster:
         await self._consensus.read_barrier()
-        return to_message(the_cluster(self._store.view), types_pb2.Cluster)
+        return to_message(require_cluster(self._store.view), types_pb2.Cluster)
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> types_pb2.Cluster:
         spec = from_message(request.spec, ClusterSpec)
         validate_cluster_spec(spec)
         fresh_key = self._entropy.bytes(UNLOCK_KEY_BYTES)
         await self._writer.update(
-            lambda seen: update_cluster(
-                the_cluster(seen),
+            lambda snapshot: update_cluster(
+                require_cluster(snapshot),
                 request.version,
                 spec,
                 fresh_key=fresh_key,
@@ -55,11 +55,11 @@ class ClusterMethods:
             )
         )
         log.info("cluster updated", autolock=spec.autolock, rotated_unlock_key=request.rotate_unlock_key)
-        return to_message(the_cluster(self._store.view), types_pb2.Cluster)
+        return to_message(require_cluster(self._store.view), types_pb2.Cluster)
 
     async def GetUnlockKey(self, request: pb.GetUnlockKeyRequest, context: Any) -> pb.UnlockKey:
         await self._consensus.read_barrier()
-        cluster = the_cluster(self._store.view)
+        cluster = require_cluster(self._store.view)
         return pb.UnlockKey(key=cluster.unlock_key, version=cluster.version)
 
     async def RotateJoinToken(self, request: pb.RotateJoinTokenRequest, context: Any) -> types_pb2.JoinTokens:
@@ -68,17 +68,17 @@ class ClusterMethods:
             raise InvalidArgument("no role given", remedy="Rotate the token of `worker` or of `manager`.")
         secret = self._entropy.bytes(16)
 
-        def rotate(seen: Snapshot) -> Plan:
-            cluster = the_cluster(seen)
+        def rotate(snapshot: Snapshot) -> Plan:
+            cluster = require_cluster(snapshot)
             root_ca = rotate_join_token(cluster.root_ca, role, secret)
             return Plan((Update(replace(cluster, root_ca=root_ca)),), why=f"rotated the {role.name.lower()} join token")
 
         await self._writer.update(rotate)
         log.info("join token rotated", role=role.name.lower())
-        return to_message(the_cluster(self._store.view).root_ca.join_tokens, types_pb2.JoinTokens)
+        return to_message(require_cluster(self._store.view).root_ca.join_tokens, types_pb2.JoinTokens)
 
 
-def the_cluster(seen: Snapshot) -> Cluster:
-    if seen.cluster is None:
+def require_cluster(snapshot: Snapshot) -> Cluster:
+    if snapshot.cluster is None:
         raise Internal("the cluster object is missing from the store")
-    return seen.cluster
+    return snapshot.cluster

@@ -12,16 +12,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.manager.api.cluster import ClusterMethods, the_cluster
-from pyswarm.manager.api.encoded import EncodedNodes
-from pyswarm.manager.api.events import tell_events
+from pyswarm.manager.api.cluster import ClusterMethods, require_cluster
+from pyswarm.manager.api.encoded import NodeMessageCache
+from pyswarm.manager.api.events import stream_events
 from pyswarm.manager.api.explain import explain, explanation_message
-from pyswarm.manager.api.listing import services_answer, with_reachability
+from pyswarm.manager.api.listing import encode_service_list, with_reachability
 from pyswarm.manager.api.payloads import PayloadMethods
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service
 from pyswarm.manager.api.stacks import StackMethods
 from pyswarm.manager.api.tasks import TaskMethods
-from pyswarm.manager.api.turns import encode_in_turns
+from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.api.watch import watch_events
 from pyswarm.manager.api.writes import WriteMethods, as_sent_in
 from pyswarm.manager.explain.explanation import task_name
@@ -61,7 +61,7 @@ class ControlServicer(
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-        self._encoded = EncodedNodes()
+        self._encoded = NodeMessageCache()
         self._entropy = entropy
 
     async def _read(self) -> Snapshot:
@@ -72,30 +72,30 @@ class ControlServicer(
 
     async def GetInfo(self, request: pb.GetInfoRequest, context: Any) -> pb.Info:
         """Return this manager's local view of itself and the cluster. Works without a quorum."""
-        seen, leadership = self._store.view, self._consensus.leadership
+        snapshot, leadership = self._store.view, self._consensus.leadership
         leader = leadership.leader
         return pb.Info(
             node_id=self._consensus.self_member.node_id,
-            cluster_id=seen.cluster.id if seen.cluster else "",
+            cluster_id=snapshot.cluster.id if snapshot.cluster else "",
             leader_node_id=leader.node_id if leader else "",
             leader_addr=leader.api_addr if leader else "",
             is_leader=leadership.is_leader,
             term=leadership.term,
             applied_version=self._consensus.applied_index,
             managers=len(self._consensus.members()),
-            nodes=seen.count("node"),
+            nodes=snapshot.count("node"),
             server_version=VERSION,
         )
 
     # -- nodes
 
     async def ListNodes(self, request: pb.ListNodesRequest, context: Any) -> Any:
-        seen = await self._read()
+        snapshot = await self._read()
         # Each name is matched against all nodes, which is too slow for the event loop.
-        found = await asyncio.to_thread(find_nodes, seen, [*request.ids, *request.id_prefixes])
+        nodes = await asyncio.to_thread(find_nodes, snapshot, [*request.ids, *request.id_prefixes])
         members = self._consensus.members()
-        return await encode_in_turns(
-            pb.ListNodesResponse(version=seen.version), nodes=(self._node_message(node, members) for node in found)
+        return await encode_in_batches(
+            pb.ListNodesResponse(version=snapshot.version), nodes=(self._node_message(node, members) for node in nodes)
         )
 
     def _node_message(self, node: Node, members: Sequence[Member]) -> types_pb2.Node:
@@ -146,11 +146,13 @@ class ControlServicer(
         validate_service_spec(spec)
         async with self._one_by_one(decide.depends_on_others(spec)):
             version, plan = await self._writer.update(
-                lambda seen: decide.create_service(seen, spec, new_id=self._entropy.new_id, as_sent=as_sent_in(request))
+                lambda snapshot: decide.create_service(
+                    snapshot, spec, new_id=self._entropy.new_id, as_sent=as_sent_in(request)
+                )
             )
-        made = plan.written(Service, version)
-        assert made is not None
-        return to_message(made, types_pb2.Service)
+        created = plan.written(Service, version)
+        assert created is not None
+        return to_message(created, types_pb2.Service)
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
         spec = from_message(request.spec, ServiceSpec)
@@ -173,62 +175,66 @@ class ControlServicer(
         return to_message(written, types_pb2.Service)
 
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
-        await self._writer.update(lambda seen: decide.remove_service(seen, one_service(seen, request.id).id))
+        await self._writer.update(
+            lambda snapshot: decide.remove_service(snapshot, one_service(snapshot, request.id).id)
+        )
         return pb.RemoveServiceResponse()
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
-        return await services_answer(await self._read(), request)
+        return await encode_service_list(await self._read(), request)
 
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any
     ) -> pb.RebalanceServicesResponse:
-        seen = await self._read()
-        services = find_services(seen, request.ids)
+        snapshot = await self._read()
+        services = find_services(snapshot, request.ids)
         for service in services if request.ids else ():
             check_can_be_rebalanced(service)
         # Rebalancing tries every move against all nodes, which is too slow for the event loop.
-        plan, moves = await asyncio.to_thread(rebalance, seen, services, now=self._clock.now())
+        plan, moves = await asyncio.to_thread(rebalance, snapshot, services, now=self._clock.now())
         if not request.dry_run:
             outcome = await self._writer.write_batch(plan.changes)
             # Skip tasks that changed meanwhile: they are already moving, or have ended, for another reason.
-            left = {c.object.id for part in outcome.overtaken for c in part.changes if isinstance(c, Update)}
-            moves = tuple(move for move in moves if move.task.id not in left)
-        return pb.RebalanceServicesResponse(moves=[_move_message(seen, move) for move in moves], version=seen.version)
+            skipped = {c.object.id for part in outcome.overtaken for c in part.changes if isinstance(c, Update)}
+            moves = tuple(move for move in moves if move.task.id not in skipped)
+        return pb.RebalanceServicesResponse(
+            moves=[_move_message(snapshot, move) for move in moves], version=snapshot.version
+        )
 
     # -- explaining, backup
 
     async def Explain(self, request: pb.ExplainRequest, context: Any) -> pb.Explanation:
-        seen = await self._read()
+        snapshot = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
-        found = await asyncio.to_thread(explain, seen, request.name, commits)
-        return explanation_message(found, seen.version)
+        explanation = await asyncio.to_thread(explain, snapshot, request.name, commits)
+        return explanation_message(explanation, snapshot.version)
 
     async def Backup(self, request: pb.BackupRequest, context: Any) -> AsyncIterator[pb.BackupMessage]:
         await self._consensus.read_barrier()
-        version, pieces = self._store.backup()
-        facts = pb.BackupMessage.Facts(
-            cluster_id=the_cluster(self._store.view).id,
+        version, chunks = self._store.backup()
+        metadata = pb.BackupMessage.Facts(
+            cluster_id=require_cluster(self._store.view).id,
             version=version,
             created_at=self._clock.now(),
             server_version=VERSION,
         )
         log.info("backup taken", version=version)
-        yield pb.BackupMessage(facts=facts)
+        yield pb.BackupMessage(facts=metadata)
         # All tasks are sorted first, which is too slow for the event loop.
         thread = ThreadPoolExecutor(1, thread_name_prefix="backup")
         try:
-            while (piece := await asyncio.get_running_loop().run_in_executor(thread, next, pieces, None)) is not None:
-                yield pb.BackupMessage(piece=piece)
+            while (chunk := await asyncio.get_running_loop().run_in_executor(thread, next, chunks, None)) is not None:
+                yield pb.BackupMessage(piece=chunk)
         finally:
             # Free an abandoned backup's snapshot off the loop too. The thread may still be producing the next chunk.
-            thread.submit(pieces.close)
+            thread.submit(chunks.close)
             thread.shutdown(wait=False)
 
     # -- watching
 
     async def Events(self, request: pb.EventsRequest, context: Any) -> AsyncIterator[pb.ClusterEvent]:
-        async for message in tell_events(self._store, request, self._clock):
+        async for message in stream_events(self._store, request, self._clock):
             yield message
 
     async def Watch(self, request: pb.WatchRequest, context: Any) -> AsyncIterator[pb.WatchEvents]:
@@ -236,15 +242,15 @@ class ControlServicer(
             yield message
 
 
-def _move_message(seen: Snapshot, move: PlannedMove) -> pb.PlannedMove:
+def _move_message(snapshot: Snapshot, move: PlannedMove) -> pb.PlannedMove:
     return pb.PlannedMove(
         task_id=move.task.id,
-        name=task_name(seen, move.task),
-        from_node=_told(seen, move.task.node_id),
-        to_node=_told(seen, move.to_node),
+        name=task_name(snapshot, move.task),
+        from_node=_node_display_name(snapshot, move.task.node_id),
+        to_node=_node_display_name(snapshot, move.to_node),
     )
 
 
-def _told(seen: Snapshot, node_id: str) -> str:
-    node = seen.node(node_id)
+def _node_display_name(snapshot: Snapshot, node_id: str) -> str:
+    node = snapshot.node(node_id)
     return node_id if node is None else node_name(node)

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from pyswarm.manager.api.cluster import the_cluster
-from pyswarm.manager.api.listing import services_answer, with_reachability
+from pyswarm.manager.api.cluster import require_cluster
+from pyswarm.manager.api.listing import encode_service_list, with_reachability
 from pyswarm.manager.api.public import public
 from pyswarm.manager.api.selection import find_nodes
 from pyswarm.manager.api.tasks import list_tasks
-from pyswarm.manager.api.turns import encode_in_turns
+from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
@@ -22,10 +22,10 @@ from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 
-AT_ONCE: Final = 2
+CONCURRENT_LISTS_MAX: Final = 2
 """Limits concurrent listings for workers, to save the leader's threads and memory for its own work."""
 
-CALLS_OF_A_NODE_MAX: Final = 16
+CALLS_PER_NODE_MAX: Final = 16
 """Calls running or queued per node, so that one node cannot starve the others."""
 
 
@@ -33,57 +33,58 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
     def __init__(self, store: Store, consensus: Consensus) -> None:
         self._store = store
         self._consensus = consensus
-        self._turns = asyncio.Semaphore(AT_ONCE)
+        self._semaphore = asyncio.Semaphore(CONCURRENT_LISTS_MAX)
         self._calls: Counter[str] = Counter()
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
-        async with self._reading() as seen:
-            return await services_answer(seen, request, public)
+        async with self._reading() as snapshot:
+            return await encode_service_list(snapshot, request, public)
 
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:
-        async with self._reading() as seen:
-            found = await asyncio.to_thread(list_tasks, seen, request)
-            return await encode_in_turns(
-                pb.ListTasksResponse(version=seen.version, alike_revisions=found.alike_revisions),
-                tasks=(to_message(public(each), types_pb2.Task) for each in found.tasks),
-                revisions=(to_message(public(each), types_pb2.Revision) for each in found.revisions),
-                services=(to_message(public(each), types_pb2.Service) for each in found.services),
-                networks=(to_message(public(each), types_pb2.Network) for each in found.networks),
+        async with self._reading() as snapshot:
+            listing = await asyncio.to_thread(list_tasks, snapshot, request)
+            return await encode_in_batches(
+                pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),
+                tasks=(to_message(public(each), types_pb2.Task) for each in listing.tasks),
+                revisions=(to_message(public(each), types_pb2.Revision) for each in listing.revisions),
+                services=(to_message(public(each), types_pb2.Service) for each in listing.services),
+                networks=(to_message(public(each), types_pb2.Network) for each in listing.networks),
             )
 
     async def ListNodes(self, request: pb.ListNodesRequest, context: Any) -> Any:
-        async with self._reading() as seen:
-            found = await asyncio.to_thread(find_nodes, seen, [*request.ids, *request.id_prefixes])
+        async with self._reading() as snapshot:
+            matching = await asyncio.to_thread(find_nodes, snapshot, [*request.ids, *request.id_prefixes])
             members = self._consensus.members()
-            nodes = (public(with_reachability(node, members, self._consensus)) for node in found)
-            return await encode_in_turns(
-                pb.ListNodesResponse(version=seen.version), nodes=(to_message(node, types_pb2.Node) for node in nodes)
+            nodes = (public(with_reachability(node, members, self._consensus)) for node in matching)
+            return await encode_in_batches(
+                pb.ListNodesResponse(version=snapshot.version),
+                nodes=(to_message(node, types_pb2.Node) for node in nodes),
             )
 
     @asynccontextmanager
     async def _reading(self) -> AsyncIterator[Snapshot]:
         """Yield a snapshot once a listing slot is free. Raises PermissionDenied, ResourceExhausted."""
         node = current_caller().node_id
-        if self._calls[node] >= CALLS_OF_A_NODE_MAX:
+        if self._calls[node] >= CALLS_PER_NODE_MAX:
             raise ResourceExhausted(
-                f"this node already has {CALLS_OF_A_NODE_MAX} cluster queries in progress",
+                f"this node already has {CALLS_PER_NODE_MAX} cluster queries in progress",
                 remedy="Send fewer requests concurrently.",
             )
         self._calls[node] += 1
         try:
             await self._consensus.read_barrier()
-            async with self._turns:
-                seen = self._store.view
-                _check_open(seen)
-                yield seen
+            async with self._semaphore:
+                snapshot = self._store.view
+                _check_worker_reads_allowed(snapshot)
+                yield snapshot
         finally:
             self._calls[node] -= 1
             if not self._calls[node]:
                 del self._calls[node]
 
 
-def _check_open(seen: Snapshot) -> None:
-    cluster = the_cluster(seen)
+def _check_worker_reads_allowed(snapshot: Snapshot) -> None:
+    cluster = require_cluster(snapshot)
     # In an older format, the administrator could not turn worker reads off.
     if cluster.format < SINCE["ClusterSpec.hidden_from_workers"]:
         raise PermissionDenied("workers cannot list services yet", remedy="Upgrade all managers first.")

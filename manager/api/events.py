@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 
-from pyswarm.manager.explain.happenings import KINDS, happenings
+from pyswarm.manager.explain.happenings import KINDS, user_events
 from pyswarm.manager.store.store import Commit, Store, Subscription
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import InvalidArgument, VersionTooOld
@@ -12,7 +12,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 QUEUE_LIMIT = 16_384
 
 
-async def tell_events(store: Store, request: pb.EventsRequest, clock: Clock) -> AsyncIterator[pb.ClusterEvent]:
+async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -> AsyncIterator[pb.ClusterEvent]:
     """Yield one untyped message with the start time of this manager's history, then one message per event.
 
     The stream ends by itself if `until` is in the past.
@@ -26,9 +26,9 @@ async def tell_events(store: Store, request: pb.EventsRequest, clock: Clock) -> 
         raise InvalidArgument(f"there are no events of {', '.join(unknown)}", remedy=f"Types are {', '.join(KINDS)}.")
     kinds = set(request.kinds) or set(KINDS)
     ends_now = 0 < request.until <= clock.now()
-    remembered_since, subscription = _follow(store, from_the_past=request.since > 0 or ends_now)
+    history_start, subscription = _follow(store, from_the_past=request.since > 0 or ends_now)
     with subscription:
-        yield pb.ClusterEvent(at=remembered_since)
+        yield pb.ClusterEvent(at=history_start)
         while not ends_now or subscription.waiting:
             commit = await anext(subscription)
             await asyncio.sleep(0)  # yield to the loop: thousands of commits may all be filtered out
@@ -51,10 +51,10 @@ def _follow(store: Store, *, from_the_past: bool) -> tuple[float, Subscription]:
 
 def _messages(commit: Commit, kinds: set[str]) -> list[pb.ClusterEvent]:
     """Return a commit's events. A commit that only deletes has no stored timestamp, so its apply time is used."""
-    moments = [event.object.updated_at for event in commit.events if event.action != "delete"]
-    at = max(moments, default=0.0) or commit.applied_at
+    timestamps = [event.object.updated_at for event in commit.events if event.action != "delete"]
+    at = max(timestamps, default=0.0) or commit.applied_at
     return [
         pb.ClusterEvent(type=h.type, action=h.action, id=h.id, attributes=h.attributes, at=at, index=commit.version)
-        for h in happenings(commit.events, commit.snapshot)
+        for h in user_events(commit.events, commit.snapshot)
         if h.type in kinds
     ]

@@ -1,6 +1,6 @@
 """Control.Explain: resolve a name to a service, node or task, explain it, and encode the result."""
 
-from pyswarm.manager.api.selection import nodes_called, one_node, one_service, resolve_task
+from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
 from pyswarm.manager.explain.explanation import (
     Explanation,
     explain_node,
@@ -13,27 +13,27 @@ from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
-def explain(seen: Snapshot, name: str, commits: Commits) -> Explanation:
+def explain(snapshot: Snapshot, name: str, commits: Commits) -> Explanation:
     """Explain the service, node or task with this name, tried in that order; then try the name as an id prefix.
 
     Raises NotFound, InvalidArgument.
     """
     if not name:
         raise InvalidArgument("nothing to explain", remedy="Name a task, a service or a node.")
-    service = seen.service(name) or seen.service_by_name(name)
+    service = snapshot.service(name) or snapshot.service_by_name(name)
     if service is not None:
-        return explain_service(seen, service, commits)
-    task = None if nodes_called(seen, name) else resolve_task(seen, name)
+        return explain_service(snapshot, service, commits)
+    task = None if nodes_named(snapshot, name) else resolve_task(snapshot, name)
     if task is not None:
-        return explain_task(seen, task, commits)
+        return explain_task(snapshot, task, commits)
     try:
-        return explain_node(seen, one_node(seen, name), commits)
+        return explain_node(snapshot, one_node(snapshot, name), commits)
     except NotFound:
         pass
     try:
-        return explain_service(seen, one_service(seen, name), commits)
+        return explain_service(snapshot, one_service(snapshot, name), commits)
     except NotFound:
-        is_stack = any(service.stack == name for service in seen.services())
+        is_stack = any(service.stack == name for service in snapshot.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list what there is."
         raise NotFound(
             f"no task, service or node is called {name}",
@@ -41,22 +41,22 @@ def explain(seen: Snapshot, name: str, commits: Commits) -> Explanation:
         ) from None
 
 
-def explanation_message(found: Explanation, version: int) -> pb.Explanation:
+def explanation_message(explanation: Explanation, version: int) -> pb.Explanation:
     groups = [
         pb.NodeGroup(
             nodes=group.nodes,
             verdicts=[pb.FilterVerdict(filter=v.filter, refusal=v.refusal) for v in group.verdicts],
         )
-        for group in found.groups
+        for group in explanation.groups
     ]
     return pb.Explanation(
-        kind=found.kind,
-        id=found.id,
-        name=found.name,
-        state=found.state,
-        facts=found.facts,
+        kind=explanation.kind,
+        id=explanation.id,
+        name=explanation.name,
+        state=explanation.state,
+        facts=explanation.facts,
         groups=groups,
-        steps=[pb.Step(index=s.index, at=s.at, what=s.what, cause=s.cause) for s in found.steps],
-        remedies=found.remedies,
+        steps=[pb.Step(index=s.index, at=s.at, what=s.what, cause=s.cause) for s in explanation.steps],
+        remedies=explanation.remedies,
         version=version,
     )

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.orchestrator import cluster_images as decide
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
@@ -26,7 +26,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         writer: Writer,
         consensus: Consensus,
         clock: Clock,
-        edge: Callable[[], DispatcherEdge | None],
+        edge: Callable[[], Dispatcher | None],
     ) -> None:
         self._store = store
         self._writer = writer
@@ -41,7 +41,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
 
         def push(seen: Snapshot) -> Plan:
             if request.only_for_all:
-                decide.check_for_all(seen, offer.architecture, edge.images.older)
+                decide.check_for_all(seen, offer.architecture, edge.images.legacy_nodes)
             return decide.push_image(
                 seen,
                 request.name,
@@ -61,18 +61,20 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         self, request: pb.ListClusterImagesRequest, context: Any
     ) -> pb.ListClusterImagesResponse:
         await self._consensus.read_barrier()
-        seen = self._store.view
-        return _listed(seen, decide.images_called(seen, request.name) if request.name else seen.all(ClusterImage))
+        snapshot = self._store.view
+        return _list_response(
+            snapshot, decide.images_named(snapshot, request.name) if request.name else snapshot.all(ClusterImage)
+        )
 
     async def WatchClusterImage(
         self, request: pb.WatchClusterImageRequest, context: Any
     ) -> AsyncIterator[pb.KeptImage]:
-        seen, commits = self._store.view_and_watch(selectors=[Selector("image", "id", request.reference)])
+        snapshot, commits = self._store.view_and_watch(selectors=[Selector("image", "id", request.reference)])
         with commits:
-            while (image := seen.find(ClusterImage, request.reference)) is not None:
-                yield _message(seen, image)
+            while (image := snapshot.find(ClusterImage, request.reference)) is not None:
+                yield _message(snapshot, image)
                 await commits.next_batch()
-                seen = self._store.view
+                snapshot = self._store.view
         raise NotFound(f"the cluster keeps no image {request.reference}", remedy="Push it again.")
 
     async def RemoveClusterImage(
@@ -81,7 +83,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
         removed = pb.ListClusterImagesResponse()
 
         def remove(seen: Snapshot) -> Plan:
-            removed.CopyFrom(_listed(seen, decide.images_called(seen, request.name)))
+            removed.CopyFrom(_list_response(seen, decide.images_named(seen, request.name)))
             return decide.remove_images(seen, request.name)
 
         await self._writer.update(remove)
@@ -92,29 +94,29 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
     ) -> pb.ConfirmClusterImageResponse:
         node_id = current_caller().node_id
         await self._writer.update(
-            lambda seen: decide.confirm_image(seen, request.digest, node_id, has_it=request.has_it)
+            lambda snapshot: decide.confirm_image(snapshot, request.digest, node_id, has_it=request.has_it)
         )
         return pb.ConfirmClusterImageResponse()
 
 
-def _listed(seen: Snapshot, images: Iterable[ClusterImage]) -> pb.ListClusterImagesResponse:
-    return pb.ListClusterImagesResponse(images=[_message(seen, image) for image in images])
+def _list_response(snapshot: Snapshot, images: Iterable[ClusterImage]) -> pb.ListClusterImagesResponse:
+    return pb.ListClusterImagesResponse(images=[_message(snapshot, image) for image in images])
 
 
-def _message(seen: Snapshot, image: ClusterImage) -> pb.KeptImage:
-    keepers = [
+def _message(snapshot: Snapshot, image: ClusterImage) -> pb.KeptImage:
+    holders = [
         pb.ImageKeeper(
             node_id=node.id,
             name=node.description.hostname or node.id,
             has_it=node.id in image.holders,
             is_down=not decide.is_up(node),
         )
-        for node in filter(None, map(seen.node, image.keepers))
+        for node in filter(None, map(snapshot.node, image.keepers))
     ]
     return pb.KeptImage(
         reference=image.id,
         size_bytes=image.size_bytes,
         pushed_at=image.pushed_at,
         is_former=bool(image.former_since),
-        keepers=keepers,
+        keepers=holders,
     )

@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.manager.api.selection import find_services, in_stack
-from pyswarm.manager.api.turns import encode_in_turns
-from pyswarm.manager.orchestrator.services import Counts, service_counts
+from pyswarm.manager.api.turns import encode_in_batches
+from pyswarm.manager.orchestrator.services import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
@@ -17,37 +17,39 @@ from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
-Shown = Callable[[Any], Any]
+Redactor = Callable[[Any], Any]
 """Returns the part of an object that the caller is allowed to see."""
 
 
-def whole(found: Any) -> Any:
-    return found
+def unredacted(subject: Any) -> Any:
+    return subject
 
 
-async def services_answer(seen: Snapshot, request: pb.ListServicesRequest, shown: Shown = whole) -> bytes:
-    def counted() -> list[tuple[Service, Counts]]:
-        found = in_stack(find_services(seen, request.ids), request.stack)
-        return [(service, service_counts(seen, service)) for service in found]
+async def encode_service_list(
+    snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor = unredacted
+) -> bytes:
+    def counted() -> list[tuple[Service, ReplicaCounts]]:
+        found = in_stack(find_services(snapshot, request.ids), request.stack)
+        return [(service, service_counts(snapshot, service)) for service in found]
 
     # Counting a global service scans all nodes, which is too slow for the event loop.
     found = await asyncio.to_thread(counted)
-    networks = networks_with(seen, (each.network_id for service, _ in found for each in service.virtual_addresses))
-    return await encode_in_turns(
-        pb.ListServicesResponse(version=seen.version),
-        services=(to_message(shown(service), types_pb2.Service) for service, _ in found),
+    networks = networks_with(snapshot, (each.network_id for service, _ in found for each in service.virtual_addresses))
+    return await encode_in_batches(
+        pb.ListServicesResponse(version=snapshot.version),
+        services=(to_message(redact(service), types_pb2.Service) for service, _ in found),
         statuses=(
             pb.ServiceStatus(
                 service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
             )
             for service, counts in found
         ),
-        networks=(to_message(shown(network), types_pb2.Network) for network in networks),
+        networks=(to_message(redact(network), types_pb2.Network) for network in networks),
     )
 
 
-def networks_with(seen: Snapshot, ids: Iterable[str]) -> list[Network]:
-    return [network for id in sorted(set(ids)) if (network := seen.find(Network, id)) is not None]
+def networks_with(snapshot: Snapshot, ids: Iterable[str]) -> list[Network]:
+    return [network for id in sorted(set(ids)) if (network := snapshot.find(Network, id)) is not None]
 
 
 def with_reachability(node: Node, members: Sequence[Member], consensus: Consensus) -> Node:

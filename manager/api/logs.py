@@ -16,7 +16,7 @@ from pyswarm.manager.api.selection import find_tasks, one_service
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Selector, Store
-from pyswarm.proto.codec.told_lines import ToldLines
+from pyswarm.proto.codec.told_lines import LogDeduplicator
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
@@ -54,47 +54,47 @@ class _Subscription:
         self._lines: asyncio.Queue[tuple[pb.LogMessage, int] | None] = asyncio.Queue()
         """Each line with its size in bytes, which is slow to compute."""
         self._queued_bytes = 0
-        self._has_room = asyncio.Event()
-        self._has_room.set()
-        self.told = ToldLines()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
+        self.delivered = LogDeduplicator()
         self._is_closed = False
-        self._is_over = False
+        self._is_ended = False
         self._failure: SwarmError | None = None
 
     async def put(self, line: pb.LogMessage) -> None:
         """Queue a task's log line, waiting for capacity. Raises NotFound once the reader is gone."""
         while self._queued_bytes >= QUEUED_BYTES_MAX and not self._is_closed:
-            self._has_room.clear()
-            await self._has_room.wait()
+            self._has_capacity.clear()
+            await self._has_capacity.wait()
         if self._is_closed:
             raise NotFound("this log subscription has no reader any more")
         if self.options.follow:
-            fresh = self.told.fresh(line)
+            fresh = self.delivered.filter_new(line)
             if fresh is None:
                 return
             line = fresh
         self._queue(line)
 
-    def go_on_with(self, task_id: str) -> pb.LogOptions:
+    def resume_options(self, task_id: str) -> pb.LogOptions:
         """Return the options for a reconnected node: everything that the task has written in the meantime."""
         options = pb.LogOptions()
         options.CopyFrom(self.options)
-        if since := self.told.since(task_id):
+        if since := self.delivered.since(task_id):
             options.tail, options.since = -1, since
-            self.told.begin_again(task_id)
+            self.delivered.restart(task_id)
         return options
 
     def end(self, failure: SwarmError | None = None) -> None:
         """End the stream after the queued lines. `failure` is raised to the reader if the logs are incomplete."""
-        if self._is_over:
+        if self._is_ended:
             return
-        self._is_over, self._failure = True, failure
+        self._is_ended, self._failure = True, failure
         self._lines.put_nowait(None)
 
     def close(self) -> None:
         """The reader is gone."""
         self._is_closed = True
-        self._has_room.set()
+        self._has_capacity.set()
 
     def add_note(self, note: pb.LogMessage) -> None:
         """Queue a notice for the reader. There are few per node, so they bypass the size limit."""
@@ -109,7 +109,7 @@ class _Subscription:
         while (queued := await self._lines.get()) is not None:
             line, size = queued
             self._queued_bytes -= size
-            self._has_room.set()
+            self._has_capacity.set()
             yield line
         if self._failure is not None:
             raise self._failure
@@ -123,7 +123,7 @@ class LogBroker:
         self._entropy = entropy
         self._subscriptions: dict[str, _Subscription] = {}
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
-        self._answering: set[str] = set()
+        self._path_query_nodes: set[str] = set()
         """Listeners that support path queries. An older node would mistake one for a subscription."""
         self.questions = PathQuestions(self._put_question, entropy)
 
@@ -133,15 +133,17 @@ class LogBroker:
         """Yield the requested tasks' lines. Without `follow`, end when every node has sent what it has."""
         if not request.service_ids and not request.task_ids:
             raise InvalidArgument("no service or task given", remedy="Name a service or a task.")
-        seen = self._store.view
-        service_ids = sorted({one_service(seen, wanted).id for wanted in request.service_ids})
-        tasks = _wanted(seen, service_ids, request.task_ids)
+        snapshot = self._store.view
+        service_ids = sorted({one_service(snapshot, wanted).id for wanted in request.service_ids})
+        tasks = _requested_tasks(snapshot, service_ids, request.task_ids)
         subscription = _Subscription(self._entropy.new_id(), request.options)
         self._subscriptions[subscription.id] = subscription
         follower: asyncio.Task[None] | None = None
-        patience = asyncio.get_running_loop().call_later(LISTENING_SECONDS_MAX, self._wait_no_longer, subscription)
+        listen_timer = asyncio.get_running_loop().call_later(
+            LISTENING_SECONDS_MAX, self._on_listen_timeout, subscription
+        )
         try:
-            self._ask(seen, subscription, tasks)
+            self._request_logs(snapshot, subscription, tasks)
             if request.options.follow and service_ids:
                 follower = asyncio.create_task(self._follow(subscription, service_ids))
             self._end_when_complete(subscription)
@@ -149,14 +151,14 @@ class LogBroker:
                 yield line
         finally:
             subscription.close()
-            patience.cancel()
+            listen_timer.cancel()
             if follower is not None:
                 follower.cancel()
             del self._subscriptions[subscription.id]
             for node_id in subscription.publishing:
-                self._tell(node_id, pb.LogSubscription(id=subscription.id, close=True))
+                self._send(node_id, pb.LogSubscription(id=subscription.id, close=True))
 
-    def _ask(self, seen: Snapshot, subscription: _Subscription, tasks: Iterable[Task]) -> None:
+    def _request_logs(self, snapshot: Snapshot, subscription: _Subscription, tasks: Iterable[Task]) -> None:
         """Instruct the nodes of `tasks` to publish; report those that are down, and wait for those not listening yet.
 
         A rejected task never ran, so it has no logs. A task that is being prepared has no container yet, and only a
@@ -170,54 +172,58 @@ class LogBroker:
                 subscription.task_ids.add(task.id)
                 by_node.setdefault(task.node_id, []).append(task.id)
         for node_id, task_ids in sorted(by_node.items()):
-            order = pb.LogSubscription(id=subscription.id, task_ids=task_ids, options=subscription.options)
-            node = seen.node(node_id)
-            if self._tell(node_id, order):
+            instruction = pb.LogSubscription(id=subscription.id, task_ids=task_ids, options=subscription.options)
+            node = snapshot.node(node_id)
+            if self._send(node_id, instruction):
                 subscription.publishing.add(node_id)
             elif node is not None and node.status.state is NodeState.READY:
-                if (awaited := subscription.awaited.setdefault(node_id, order)) is not order:
+                if (awaited := subscription.awaited.setdefault(node_id, instruction)) is not instruction:
                     awaited.task_ids.extend(task_ids)
             else:
-                subscription.add_note(_missing(seen, node_id))
+                subscription.add_note(_missing_logs_note(snapshot, node_id))
 
-    def _wait_no_longer(self, subscription: _Subscription) -> None:
+    def _on_listen_timeout(self, subscription: _Subscription) -> None:
         for node_id in sorted(subscription.awaited):
-            subscription.add_note(_missing(self._store.view, node_id))
+            subscription.add_note(_missing_logs_note(self._store.view, node_id))
         subscription.awaited.clear()
         self._end_when_complete(subscription)
 
     async def _follow(self, subscription: _Subscription, service_ids: Sequence[str]) -> None:
         """Add newly assigned tasks to a `follow` subscription, for as long as its services exist."""
         failure: SwarmError | None = None
-        seen, commits = self._store.view_and_watch(
+        snapshot, commits = self._store.view_and_watch(
             (), selectors=[Selector("task", "service", id) for id in service_ids]
         )
         try:
             with commits:
-                self._ask(seen, subscription, _assigned(t for id in service_ids for t in seen.tasks_of_service(id)))
+                self._request_logs(
+                    snapshot, subscription, _assigned(t for id in service_ids for t in snapshot.tasks_of_service(id))
+                )
                 async for commit in commits:
-                    seen = commit.snapshot
-                    if any(seen.service(id) is None for id in service_ids):
+                    snapshot = commit.snapshot
+                    if any(snapshot.service(id) is None for id in service_ids):
                         return
-                    self._ask(seen, subscription, _assigned(e.object for e in commit.events if e.action != "delete"))
+                    self._request_logs(
+                        snapshot, subscription, _assigned(e.object for e in commit.events if e.action != "delete")
+                    )
         except Overrun as error:
             failure = error
         finally:
             # However following ended, the reader must not wait for ever.
             subscription.end(failure)
 
-    def _tell(self, node_id: str, order: pb.LogSubscription) -> bool:
+    def _send(self, node_id: str, instruction: pb.LogSubscription) -> bool:
         listener = self._listeners.get(node_id)
         if listener is None:
             return False
         if listener.qsize() >= SUBSCRIPTIONS_QUEUED_MAX:
             self._drop(node_id, listener)
             return False
-        listener.put_nowait(order)
+        listener.put_nowait(instruction)
         return True
 
     def _put_question(self, node_id: str, question: needs_pb2.PathQuestion) -> bool:
-        return node_id in self._answering and self._tell(node_id, pb.LogSubscription(question=question))
+        return node_id in self._path_query_nodes and self._send(node_id, pb.LogSubscription(question=question))
 
     def end_all(self) -> None:
         """End every stream after leadership is lost, so that clients and nodes reconnect to the new leader.
@@ -236,36 +242,36 @@ class LogBroker:
         if (old := self._listeners.get(node_id)) is not None:
             self._drop(node_id, old)
         # One slot more than the bound, so that the end marker always fits.
-        orders: asyncio.Queue[pb.LogSubscription | None] = asyncio.Queue(SUBSCRIPTIONS_QUEUED_MAX + 1)
-        self._listeners[node_id] = orders
+        instructions: asyncio.Queue[pb.LogSubscription | None] = asyncio.Queue(SUBSCRIPTIONS_QUEUED_MAX + 1)
+        self._listeners[node_id] = instructions
         if answers_paths:
-            self._answering.add(node_id)
-        self._ask_again(node_id)
+            self._path_query_nodes.add(node_id)
+        self._resubscribe(node_id)
         try:
-            while (order := await orders.get()) is not None:
-                yield order
+            while (instruction := await instructions.get()) is not None:
+                yield instruction
         finally:
-            if self._listeners.get(node_id) is orders:
-                self._drop(node_id, orders)
+            if self._listeners.get(node_id) is instructions:
+                self._drop(node_id, instructions)
 
-    def _ask_again(self, node_id: str) -> None:
+    def _resubscribe(self, node_id: str) -> None:
         """When a node connects, send it the subscriptions that wait for it or that follow its tasks."""
         held = {task.id for task in self._store.view.tasks_of_node(node_id)}
         for subscription in self._subscriptions.values():
             if (awaited := subscription.awaited.pop(node_id, None)) is not None:
-                self._tell(node_id, awaited)
+                self._send(node_id, awaited)
                 subscription.publishing.add(node_id)
                 continue
             if subscription.options.follow and node_id not in subscription.publishing:
                 for task_id in sorted(subscription.task_ids & held):
-                    options = subscription.go_on_with(task_id)
-                    self._tell(node_id, pb.LogSubscription(id=subscription.id, task_ids=[task_id], options=options))
+                    options = subscription.resume_options(task_id)
+                    self._send(node_id, pb.LogSubscription(id=subscription.id, task_ids=[task_id], options=options))
                     subscription.publishing.add(node_id)
 
     def _drop(self, node_id: str, listener: asyncio.Queue[pb.LogSubscription | None]) -> None:
         listener.put_nowait(None)
         self._listeners.pop(node_id, None)
-        self._answering.discard(node_id)
+        self._path_query_nodes.discard(node_id)
         for subscription in self._subscriptions.values():
             if node_id in subscription.publishing:
                 subscription.add_note(_note(self._store.view, node_id, "has lost its connection: logs may be missing"))
@@ -297,12 +303,12 @@ class LogBroker:
             subscription.end()
 
 
-def _missing(seen: Snapshot, node_id: str) -> pb.LogMessage:
-    return _note(seen, node_id, "is not connected: its logs are missing")
+def _missing_logs_note(snapshot: Snapshot, node_id: str) -> pb.LogMessage:
+    return _note(snapshot, node_id, "is not connected: its logs are missing")
 
 
-def _note(seen: Snapshot, node_id: str, what: str) -> pb.LogMessage:
-    node = seen.node(node_id)
+def _note(snapshot: Snapshot, node_id: str, what: str) -> pb.LogMessage:
+    node = snapshot.node(node_id)
     name = node.description.hostname if node is not None and node.description.hostname else node_id
     return pb.LogMessage(node_id=node_id, note=f"node {name} {what}")
 
@@ -311,16 +317,16 @@ def _assigned(subjects: Iterable[Object]) -> list[Task]:
     return [subject for subject in subjects if isinstance(subject, Task) and subject.state >= TaskState.ASSIGNED]
 
 
-def _wanted(seen: Snapshot, service_ids: Sequence[str], task_ids: Sequence[str]) -> list[Task]:
+def _requested_tasks(snapshot: Snapshot, service_ids: Sequence[str], task_ids: Sequence[str]) -> list[Task]:
     """Return the services' tasks plus the named tasks. Raises NotFound if a name is unknown or ambiguous."""
-    tasks = [task for service_id in service_ids for task in seen.tasks_of_service(service_id)]
+    tasks = [task for service_id in service_ids for task in snapshot.tasks_of_service(service_id)]
     # A removed node's logs are gone. Skip its tasks, or the service's logs would be incomplete from then on.
-    tasks = [task for task in tasks if not task.node_id or seen.node(task.node_id) is not None]
-    for wanted in task_ids:
-        found = find_tasks(seen, [wanted])
-        if len(found) != 1:
-            raise NotFound(f"no such task: {wanted}" if not found else f"{wanted} names {len(found)} tasks")
-        tasks += found
+    tasks = [task for task in tasks if not task.node_id or snapshot.node(task.node_id) is not None]
+    for reference in task_ids:
+        matches = find_tasks(snapshot, [reference])
+        if len(matches) != 1:
+            raise NotFound(f"no such task: {reference}" if not matches else f"{reference} names {len(matches)} tasks")
+        tasks += matches
     return tasks
 
 
@@ -346,8 +352,8 @@ class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
     async def ListenSubscriptions(
         self, request: pb.ListenSubscriptionsRequest, context: Any
     ) -> AsyncIterator[pb.LogSubscription]:
-        async for order in self._broker.listen(current_caller().node_id, answers_paths=request.answers_paths):
-            yield order
+        async for instruction in self._broker.listen(current_caller().node_id, answers_paths=request.answers_paths):
+            yield instruction
 
     async def PublishLogs(
         self, request_iterator: AsyncIterator[pb.PublishLogsMessage], context: Any
@@ -356,5 +362,5 @@ class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
         return pb.PublishLogsResponse()
 
     async def AnswerPaths(self, request: needs_pb2.PathAnswer, context: Any) -> needs_pb2.AnswerPathsResponse:
-        self._broker.questions.take(current_caller().node_id, request)
+        self._broker.questions.record_answer(current_caller().node_id, request)
         return needs_pb2.AnswerPathsResponse()

@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from pyswarm.manager.explain.needs import NODES_ASKED_MAX, Answers, Inquiry, inquiries, paths_by_node, warnings_of
-from pyswarm.manager.explain.powers import Places
+from pyswarm.manager.explain.needs import NODES_ASKED_MAX, Answers, PathCheck, path_checks, paths_by_node, warnings_of
+from pyswarm.manager.explain.powers import NodePolicies
 from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.codec.powers import powers_of
+from pyswarm.proto.codec.powers import privileges_of
 from pyswarm.proto.codec.validate import validate_service_spec
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.model.spec import ServiceSpec
@@ -36,7 +36,7 @@ class _Question:
     def __init__(self) -> None:
         self.awaited: set[str] = set()
         self.answers: dict[str, frozenset[str]] = {}
-        self.has_news = asyncio.Event()
+        self.has_update = asyncio.Event()
 
 
 class PathQuestions:
@@ -47,33 +47,35 @@ class PathQuestions:
         self._entropy = entropy
         self._open: dict[str, _Question] = {}
 
-    async def ask(self, wanted: Sequence[Inquiry]) -> Answers:
+    async def ask(self, wanted: Sequence[PathCheck]) -> Answers:
         """Query the nodes and return the answers that arrive in time."""
-        question_id, unasked = self._entropy.new_id(), paths_by_node(wanted)
+        question_id, pending_paths = self._entropy.new_id(), paths_by_node(wanted)
         question = self._open[question_id] = _Question()
         try:
-            for most in ROUNDS:
+            for node_limit in ROUNDS:
                 wanted = [inquiry for inquiry in wanted if not inquiry.is_met(question.answers)]
-                fresh = {node.id for inquiry in wanted for node in inquiry.nodes[:most]} & unasked.keys()
-                for node_id in sorted(fresh):
-                    if self._put(node_id, pb.PathQuestion(id=question_id, paths=sorted(unasked.pop(node_id)))):
+                new_nodes = {
+                    node.id for inquiry in wanted for node in inquiry.nodes[:node_limit]
+                } & pending_paths.keys()
+                for node_id in sorted(new_nodes):
+                    if self._put(node_id, pb.PathQuestion(id=question_id, paths=sorted(pending_paths.pop(node_id)))):
                         question.awaited.add(node_id)
-                if fresh:
-                    await _until_known(question, wanted)
+                if new_nodes:
+                    await _wait_for_answers(question, wanted)
         finally:
             del self._open[question_id]
         return question.answers
 
-    def take(self, node_id: str, answer: pb.PathAnswer) -> None:
+    def record_answer(self, node_id: str, answer: pb.PathAnswer) -> None:
         """Record a node's answer. Late and unsolicited answers are dropped."""
         question = self._open.get(answer.question_id)
         if question is not None and node_id in question.awaited:
             question.awaited.remove(node_id)
             question.answers[node_id] = frozenset(answer.missing)
-            question.has_news.set()
+            question.has_update.set()
 
 
-async def _until_known(question: _Question, wanted: Sequence[Inquiry]) -> None:
+async def _wait_for_answers(question: _Question, wanted: Sequence[PathCheck]) -> None:
     """Wait at most one round, until every queried node has answered or each service has a suitable node."""
     unmet = list(wanted)
     with suppress(TimeoutError):
@@ -82,8 +84,8 @@ async def _until_known(question: _Question, wanted: Sequence[Inquiry]) -> None:
                 if unmet[-1].is_met(question.answers):
                     unmet.pop()
                     continue
-                question.has_news.clear()
-                await question.has_news.wait()
+                question.has_update.clear()
+                await question.has_update.wait()
 
 
 class NeedsServicer(needs_pb2_grpc.NeedsServicer):
@@ -92,42 +94,42 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         self._questions = questions
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
-        specs, seen = _valid(request.services), self._store.view
-        of_volumes = await asyncio.to_thread(volume_warnings, seen, specs)
+        specs, snapshot = _validated_specs(request.services), self._store.view
+        volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
         if request.only_volumes:
-            return pb.ListUnmetNeedsResponse(warnings=of_volumes)
+            return pb.ListUnmetNeedsResponse(warnings=volume_texts)
         # This may scan thousands of nodes per service, which is too slow for the event loop.
-        wanted = await asyncio.to_thread(inquiries, specs, seen.nodes())
+        wanted = await asyncio.to_thread(path_checks, specs, snapshot.nodes())
         answers = await self._questions.ask(wanted)
-        of_paths = [text for each in wanted for text in warnings_of(each, answers)]
-        not_allowed = await asyncio.to_thread(_not_allowed, specs, seen)
-        return pb.ListUnmetNeedsResponse(warnings=[*not_allowed, *of_paths, *of_volumes])
+        path_texts = [text for each in wanted for text in warnings_of(each, answers)]
+        not_allowed = await asyncio.to_thread(_node_policy_warnings, specs, snapshot)
+        return pb.ListUnmetNeedsResponse(warnings=[*not_allowed, *path_texts, *volume_texts])
 
     async def ListPassedOver(self, request: pb.ListPassedOverRequest, context: Any) -> pb.ListPassedOverResponse:
-        found = await asyncio.to_thread(_passed_over, _valid(request.services), self._store.view)
-        return pb.ListPassedOverResponse(services=found)
+        services = await asyncio.to_thread(_passed_over, _validated_specs(request.services), self._store.view)
+        return pb.ListPassedOverResponse(services=services)
 
 
-def _valid(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceSpec]:
+def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceSpec]:
     specs = [from_message(message, ServiceSpec) for message in messages]
     for spec in specs:
         validate_service_spec(spec)
     return specs
 
 
-def _not_allowed(specs: Sequence[ServiceSpec], seen: Snapshot) -> list[str]:
-    asking = [spec for spec in specs if powers_of(spec.task_template.container_spec)]
-    places = Places(seen.nodes() if asking else ())
-    return [text for spec in asking for text in places.warnings_of(spec)]
+def _node_policy_warnings(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[str]:
+    privileged = [spec for spec in specs if privileges_of(spec.task_template.container_spec)]
+    places = NodePolicies(snapshot.nodes() if privileged else ())
+    return [text for spec in privileged for text in places.warnings_of(spec)]
 
 
-def _passed_over(specs: Sequence[ServiceSpec], seen: Snapshot) -> list[pb.PassedOver]:
-    places, found = Places(seen.nodes()), []
+def _passed_over(specs: Sequence[ServiceSpec], snapshot: Snapshot) -> list[pb.PassedOver]:
+    places, results = NodePolicies(snapshot.nodes()), []
     for spec in specs:
-        deployed = seen.service_by_name(spec.name)
-        tasks = () if deployed is None else seen.tasks_of_service(deployed.id)
-        at = {task.node_id for task in tasks if task.desired_state <= TaskState.RUNNING}
-        fit = places.fit(spec, None if deployed is None else deployed.spec.task_template.container_spec, at)
+        deployed = snapshot.service_by_name(spec.name)
+        tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
+        current_nodes = {task.node_id for task in tasks if task.desired_state <= TaskState.RUNNING}
+        fit = places.fit(spec, None if deployed is None else deployed.spec.task_template.container_spec, current_nodes)
         if fit.keys:
-            found.append(pb.PassedOver(service=spec.name, keys=fit.keys, warning=fit.warning))
-    return found
+            results.append(pb.PassedOver(service=spec.name, keys=fit.keys, warning=fit.warning))
+    return results

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 
 from pyswarm.manager.allocator.users import is_used
 from pyswarm.manager.api.selection import find_networks, one_network
-from pyswarm.manager.api.turns import encode_in_turns
-from pyswarm.manager.dispatcher.networks import whole_news
-from pyswarm.manager.orchestrator.attachments import connect, connect_own, disconnect, disconnect_own
+from pyswarm.manager.api.turns import encode_in_batches
+from pyswarm.manager.dispatcher.networks import full_network_update
+from pyswarm.manager.orchestrator.attachments import connect, connect_standalone, disconnect, disconnect_standalone
 from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network
 from pyswarm.manager.orchestrator.network_references import awaits_upgrade, check_networks_known
 from pyswarm.manager.orchestrator.networks import create_network
@@ -23,9 +23,9 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.validate_network import TAKEN_NAMES, validate_network
+from pyswarm.proto.codec.validate_network import RESERVED_NAMES, validate_network
 from pyswarm.proto.codec.validate_references import alias_problems
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -37,7 +37,7 @@ from pyswarm.proto.rpc.identity import current_caller
 from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
 
-Told = TypeVar("Told")
+Result = TypeVar("Result")
 
 
 class NetworksServicer(networks_pb2_grpc.NetworksServicer):
@@ -53,37 +53,39 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         spec = from_message(request.spec, NetworkSpec)
         validate_network(spec)
         version, plan, warnings = await self._write(
-            lambda seen: create_network(seen, spec, new_id=self._entropy.new_id)
+            lambda snapshot: create_network(snapshot, spec, new_id=self._entropy.new_id)
         )
-        made = plan.written(Network, version)
-        assert made is not None
-        return pb.CreateNetworkResponse(network=to_message(made, types_pb2.Network), warnings=warnings)
+        created = plan.written(Network, version)
+        assert created is not None
+        return pb.CreateNetworkResponse(network=to_message(created, types_pb2.Network), warnings=warnings)
 
     async def ListNetworks(self, request: pb.ListNetworksRequest, context: Any) -> Any:
         await self._consensus.read_barrier()
-        seen, worker = self._store.view, _calling_worker()
+        snapshot, worker = self._store.view, _calling_worker()
 
         def look() -> tuple[list[Network], list[str], list[NetworkNews]]:
-            with _as_told_to(worker):
-                found = find_networks(seen, request.ids, _shown_to(seen, worker))
-            used = [network.id for network in found if is_used(seen, network)]
-            return found, used, [_view(seen, network) for network in found] if request.with_views else []
+            with _mask_hidden_networks(worker):
+                matching = find_networks(snapshot, request.ids, _visible_to(snapshot, worker))
+            used = [network.id for network in matching if is_used(snapshot, network)]
+            return matching, used, [_view(snapshot, network) for network in matching] if request.with_views else []
 
         # This scans the networks' tasks, which is too slow for the event loop.
         networks, used_ids, views = await asyncio.to_thread(look)
-        return await encode_in_turns(
-            pb.ListNetworksResponse(used_ids=used_ids, awaits_upgrade=awaits_upgrade(seen), version=seen.version),
+        return await encode_in_batches(
+            pb.ListNetworksResponse(
+                used_ids=used_ids, awaits_upgrade=awaits_upgrade(snapshot), version=snapshot.version
+            ),
             networks=(to_message(network, types_pb2.Network) for network in networks),
             views=(to_message(view, pb.NetworkNews) for view in views),
         )
 
     async def RemoveNetwork(self, request: pb.RemoveNetworkRequest, context: Any) -> pb.RemoveNetworkResponse:
         _refuse_built_in(request.id, "removed")
-        await self._write(lambda seen: (remove_network(seen, one_network(seen, request.id)), None))
+        await self._write(lambda snapshot: (remove_network(snapshot, one_network(snapshot, request.id)), None))
         return pb.RemoveNetworkResponse()
 
     async def PruneNetworks(self, request: pb.PruneNetworksRequest, context: Any) -> pb.PruneNetworksResponse:
-        _, _, names = await self._write(lambda seen: prune_networks(seen, request.ids))
+        _, _, names = await self._write(lambda snapshot: prune_networks(snapshot, request.ids))
         return pb.PruneNetworksResponse(names=names)
 
     async def ConnectContainer(self, request: pb.ConnectContainerRequest, context: Any) -> types_pb2.Attachment:
@@ -91,17 +93,17 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         raise_if_any("container", alias_problems(request.aliases))
         worker, node_id = _calling_worker(), current_caller().node_id
 
-        def decide(seen: Snapshot) -> tuple[Plan, None]:
-            check_networks_known(seen)
+        def decide(snapshot: Snapshot) -> tuple[Plan, None]:
+            check_networks_known(snapshot)
             if request.name:
-                return _connect_own(seen, request, node_id, worker), None
-            network, task = _network_and_task(seen, request.network, request.container_id, worker)
-            return connect(seen, network, task, aliases=request.aliases, address=request.address), None
+                return _connect_standalone(snapshot, request, node_id, worker), None
+            network, task = _network_and_task(snapshot, request.network, request.container_id, worker)
+            return connect(snapshot, network, task, aliases=request.aliases, address=request.address), None
 
         version, plan, _ = await self._write(decide)
-        made = plan.written(Attachment, version)
-        assert made is not None
-        return to_message(made, types_pb2.Attachment)
+        created = plan.written(Attachment, version)
+        assert created is not None
+        return to_message(created, types_pb2.Attachment)
 
     async def DisconnectContainer(
         self, request: pb.DisconnectContainerRequest, context: Any
@@ -109,29 +111,31 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         _refuse_built_in(request.network, "left by hand")
         worker = _calling_worker()
 
-        def decide(seen: Snapshot) -> tuple[Plan, None]:
-            if is_own_id(request.container_id):
-                network = _shown_network(seen, request.network, worker)
-                return disconnect_own(seen, network, request.container_id, node_id=worker), None
-            return disconnect(seen, *_network_and_task(seen, request.network, request.container_id, worker)), None
+        def decide(snapshot: Snapshot) -> tuple[Plan, None]:
+            if is_standalone_id(request.container_id):
+                network = _visible_network(snapshot, request.network, worker)
+                return disconnect_standalone(snapshot, network, request.container_id, node_id=worker), None
+            return disconnect(
+                snapshot, *_network_and_task(snapshot, request.network, request.container_id, worker)
+            ), None
 
         await self._write(decide)
         return pb.DisconnectContainerResponse()
 
-    async def _write(self, decide: Callable[[Snapshot], tuple[Plan, Told]]) -> tuple[int, Plan, Told]:
+    async def _write(self, decide: Callable[[Snapshot], tuple[Plan, Result]]) -> tuple[int, Plan, Result]:
         """Commit a plan and return it with its result. Serialized, as each plan depends on networks it does
         not change.
         """
-        told: list[Told] = []
+        results: list[Result] = []
 
-        def decided(seen: Snapshot) -> Plan:
-            plan, more = decide(seen)
-            told.append(more)
+        def decided(snapshot: Snapshot) -> Plan:
+            plan, result = decide(snapshot)
+            results.append(result)
             return plan
 
-        async with self._writer.one_by_one():
+        async with self._writer.serialized():
             version, plan = await self._writer.update(decided)
-        return version, plan, told[-1]
+        return version, plan, results[-1]
 
 
 def _calling_worker() -> str | None:
@@ -140,16 +144,16 @@ def _calling_worker() -> str | None:
     return None if caller.is_local or caller.role is Role.MANAGER else caller.node_id
 
 
-def _shown_to(seen: Snapshot, worker: str | None) -> Callable[[Network], bool]:
+def _visible_to(snapshot: Snapshot, worker: str | None) -> Callable[[Network], bool]:
     if worker is None:
         return lambda _: True
-    revisions = (seen.revision_of(task) for task in seen.tasks_of_node(worker) if not task.state.is_terminal)
+    revisions = (snapshot.revision_of(task) for task in snapshot.tasks_of_node(worker) if not task.state.is_terminal)
     here = {each.network_id for revision in revisions if revision for each in revision.task_template.networks}
     return lambda network: network.spec.attachable or network.id in here
 
 
 @contextmanager
-def _as_told_to(worker: str | None) -> Iterator[None]:
+def _mask_hidden_networks(worker: str | None) -> Iterator[None]:
     """Give a worker the same error for a hidden network as for a nonexistent one."""
     try:
         yield
@@ -163,40 +167,44 @@ def _as_told_to(worker: str | None) -> Iterator[None]:
         ) from error
 
 
-def _view(seen: Snapshot, network: Network) -> NetworkNews:
-    return NetworkNews(id=network.id) if network.spec.config_only else whole_news(seen, network)
+def _view(snapshot: Snapshot, network: Network) -> NetworkNews:
+    return NetworkNews(id=network.id) if network.spec.config_only else full_network_update(snapshot, network)
 
 
-def _network_and_task(seen: Snapshot, network: str, container_id: str, worker: str | None) -> tuple[Network, Task]:
-    task = seen.task(container_id)
+def _network_and_task(snapshot: Snapshot, network: str, container_id: str, worker: str | None) -> tuple[Network, Task]:
+    task = snapshot.task(container_id)
     # Do not reveal to a worker whether another node has such a container.
     if task is None or worker not in (None, task.node_id):
         raise NotFound(
             f"no such container{'' if worker is None else ' on this node'}: {container_id}",
             remedy="Name the container of a task: `pyswarm container ls` lists those of a node.",
         )
-    return _shown_network(seen, network, worker), task
+    return _visible_network(snapshot, network, worker), task
 
 
-def _shown_network(seen: Snapshot, network: str, worker: str | None) -> Network:
-    with _as_told_to(worker):
-        return one_network(seen, network, _shown_to(seen, worker))
+def _visible_network(snapshot: Snapshot, network: str, worker: str | None) -> Network:
+    with _mask_hidden_networks(worker):
+        return one_network(snapshot, network, _visible_to(snapshot, worker))
 
 
-def _connect_own(seen: Snapshot, request: pb.ConnectContainerRequest, node_id: str, worker: str | None) -> Plan:
-    id, node = request.container_id, seen.node(node_id)
-    if node is None or not (is_own_id(id) and id.isascii() and id.isalnum()):
+def _connect_standalone(
+    snapshot: Snapshot, request: pb.ConnectContainerRequest, node_id: str, worker: str | None
+) -> Plan:
+    id, node = request.container_id, snapshot.node(node_id)
+    if node is None or not (is_standalone_id(id) and id.isascii() and id.isalnum()):
         raise InvalidArgument(
             "a standalone container must be connected by its node, using its full id",
             remedy="Run `pyswarm network connect` there.",
         )
     raise_if_any("container", alias_problems([request.name]))
-    wish = Attachment("", container_id=id, name=request.name, address=request.address, aliases=tuple(request.aliases))
-    return connect_own(seen, _shown_network(seen, request.network, worker), node, wish)
+    requested = Attachment(
+        "", container_id=id, name=request.name, address=request.address, aliases=tuple(request.aliases)
+    )
+    return connect_standalone(snapshot, _visible_network(snapshot, request.network, worker), node, requested)
 
 
 def _refuse_built_in(name: str, done: str) -> None:
-    if name in TAKEN_NAMES:
+    if name in RESERVED_NAMES:
         raise FailedPrecondition(
             f"{name} is a pre-defined network and cannot be {done}",
             remedy="Name one that was made with `pyswarm network create`.",

@@ -71,8 +71,8 @@ class PayloadMethods:
     async def UpdateSecret(self, request: pb.UpdateSecretRequest, context: Any) -> types_pb2.Secret:
         labels = dict(request.labels)
         version, plan = await self._writer.update(
-            lambda seen: relabel_payload(
-                one_secret(seen, request.id), request.version, labels, same_data=request.same_data
+            lambda snapshot: relabel_payload(
+                one_secret(snapshot, request.id), request.version, labels, same_data=request.same_data
             )
         )
         # If nothing changed, return the secret as currently stored.
@@ -80,15 +80,17 @@ class PayloadMethods:
         return to_message(written, types_pb2.Secret)
 
     async def RemoveSecret(self, request: pb.RemoveSecretRequest, context: Any) -> pb.RemoveSecretResponse:
-        async with self._writer.one_by_one():
-            await self._writer.update(lambda seen: remove_payload(seen, one_secret(seen, request.id)))
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: remove_payload(snapshot, one_secret(snapshot, request.id)))
         return pb.RemoveSecretResponse()
 
     async def ListSecrets(self, request: pb.ListSecretsRequest, context: Any) -> pb.ListSecretsResponse:
         await self._consensus.read_barrier()
-        seen = self._store.view
-        found = find_secrets(seen, request.ids)
-        return pb.ListSecretsResponse(secrets=[to_message(s, types_pb2.Secret) for s in found], version=seen.version)
+        snapshot = self._store.view
+        secrets = find_secrets(snapshot, request.ids)
+        return pb.ListSecretsResponse(
+            secrets=[to_message(s, types_pb2.Secret) for s in secrets], version=snapshot.version
+        )
 
     async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> types_pb2.Config:
         spec = await off_loop_for_templates([request.spec.template_driver], lambda: config_spec(request.spec))
@@ -97,40 +99,42 @@ class PayloadMethods:
     async def UpdateConfig(self, request: pb.UpdateConfigRequest, context: Any) -> types_pb2.Config:
         labels = dict(request.labels)
         version, plan = await self._writer.update(
-            lambda seen: relabel_payload(one_config(seen, request.id), request.version, labels)
+            lambda snapshot: relabel_payload(one_config(snapshot, request.id), request.version, labels)
         )
         # If nothing changed, return the config as currently stored.
         written = plan.written(Config, version) or one_config(self._store.view, request.id)
         return to_message(written, types_pb2.Config)
 
     async def RemoveConfig(self, request: pb.RemoveConfigRequest, context: Any) -> pb.RemoveConfigResponse:
-        async with self._writer.one_by_one():
-            await self._writer.update(lambda seen: remove_payload(seen, one_config(seen, request.id)))
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: remove_payload(snapshot, one_config(snapshot, request.id)))
         return pb.RemoveConfigResponse()
 
     async def ListConfigs(self, request: pb.ListConfigsRequest, context: Any) -> pb.ListConfigsResponse:
         await self._consensus.read_barrier()
-        seen = self._store.view
-        found = find_configs(seen, request.ids)
-        return pb.ListConfigsResponse(configs=[to_message(c, types_pb2.Config) for c in found], version=seen.version)
+        snapshot = self._store.view
+        configs = find_configs(snapshot, request.ids)
+        return pb.ListConfigsResponse(
+            configs=[to_message(c, types_pb2.Config) for c in configs], version=snapshot.version
+        )
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
         rotation: Rotation | None = None
 
-        def rotate(seen: Snapshot) -> Plan:
+        def rotate(snapshot: Snapshot) -> Plan:
             nonlocal rotation
-            payload = _one_payload(seen, request.kind, request.name)
+            payload = _one_payload(snapshot, request.kind, request.name)
             validate_payload(replace(payload.spec, data=request.data))
-            plan, rotation = rotate_payload(seen, payload, request.data, new_id=self._entropy.new_id)
+            plan, rotation = rotate_payload(snapshot, payload, request.data, new_id=self._entropy.new_id)
             return plan
 
-        async with self._writer.one_by_one():
+        async with self._writer.serialized():
             _, plan = await self._writer.update(rotate)
         assert rotation is not None
-        made = rotation.payload
+        created = rotation.payload
         return pb.RotatePayloadResponse(
-            id=made.id,
-            name=made.spec.name,
+            id=created.id,
+            name=created.spec.name,
             service_ids=rotation.service_ids,
             removed=rotation.removed,
             is_new=bool(plan.changes),
@@ -140,21 +144,23 @@ class PayloadMethods:
         _check_kind(request.kind)
         names: Sequence[str] = ()
 
-        def prune(seen: Snapshot) -> Plan:
+        def prune(snapshot: Snapshot) -> Plan:
             nonlocal names
-            plan, names = prune_payloads(seen, request.kind, everything=request.everything)
+            plan, names = prune_payloads(snapshot, request.kind, everything=request.everything)
             return plan
 
-        async with self._writer.one_by_one():
+        async with self._writer.serialized():
             await self._writer.update(prune)
         return pb.PrunePayloadsResponse(names=names)
 
     async def _create(self, spec: SecretSpec | ConfigSpec) -> Secret | Config:
         """Write a new secret or config and return it."""
-        version, plan = await self._writer.update(lambda seen: create_payload(seen, spec, new_id=self._entropy.new_id))
-        made = plan.written(Secret, version) or plan.written(Config, version)
-        assert made is not None
-        return made
+        version, plan = await self._writer.update(
+            lambda snapshot: create_payload(snapshot, spec, new_id=self._entropy.new_id)
+        )
+        created = plan.written(Secret, version) or plan.written(Config, version)
+        assert created is not None
+        return created
 
 
 def _check_kind(kind: str) -> None:
@@ -162,9 +168,9 @@ def _check_kind(kind: str) -> None:
         raise InvalidArgument(f"{kind!r} has no versions", remedy="Name a secret or a config.")
 
 
-def _one_payload(seen: Snapshot, kind: str, name: str) -> Secret | Config:
+def _one_payload(snapshot: Snapshot, kind: str, name: str) -> Secret | Config:
     """Return the secret or config with this id, id prefix or name, even if only later versions of it remain."""
     _check_kind(kind)
     if kind == "secret":
-        return newest_secret(seen, name) or one_secret(seen, name)
-    return newest_config(seen, name) or one_config(seen, name)
+        return newest_secret(snapshot, name) or one_secret(snapshot, name)
+    return newest_config(snapshot, name) or one_config(snapshot, name)

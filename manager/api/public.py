@@ -22,32 +22,32 @@ from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import ContainerSpec, NodeSpec, ServiceSpec, TaskSpec
 
 
-def public(found: Service | Revision | Task | Node | Network) -> Service | Revision | Task | Node | Network:
-    match found:
+def public(subject: Service | Revision | Task | Node | Network) -> Service | Revision | Task | Node | Network:
+    match subject:
         case Service():
-            return _service(found)
+            return _service(subject)
         case Revision():
-            template = _template(found.task_template)
-            return Revision(*_stamps(found), found.service_id, found.spec_version, template, found.ports)
+            template = _template(subject.task_template)
+            return Revision(*_metadata(subject), subject.service_id, subject.spec_version, template, subject.ports)
         case Task():
-            return _task(found)
+            return _task(subject)
         case Node():
-            return _node(found)
+            return _node(subject)
         case Network(spec=spec):
-            shown = NetworkSpec(
+            redacted = NetworkSpec(
                 spec.name, spec.labels, spec.driver, internal=spec.internal, attachable=spec.attachable, ipv6=spec.ipv6
             )
-            return Network(*_stamps(found), spec=shown, subnets=found.subnets)
+            return Network(*_metadata(subject), spec=redacted, subnets=subject.subnets)
 
 
-def _stamps(found: Service | Revision | Task | Node | Network) -> tuple[str, int, float, float]:
-    return found.id, found.version, found.created_at, found.updated_at
+def _metadata(subject: Service | Revision | Task | Node | Network) -> tuple[str, int, float, float]:
+    return subject.id, subject.version, subject.created_at, subject.updated_at
 
 
 def _service(service: Service) -> Service:
     spec, update = service.spec, service.update_status
     return Service(
-        *_stamps(service),
+        *_metadata(service),
         spec=ServiceSpec(
             spec.name, spec.labels, _template(spec.task_template), spec.mode, endpoint_spec=spec.endpoint_spec
         ),
@@ -69,14 +69,14 @@ def _template(template: TaskSpec) -> TaskSpec:
 
 def _task(task: Task) -> Task:
     status, container = task.status, task.status.container_status
-    shown = ContainerStatus(container.container_id) if container is not None else None
+    redacted = ContainerStatus(container.container_id) if container is not None else None
     return Task(
-        *_stamps(task),
+        *_metadata(task),
         service_id=task.service_id,
         slot=task.slot,
         node_id=task.node_id,
         spec_version=task.spec_version,
-        status=TaskStatus(status.state, status.timestamp, container_status=shown, is_shut=status.is_shut),
+        status=TaskStatus(status.state, status.timestamp, container_status=redacted, is_shut=status.is_shut),
         desired_state=task.desired_state,
         job_iteration=task.job_iteration,
         addresses=task.addresses,
@@ -84,12 +84,14 @@ def _task(task: Task) -> Task:
 
 
 def _node(node: Node) -> Node:
-    spec, told = node.spec, node.description
-    resources = Resources(told.resources.nano_cpus, told.resources.memory_bytes)
+    spec, description = node.spec, node.description
+    resources = Resources(description.resources.nano_cpus, description.resources.memory_bytes)
     return Node(
-        *_stamps(node),
+        *_metadata(node),
         spec=NodeSpec(spec.name, spec.labels, spec.role, spec.availability),
-        description=NodeDescription(told.hostname, told.platform, resources, told.engine_version, told.engine_labels),
+        description=NodeDescription(
+            description.hostname, description.platform, resources, description.engine_version, description.engine_labels
+        ),
         status=NodeStatus(node.status.state, addr=node.status.addr),
         role=node.role,
         manager_status=node.manager_status,

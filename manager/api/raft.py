@@ -33,13 +33,13 @@ class PingServicer(raft_pb2_grpc.RaftMembershipServicer):
         self._node_id = node_id
 
     async def Join(self, request: pb.RaftJoinRequest, context: Any) -> pb.RaftJoinResponse:
-        raise _not_yet()
+        raise _still_joining()
 
     async def ListMembers(self, request: pb.RaftListMembersRequest, context: Any) -> pb.RaftJoinResponse:
-        raise _not_yet()
+        raise _still_joining()
 
     async def Leave(self, request: pb.RaftLeaveRequest, context: Any) -> pb.RaftLeaveResponse:
-        raise _not_yet()
+        raise _still_joining()
 
     async def Ping(self, request: pb.RaftPingRequest, context: Any) -> pb.RaftPingResponse:
         return pb.RaftPingResponse(node_id=self._node_id, format=formats.FORMAT)
@@ -53,27 +53,27 @@ class RaftMembershipServicer(PingServicer):
         self._consensus = consensus
         self._writer = writer
         self._ping = ping
-        self._one_at_a_time = asyncio.Lock()
+        self._membership_lock = asyncio.Lock()
 
     async def Join(self, request: pb.RaftJoinRequest, context: Any) -> pb.RaftJoinResponse:
-        wanted = request.member
-        member = Member(wanted.raft_id, wanted.node_id, wanted.raft_addr, wanted.api_addr)
+        requested = request.member
+        member = Member(requested.raft_id, requested.node_id, requested.raft_addr, requested.api_addr)
         caller = current_caller()
         if caller.node_id != member.node_id:
             raise PermissionDenied(f"node {caller.node_id} asked to add node {member.node_id} as a manager")
-        reads = await self._dial_back(member)
-        await self._writer.update(lambda seen: _if_wanted(seen, member, reads))
+        max_format = await self._dial_back(member)
+        await self._writer.update(lambda snapshot: _check_may_join(snapshot, member, max_format))
         # Catching up may take minutes, so it runs outside the lock while other managers join and leave.
         await self._consensus.bring_up_to_date(member)
-        async with self._one_at_a_time:
+        async with self._membership_lock:
             # Check again before it becomes a voter: if it were then shut down, a group of two would lose its quorum.
-            await self._writer.update(lambda seen: _if_wanted(seen, member, reads))
+            await self._writer.update(lambda snapshot: _check_may_join(snapshot, member, max_format))
             for stale in self._consensus.members():
                 # A manager that lost its disk returns under a new raft id; the old member will never respond again.
                 if stale.node_id == member.node_id and stale.raft_id != member.raft_id:
                     await self._consensus.remove_member(stale.raft_id)
             await self._consensus.add_member(member)
-            await self._writer.update(lambda seen: _as_manager(seen, member))
+            await self._writer.update(lambda snapshot: _as_manager(snapshot, member))
         log.info("manager joined", node=member.node_id, addr=member.api_addr)
         return pb.RaftJoinResponse(members=[message_of(m) for m in self._consensus.members()])
 
@@ -86,18 +86,18 @@ class RaftMembershipServicer(PingServicer):
         An unreachable voter could cost the group its quorum, so this is checked before it is added.
         """
         try:
-            answered = await self._ping(member.api_addr)
+            response = await self._ping(member.api_addr)
         except SwarmError as error:
             raise FailedPrecondition(
                 f"the leader cannot reach the joining manager at {member.api_addr}: {error.message}",
                 remedy="Join with --advertise-addr set to an address that the other managers can reach.",
             ) from error
-        if answered.node_id != member.node_id:
+        if response.node_id != member.node_id:
             raise FailedPrecondition(
-                f"node {answered.node_id}, not {member.node_id}, answers at {member.api_addr}",
+                f"node {response.node_id}, not {member.node_id}, answers at {member.api_addr}",
                 remedy="Join with --advertise-addr set to this machine's own address.",
             )
-        return answered.format
+        return response.format
 
     async def Leave(self, request: pb.RaftLeaveRequest, context: Any) -> pb.RaftLeaveResponse:
         caller = current_caller()
@@ -109,29 +109,29 @@ class RaftMembershipServicer(PingServicer):
             raise FailedPrecondition("leadership was handed over first", remedy="Ask again: the new leader answers.")
         # Record the desired role first. If this leader fails midway, or the caller times out while another manager is
         # being added, the role manager still completes the removal (leader/roles.py).
-        await self._writer.update(lambda seen: _to_be_worker(seen, node_id))
-        async with self._one_at_a_time:
+        await self._writer.update(lambda snapshot: _request_demotion(snapshot, node_id))
+        async with self._membership_lock:
             for member in self._consensus.members():
                 if member.node_id == node_id:
                     with suppress(NotFound):  # the role manager removed it first
                         await self._consensus.remove_member(member.raft_id)
-            await self._writer.update(lambda seen: _as_worker(seen, node_id))
+            await self._writer.update(lambda snapshot: _as_worker(snapshot, node_id))
         log.info("manager left", node=node_id)
         return pb.RaftLeaveResponse()
 
 
-def _not_yet() -> Unavailable:
+def _still_joining() -> Unavailable:
     return Unavailable("this manager is still joining the others", remedy="Ask another manager.")
 
 
-def _if_wanted(seen: Snapshot, member: Member, reads: int) -> Plan:
+def _check_may_join(snapshot: Snapshot, member: Member, max_format: int) -> Plan:
     """Check that the node may join, and return an empty plan.
 
     Raises NotFound or FailedPrecondition if the node was removed or demoted while joining, and ManagerTooOld if it
     cannot read the cluster's store format.
     """
-    node = _node(seen, member)
-    formats.check_readable(seen, reads)
+    node = _node(snapshot, member)
+    formats.check_readable(snapshot, max_format)
     if node.spec.role is Role.WORKER:
         raise FailedPrecondition(
             f"node {node.id} is to be a worker", remedy="To make it a manager: `pyswarm node promote` on another one."
@@ -139,29 +139,29 @@ def _if_wanted(seen: Snapshot, member: Member, reads: int) -> Plan:
     return Plan()
 
 
-def _node(seen: Snapshot, member: Member) -> Node:
-    node = seen.node(member.node_id)
+def _node(snapshot: Snapshot, member: Member) -> Node:
+    node = snapshot.node(member.node_id)
     if node is None:
         raise NotFound(f"node {member.node_id} is not part of this cluster")
     return node
 
 
-def _as_manager(seen: Snapshot, member: Member) -> Plan:
-    node = _node(seen, member)
+def _as_manager(snapshot: Snapshot, member: Member) -> Plan:
+    node = _node(snapshot, member)
     status = ManagerStatus(raft_id=member.raft_id, addr=member.api_addr, reachability=Reachability.REACHABLE)
     changed = replace(node, manager_status=status, role=Role.MANAGER)
     return Plan(() if changed == node else (Update(changed),), why="it joined the consensus group")
 
 
-def _to_be_worker(seen: Snapshot, node_id: str) -> Plan:
-    node = seen.node(node_id)
+def _request_demotion(snapshot: Snapshot, node_id: str) -> Plan:
+    node = snapshot.node(node_id)
     if node is None or node.spec.role is Role.WORKER:
         return Plan()
     return Plan((Update(replace(node, spec=replace(node.spec, role=Role.WORKER))),), why="it leaves the managers")
 
 
-def _as_worker(seen: Snapshot, node_id: str) -> Plan:
-    node = seen.node(node_id)
+def _as_worker(snapshot: Snapshot, node_id: str) -> Plan:
+    node = snapshot.node(node_id)
     if node is None or (node.role is Role.WORKER and node.manager_status is None):
         return Plan()
     return Plan((Update(replace(node, manager_status=None, role=Role.WORKER)),), why="it left the consensus group")

@@ -25,7 +25,7 @@ CONFIRM_TIMEOUT_SECONDS = 1.0
 REPORT_TIMEOUT_SECONDS = 2.0
 """A member that takes longer to send its report counts as unresponsive."""
 
-Ask = Callable[[str], Awaitable[pb.RaftMemberReport]]
+FetchReport = Callable[[str], Awaitable[pb.RaftMemberReport]]
 """Fetch the report of the manager at this API address; raises SwarmError."""
 
 
@@ -38,7 +38,7 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         rotate_key: Callable[[], Awaitable[int]],
         members: Callable[[], Sequence[Member]],
         store: Store,
-        ask: Ask,
+        ask: FetchReport,
     ) -> None:
         """`confirm` returns once a majority has confirmed this manager's leadership, or raises SwarmError."""
         self._report = report
@@ -46,36 +46,36 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         self._rotate_key = rotate_key
         self._members = members
         self._store = store
-        self._ask = ask
+        self._fetch_report = ask
 
     async def Report(self, request: pb.RaftReportRequest, context: Any) -> pb.RaftMemberReport:
-        return to_message(await self._own_report(), pb.RaftMemberReport)
+        return to_message(await self._local_report(), pb.RaftMemberReport)
 
     async def ListCheckpoints(self, request: pb.RaftCheckpointsRequest, context: Any) -> pb.RaftCheckpoints:
-        kept = await checkpoints_of(self._store)
-        return pb.RaftCheckpoints(checkpoints=[to_message(c, pb.RaftCheckpoint) for c in kept])
+        checkpoints = await checkpoints_of(self._store)
+        return pb.RaftCheckpoints(checkpoints=[to_message(c, pb.RaftCheckpoint) for c in checkpoints])
 
     async def RotateDataKey(self, request: pb.RaftRotateDataKeyRequest, context: Any) -> pb.RaftRotateDataKeyResponse:
         return pb.RaftRotateDataKeyResponse(older_keys=await self._rotate_key())
 
     async def GetStatus(self, request: pb.RaftStatusRequest, context: Any) -> pb.RaftStatusResponse:
-        own = self._report().member
+        local_member = self._report().member
         members = self._members()
-        others = [member for member in members if member.raft_id != own.raft_id]
-        mine, answers = await asyncio.gather(
-            self._own_report(), asyncio.gather(*(self._report_of(member) for member in others))
+        others = [member for member in members if member.raft_id != local_member.raft_id]
+        local_report, answers = await asyncio.gather(
+            self._local_report(), asyncio.gather(*(self._report_of(member) for member in others))
         )
-        reports = [mine, *(answer for answer in answers if isinstance(answer, MemberReport))]
-        status = group_status(members, reports, asked=own)
+        reports = [local_report, *(answer for answer in answers if isinstance(answer, MemberReport))]
+        status = group_status(members, reports, asked=local_member)
         failures = zip(others, answers, strict=True)
         return pb.RaftStatusResponse(
             group=to_message(status, pb.RaftGroupStatus),
-            node_id=own.node_id,
+            node_id=local_member.node_id,
             hostnames={m.node_id: self._hostname(m.node_id) for m in members},
             failures={m.node_id: str(answer) for m, answer in failures if isinstance(answer, str)},
         )
 
-    async def _own_report(self) -> MemberReport:
+    async def _local_report(self) -> MemberReport:
         """Return this member's current report. A leader first confirms its quorum instead of trusting
         recent replies.
         """
@@ -92,7 +92,7 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         """Return the member's report, or why there is none."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
-                report = from_message(await self._ask(member.api_addr), MemberReport)
+                report = from_message(await self._fetch_report(member.api_addr), MemberReport)
         except TimeoutError:
             return f"{member.api_addr} did not answer within {REPORT_TIMEOUT_SECONDS:g} s"
         except SwarmError as error:

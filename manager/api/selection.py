@@ -20,60 +20,62 @@ from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, 
 T = TypeVar("T", Service, Node, Secret, Config, Network)
 
 
-def one_service(seen: Snapshot, wanted: str) -> Service:
+def one_service(snapshot: Snapshot, reference: str) -> Service:
     """Return the service with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
-    found = seen.service(wanted) or seen.service_by_name(wanted)
-    if found is not None:
-        return found
-    return _only([s for s in seen.services() if wanted and s.id.startswith(wanted)], "service", wanted)
+    service = snapshot.service(reference) or snapshot.service_by_name(reference)
+    if service is not None:
+        return service
+    return _single_match(
+        [s for s in snapshot.services() if reference and s.id.startswith(reference)], "service", reference
+    )
 
 
-def find_services(seen: Snapshot, wanted: Sequence[str]) -> list[Service]:
+def find_services(snapshot: Snapshot, wanted: Sequence[str]) -> list[Service]:
     """Return the services named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
     if not wanted:
-        return sorted(seen.services(), key=lambda s: (s.spec.name.casefold(), s.id))
-    return [one_service(seen, name) for name in wanted]
+        return sorted(snapshot.services(), key=lambda s: (s.spec.name.casefold(), s.id))
+    return [one_service(snapshot, name) for name in wanted]
 
 
 def in_stack(services: Iterable[Service], stack: str) -> list[Service]:
     return [s for s in services if not stack or s.stack == stack]
 
 
-def nodes_called(seen: Snapshot, name: str) -> list[Node]:
+def nodes_named(snapshot: Snapshot, name: str) -> list[Node]:
     """Return the nodes with this id, hostname or name of their spec."""
-    return [n for n in seen.nodes() if name in (n.id, n.description.hostname, n.spec.name)]
+    return [n for n in snapshot.nodes() if name in (n.id, n.description.hostname, n.spec.name)]
 
 
-def one_node(seen: Snapshot, wanted: str) -> Node:
+def one_node(snapshot: Snapshot, reference: str) -> Node:
     """Return the node with this id, hostname or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
-    found = seen.node(wanted)
-    if found is not None:
-        return found
-    by_name = nodes_called(seen, wanted) if wanted else []
+    node = snapshot.node(reference)
+    if node is not None:
+        return node
+    by_name = nodes_named(snapshot, reference) if reference else []
     if by_name:
-        return _only(by_name, "node", wanted)
-    return _only([n for n in seen.nodes() if wanted and n.id.startswith(wanted)], "node", wanted)
+        return _single_match(by_name, "node", reference)
+    return _single_match([n for n in snapshot.nodes() if reference and n.id.startswith(reference)], "node", reference)
 
 
-def find_nodes(seen: Snapshot, wanted: Sequence[str]) -> list[Node]:
+def find_nodes(snapshot: Snapshot, wanted: Sequence[str]) -> list[Node]:
     """Return the nodes named by `wanted`, in that order; all of them, sorted by hostname, when it is empty."""
     if not wanted:
-        return sorted(seen.nodes(), key=lambda n: (n.description.hostname, n.id))
-    return [one_node(seen, name) for name in wanted]
+        return sorted(snapshot.nodes(), key=lambda n: (n.description.hostname, n.id))
+    return [one_node(snapshot, name) for name in wanted]
 
 
-def find_tasks(seen: Snapshot, wanted: Sequence[str]) -> list[Task]:
+def find_tasks(snapshot: Snapshot, references: Sequence[str]) -> list[Task]:
     """Return the tasks whose ids equal or begin with any of `references`, sorted by id.
 
     The container ids shown by the Docker API match too. Scans all tasks unless every reference is a full id, so do not
     call it on the event loop.
     """
-    found = {id: task for id in wanted if (task := seen.task(id)) is not None}
-    if prefixes := tuple(id for id in wanted if id not in found and 0 < len(id) < ID_LENGTH):
-        found |= {task.id: task for task in seen.tasks_unordered() if task.id.startswith(prefixes)}
-    if digests := tuple(id for id in wanted if id not in found and may_be_shown_id(id)):
-        found |= {task.id: task for task in seen.tasks_unordered() if shown_id(task.id).startswith(digests)}
-    return [found[id] for id in sorted(found)]
+    matches = {id: task for id in references if (task := snapshot.task(id)) is not None}
+    if prefixes := tuple(id for id in references if id not in matches and 0 < len(id) < ID_LENGTH):
+        matches |= {task.id: task for task in snapshot.tasks_unordered() if task.id.startswith(prefixes)}
+    if digests := tuple(id for id in references if id not in matches and may_be_shown_id(id)):
+        matches |= {task.id: task for task in snapshot.tasks_unordered() if shown_id(task.id).startswith(digests)}
+    return [matches[id] for id in sorted(matches)]
 
 
 def resolve_task(snapshot: Snapshot, reference: str) -> Task | None:
@@ -94,55 +96,59 @@ def resolve_task(snapshot: Snapshot, reference: str) -> Task | None:
     return snapshot.task(match.id) if match else None
 
 
-def one_secret(seen: Snapshot, wanted: str) -> Secret:
+def one_secret(snapshot: Snapshot, reference: str) -> Secret:
     """Return the secret with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
-    found = seen.secret(wanted) or seen.secret_by_name(wanted)
-    return found or _only([s for s in seen.secrets() if wanted and s.id.startswith(wanted)], "secret", wanted)
+    secret = snapshot.secret(reference) or snapshot.secret_by_name(reference)
+    return secret or _single_match(
+        [s for s in snapshot.secrets() if reference and s.id.startswith(reference)], "secret", reference
+    )
 
 
-def find_secrets(seen: Snapshot, wanted: Sequence[str]) -> list[Secret]:
+def find_secrets(snapshot: Snapshot, wanted: Sequence[str]) -> list[Secret]:
     """Return the secrets named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
     if not wanted:
-        return sorted(seen.secrets(), key=lambda s: (s.spec.name.casefold(), s.id))
-    return [one_secret(seen, name) for name in wanted]
+        return sorted(snapshot.secrets(), key=lambda s: (s.spec.name.casefold(), s.id))
+    return [one_secret(snapshot, name) for name in wanted]
 
 
-def one_config(seen: Snapshot, wanted: str) -> Config:
+def one_config(snapshot: Snapshot, reference: str) -> Config:
     """Return the config with this id, name or unique id prefix. Raises NotFound, InvalidArgument when ambiguous."""
-    found = seen.config(wanted) or seen.config_by_name(wanted)
-    return found or _only([c for c in seen.configs() if wanted and c.id.startswith(wanted)], "config", wanted)
+    config = snapshot.config(reference) or snapshot.config_by_name(reference)
+    return config or _single_match(
+        [c for c in snapshot.configs() if reference and c.id.startswith(reference)], "config", reference
+    )
 
 
-def find_configs(seen: Snapshot, wanted: Sequence[str]) -> list[Config]:
+def find_configs(snapshot: Snapshot, wanted: Sequence[str]) -> list[Config]:
     """Return the configs named by `wanted`, in that order; all of them, sorted by name, when it is empty."""
     if not wanted:
-        return sorted(seen.configs(), key=lambda c: (c.spec.name.casefold(), c.id))
-    return [one_config(seen, name) for name in wanted]
+        return sorted(snapshot.configs(), key=lambda c: (c.spec.name.casefold(), c.id))
+    return [one_config(snapshot, name) for name in wanted]
 
 
-def one_network(seen: Snapshot, wanted: str, is_shown: Callable[[Network], bool] = lambda _: True) -> Network:
+def one_network(snapshot: Snapshot, reference: str, is_shown: Callable[[Network], bool] = lambda _: True) -> Network:
     """Return the network with this id, name or unique id prefix, among those visible to the caller.
 
     Raises NotFound, InvalidArgument when ambiguous.
     """
-    for found in (seen.find(Network, wanted), seen.named(Network, wanted)):
-        if found is not None and not found.is_going and is_shown(found):
-            return found
-    alike = [n for n in present_networks(seen) if wanted and n.id.startswith(wanted) and is_shown(n)]
-    return _only(alike, "network", wanted)
+    for network in (snapshot.find(Network, reference), snapshot.named(Network, reference)):
+        if network is not None and not network.is_going and is_shown(network):
+            return network
+    matches = [n for n in present_networks(snapshot) if reference and n.id.startswith(reference) and is_shown(n)]
+    return _single_match(matches, "network", reference)
 
 
-def find_networks(seen: Snapshot, wanted: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
+def find_networks(snapshot: Snapshot, wanted: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
     """Return the networks named by `wanted`, in that order; all that are shown, sorted by name, when it is empty."""
     if not wanted:
-        return sorted(filter(is_shown, present_networks(seen)), key=lambda n: (n.spec.name.casefold(), n.id))
-    return [one_network(seen, name, is_shown) for name in wanted]
+        return sorted(filter(is_shown, present_networks(snapshot)), key=lambda n: (n.spec.name.casefold(), n.id))
+    return [one_network(snapshot, name, is_shown) for name in wanted]
 
 
-def _only(found: Sequence[T], kind: str, wanted: str) -> T:
-    if not found:
-        raise NotFound(f"no such {kind}: {wanted}", remedy=f"`pyswarm {kind} ls` lists what there is.")
-    if len(found) > 1:
-        ids = ", ".join(o.id for o in found[:5])
-        raise InvalidArgument(f"{wanted} names {len(found)} {kind}s: {ids}", remedy="Give the whole id.")
-    return found[0]
+def _single_match(matches: Sequence[T], kind: str, reference: str) -> T:
+    if not matches:
+        raise NotFound(f"no such {kind}: {reference}", remedy=f"`pyswarm {kind} ls` lists what there is.")
+    if len(matches) > 1:
+        ids = ", ".join(o.id for o in matches[:5])
+        raise InvalidArgument(f"{reference} names {len(matches)} {kind}s: {ids}", remedy="Give the whole id.")
+    return matches[0]

@@ -8,7 +8,7 @@ from pyswarm.manager.api.payloads import config_spec, off_loop_for_templates, se
 from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.preview import Forecast, changed_specs, forecast
 from pyswarm.manager.orchestrator.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
-from pyswarm.manager.orchestrator.start_order import order_told
+from pyswarm.manager.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -37,26 +37,26 @@ class StackMethods:
         return await self._write(await self._validated(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write(lambda seen: rollback_stack(seen, request.name, new_id=self._entropy.new_id))
+        return await self._write(lambda snapshot: rollback_stack(snapshot, request.name, new_id=self._entropy.new_id))
 
     async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
-        removed = await self._write(lambda seen: remove_stack(seen, request.name))
+        removed = await self._write(lambda snapshot: remove_stack(snapshot, request.name))
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
         decide = await self._validated(request)
         await self._consensus.read_barrier()
-        seen = self._store.view
-        plan, outcome = decide(seen)
+        snapshot = self._store.view
+        plan, outcome = decide(snapshot)
         # This computes a whole deploy, which is too slow for the event loop.
-        return await asyncio.to_thread(_plan_message, seen, plan, outcome, self._clock.now())
+        return await asyncio.to_thread(_plan_message, snapshot, plan, outcome, self._clock.now())
 
     async def _validated(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         drivers = [secret.spec.template_driver for secret in request.secrets]
         drivers += [config.template_driver for config in request.configs]
-        return await off_loop_for_templates(drivers, lambda: self._applied(request))
+        return await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
 
-    def _applied(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+    def _apply_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         """Return the decision function. Raises InvalidArgument for a request that is invalid in any cluster state."""
         specs = [from_message(message, ServiceSpec) for message in request.services]
         for spec in specs:
@@ -66,8 +66,8 @@ class StackMethods:
         networks = [from_message(message, NetworkSpec) for message in request.networks]
         for network in networks:
             validate_network(network)
-        return lambda seen: apply_stack(
-            seen,
+        return lambda snapshot: apply_stack(
+            snapshot,
             request.name,
             specs,
             payloads=payloads,
@@ -80,42 +80,45 @@ class StackMethods:
     async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
 
-        def decided(seen: Snapshot) -> Plan:
+        def decided(snapshot: Snapshot) -> Plan:
             nonlocal outcome
-            plan, outcome = decide(seen)
+            plan, outcome = decide(snapshot)
             return plan
 
-        async with self._writer.one_by_one():
+        async with self._writer.serialized():
             version, _ = await self._writer.update(decided)
         return pb.ApplyStackResponse(
             changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome)
         )
 
 
-def _plan_message(seen: Snapshot, plan: Plan, outcome: Sequence[StackChange], now: float) -> pb.StackPlan:
-    after = seen.with_changes(plan.changes, version=seen.version + 1)
+def _plan_message(snapshot: Snapshot, plan: Plan, outcome: Sequence[StackChange], now: float) -> pb.StackPlan:
+    after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
     affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
-    found = {f.service_id: f for f in forecast(seen, plan.changes, affected, now=now)}
+    forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now)}
     return pb.StackPlan(
-        services=[_planned(seen, after, affected[id], found[id]) for id in affected],
+        services=[_planned(snapshot, after, affected[id], forecasts[id]) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
-        version=seen.version,
+        version=snapshot.version,
         warnings=_warnings(outcome),
     )
 
 
-def _planned(seen: Snapshot, after: Snapshot, change: StackChange, found: Forecast) -> pb.PlannedService:
-    specs = changed_specs(seen, after, change.id)
+def _planned(snapshot: Snapshot, after: Snapshot, change: StackChange, prediction: Forecast) -> pb.PlannedService:
+    specs = changed_specs(snapshot, after, change.id)
     service = after.service(change.id)
     return pb.PlannedService(
         change=_change_message(change),
         differences=() if specs is None else differences(*specs),
-        kept=found.kept,
-        stopped=found.stopped,
+        kept=prediction.kept,
+        stopped=prediction.stopped,
         tasks=[
-            pb.PlannedTask(slot=t.slot, node=t.node, instead_of=t.instead_of, why_not=t.why_not) for t in found.starts
+            pb.PlannedTask(slot=t.slot, node=t.node, instead_of=t.instead_of, why_not=t.why_not)
+            for t in prediction.starts
         ],
-        starts_after=order_told(service.spec.depends_on) if service is not None and service.hold is not None else "",
+        starts_after=describe_dependencies(service.spec.depends_on)
+        if service is not None and service.hold is not None
+        else "",
     )
 
 

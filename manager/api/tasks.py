@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.manager.api.encoded import EncodedNodes
+from pyswarm.manager.api.encoded import NodeMessageCache
 from pyswarm.manager.api.listing import networks_with
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
-from pyswarm.manager.api.turns import encode_in_turns
+from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.orchestrator.corrected import runs_the_same
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
@@ -19,7 +19,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 
-class Listed(Struct, frozen=True):
+class TaskListing(Struct, frozen=True):
     """Tasks, and the revisions, nodes, services and networks they refer to, deduplicated and sorted by id."""
 
     tasks: list[Task]
@@ -35,36 +35,36 @@ class TaskMethods:
 
     _store: Store
     _consensus: Consensus
-    _encoded: EncodedNodes
+    _encoded: NodeMessageCache
 
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:
         await self._consensus.read_barrier()
-        seen = self._store.view
+        snapshot = self._store.view
         # This may scan all tasks, which is too slow for the event loop.
-        found = await asyncio.to_thread(list_tasks, seen, request)
-        return await encode_in_turns(
-            pb.ListTasksResponse(version=seen.version, alike_revisions=found.alike_revisions),
-            tasks=(to_message(task, types_pb2.Task) for task in found.tasks),
-            revisions=(to_message(revision, types_pb2.Revision) for revision in found.revisions),
-            nodes=map(self._encoded.of, found.nodes),
-            services=(to_message(service, types_pb2.Service) for service in found.services),
-            networks=(to_message(network, types_pb2.Network) for network in found.networks),
+        listing = await asyncio.to_thread(list_tasks, snapshot, request)
+        return await encode_in_batches(
+            pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),
+            tasks=(to_message(task, types_pb2.Task) for task in listing.tasks),
+            revisions=(to_message(revision, types_pb2.Revision) for revision in listing.revisions),
+            nodes=map(self._encoded.of, listing.nodes),
+            services=(to_message(service, types_pb2.Service) for service in listing.services),
+            networks=(to_message(network, types_pb2.Network) for network in listing.networks),
         )
 
 
-def list_tasks(seen: Snapshot, request: pb.ListTasksRequest) -> Listed:
+def list_tasks(snapshot: Snapshot, request: pb.ListTasksRequest) -> TaskListing:
     """Return the requested tasks. Raises NotFound and InvalidArgument for the services and nodes that it names."""
-    tasks = _asked_for(seen, request)
-    revisions = {id: seen.revision(id) for id in sorted({task.revision_id for task in tasks})}
-    nodes = {id: seen.node(id) for id in sorted({task.node_id for task in tasks})}
-    services = {id: seen.service(id) for id in sorted({task.service_id for task in tasks})}
+    tasks = _requested_tasks(snapshot, request)
+    revisions = {id: snapshot.revision(id) for id in sorted({task.revision_id for task in tasks})}
+    nodes = {id: snapshot.node(id) for id in sorted({task.node_id for task in tasks})}
+    services = {id: snapshot.service(id) for id in sorted({task.service_id for task in tasks})}
     known = [revision for revision in revisions.values() if revision is not None]
-    return Listed(
+    return TaskListing(
         tasks,
         known,
         [node for node in nodes.values() if node is not None],
         [service for service in services.values() if service is not None],
-        networks_with(seen, (use.network_id for revision in known for use in revision.task_template.networks)),
+        networks_with(snapshot, (use.network_id for revision in known for use in revision.task_template.networks)),
         [revision.id for revision in known if _is_alike(revision, services.get(revision.service_id))],
     )
 
@@ -73,13 +73,13 @@ def _is_alike(revision: Revision, service: Service | None) -> bool:
     return service is not None and revision.spec_version != service.spec_version and runs_the_same(revision, service)
 
 
-def _asked_for(seen: Snapshot, request: pb.ListTasksRequest) -> list[Task]:
+def _requested_tasks(snapshot: Snapshot, request: pb.ListTasksRequest) -> list[Task]:
     wanted = tuple(request.ids)
     if request.service_ids or request.stack:
-        services = in_stack(find_services(seen, request.service_ids), request.stack)
-        tasks = [task for service in services for task in seen.tasks_of_service(service.id)]
+        services = in_stack(find_services(snapshot, request.service_ids), request.stack)
+        tasks = [task for service in services for task in snapshot.tasks_of_service(service.id)]
     elif request.node_ids:
-        tasks = [task for node in find_nodes(seen, request.node_ids) for task in seen.tasks_of_node(node.id)]
+        tasks = [task for node in find_nodes(snapshot, request.node_ids) for task in snapshot.tasks_of_node(node.id)]
     else:
-        return find_tasks(seen, wanted) if wanted else list(seen.tasks())
+        return find_tasks(snapshot, wanted) if wanted else list(snapshot.tasks())
     return [task for task in tasks if task.id.startswith(wanted)] if wanted else tasks

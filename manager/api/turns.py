@@ -10,16 +10,16 @@ from google.protobuf.message import Message
 
 T = TypeVar("T")
 
-OBJECTS_IN_A_TURN = 100
+BATCH_SIZE = 100
 """Converting this many objects to messages takes a few milliseconds."""
 
-TURN_SECONDS = 0.01
+TIME_SLICE_SECONDS = 0.01
 """CPU time after which a long response yields. On a busy leader each yield costs 40 ms, so yielding after every hundred
 objects would delay a list of 5,000 nodes by two seconds.
 """
 
 
-async def in_turns(objects: Iterable[T], *, at_once: int = OBJECTS_IN_A_TURN) -> AsyncIterator[T]:
+async def in_batches(objects: Iterable[T], *, at_once: int = BATCH_SIZE) -> AsyncIterator[T]:
     """Yield `objects`, letting other tasks run on the event loop after every `at_once` of them."""
     for number, item in enumerate(objects, start=1):
         yield item
@@ -27,19 +27,19 @@ async def in_turns(objects: Iterable[T], *, at_once: int = OBJECTS_IN_A_TURN) ->
             await asyncio.sleep(0)
 
 
-async def encode_in_turns(rest: Message, **members: Iterable[Message]) -> bytes:
+async def encode_in_batches(base: Message, **fields: Iterable[Message]) -> bytes:
     """Return the wire encoding of `base` with these repeated fields, encoded a hundred elements at a time.
 
     Protobuf parses concatenated messages of one type as a single merged message. gRPC would encode 150,000 tasks in one
     call, blocking for half a second.
     """
-    parts = [rest.SerializeToString()]
-    began = thread_time()
-    for name, messages in members.items():
-        left = iter(messages)
-        while some := list(islice(left, OBJECTS_IN_A_TURN)):
-            parts.append(type(rest)(**{name: some}).SerializeToString())
-            if thread_time() - began >= TURN_SECONDS:
+    parts = [base.SerializeToString()]
+    slice_start = thread_time()
+    for name, messages in fields.items():
+        remaining = iter(messages)
+        while batch := list(islice(remaining, BATCH_SIZE)):
+            parts.append(type(base)(**{name: batch}).SerializeToString())
+            if thread_time() - slice_start >= TIME_SLICE_SECONDS:
                 await asyncio.sleep(0)
-                began = thread_time()
+                slice_start = thread_time()
     return b"".join(parts)

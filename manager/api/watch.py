@@ -38,8 +38,8 @@ async def watch_events(store: Store, request: pb.WatchRequest) -> AsyncIterator[
     with subscription:
         yield pb.WatchEvents(version=version)
         while commits := await subscription.next_batch():
-            for version, together in groupby(commits, key=attrgetter("version")):
-                events = [event for commit in together for event in _matching(commit, request)]
+            for version, same_version in groupby(commits, key=attrgetter("version")):
+                events = [event for commit in same_version for event in _matching(commit, request)]
                 if events:
                     yield pb.WatchEvents(version=version, events=events)
 
@@ -71,8 +71,8 @@ def selectors_of(request: pb.WatchRequest) -> frozenset[Selector]:
 def _follow(store: Store, selectors: frozenset[Selector], after_version: int) -> tuple[int, Subscription]:
     if after_version:
         return after_version, store.watch_after(after_version, (), selectors=selectors)
-    seen, subscription = store.view_and_watch((), selectors=selectors)
-    return seen.version, subscription
+    snapshot, subscription = store.view_and_watch((), selectors=selectors)
+    return snapshot.version, subscription
 
 
 def _matching(commit: Commit, request: pb.WatchRequest) -> Iterable[pb.WatchEvent]:
@@ -81,7 +81,7 @@ def _matching(commit: Commit, request: pb.WatchRequest) -> Iterable[pb.WatchEven
             yield pb.WatchEvent(action=event.action, kind=event.kind, id=event.object.id)
 
 
-def _is_wanted(subject: Object, seen: Snapshot, request: pb.WatchRequest) -> bool:
+def _is_wanted(subject: Object, snapshot: Snapshot, request: pb.WatchRequest) -> bool:
     """Apply the request's full filter. The selectors cover only one of its conditions, and never the stack."""
     service_id = subject.id if isinstance(subject, Service) else subject.service_id if isinstance(subject, Task) else ""
     if request.service_id and service_id != request.service_id:
@@ -93,6 +93,6 @@ def _is_wanted(subject: Object, seen: Snapshot, request: pb.WatchRequest) -> boo
     if request.stack and isinstance(subject, Network):
         return subject.spec.labels.get(STACK_LABEL) == request.stack
     if request.stack:
-        service = subject if isinstance(subject, Service) else seen.service(service_id)
+        service = subject if isinstance(subject, Service) else snapshot.service(service_id)
         return service is not None and service.stack == request.stack
     return True

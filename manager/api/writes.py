@@ -46,7 +46,7 @@ class WriteMethods:
             yield pb.WriteResponse(results=await self._write_each(request.writes))
 
     async def _write_each(self, writes: Sequence[pb.ClusterWrite]) -> list[pb.WriteResult]:
-        async with self._one_by_one(any(map(_is_judged_by_others, writes))):
+        async with self._one_by_one(any(map(_depends_on_others, writes))):
             drivers = (w.create_secret.spec.template_driver or w.create_config.spec.template_driver for w in writes)
             decisions = await off_loop_for_templates(
                 drivers, lambda: [_decision(write, self._entropy.new_id) for write in writes]
@@ -54,14 +54,14 @@ class WriteMethods:
             results: list[pb.WriteResult] = []
             while len(results) < len(decisions):
                 rest = decisions[len(results) :]
-                written = await self._write_together(rest)
+                written = await self._write_batched(rest)
                 results += written or [await self._write_alone(rest[0])]
             return results
 
-    def _one_by_one(self, is_judged_by_others: bool) -> AbstractAsyncContextManager[None]:
-        return self._writer.one_by_one() if is_judged_by_others else nullcontext()
+    def _one_by_one(self, depends_on_others: bool) -> AbstractAsyncContextManager[None]:
+        return self._writer.serialized() if depends_on_others else nullcontext()
 
-    async def _write_together(self, decisions: Sequence[Decide]) -> list[pb.WriteResult]:
+    async def _write_batched(self, decisions: Sequence[Decide]) -> list[pb.WriteResult]:
         """Commit a prefix of `decisions` as one entry and return its results; empty if the first must be
         written alone.
         """
@@ -85,7 +85,7 @@ class WriteMethods:
         return pb.WriteResult(id=_written_id(plan), version=version)
 
 
-def _is_judged_by_others(write: pb.ClusterWrite) -> bool:
+def _depends_on_others(write: pb.ClusterWrite) -> bool:
     """Whether a write depends on other objects and must be serialized (`Writer.one_by_one`)."""
     what = write.WhichOneof("what")
     if what not in ("create_service", "update_service"):
@@ -101,10 +101,10 @@ def _decision(write: pb.ClusterWrite, new_id: NewId) -> Decide:
         check_understood(write)
         return _DECISIONS[write.WhichOneof("what") or ""](write, new_id)
     except SwarmError as error:
-        return _refusing(error)
+        return _failing_decision(error)
 
 
-def _refusing(error: SwarmError) -> Decide:
+def _failing_decision(error: SwarmError) -> Decide:
     def refuse(_: object) -> Plan:
         raise error
 
@@ -119,7 +119,7 @@ def _create_service(write: pb.ClusterWrite, new_id: NewId) -> Decide:
     spec = from_message(write.create_service.spec, ServiceSpec)
     validate_service_spec(spec)
     as_sent = as_sent_in(write.create_service)
-    return lambda seen: services.create_service(seen, spec, new_id=new_id, as_sent=as_sent)
+    return lambda snapshot: services.create_service(snapshot, spec, new_id=new_id, as_sent=as_sent)
 
 
 def _update_service(write: pb.ClusterWrite, _: NewId) -> Decide:
@@ -127,9 +127,9 @@ def _update_service(write: pb.ClusterWrite, _: NewId) -> Decide:
     spec = from_message(request.spec, ServiceSpec)
     if not request.rollback:
         validate_service_spec(spec)
-    return lambda seen: services.update_service(
-        seen,
-        one_service(seen, request.id).id,
+    return lambda snapshot: services.update_service(
+        snapshot,
+        one_service(snapshot, request.id).id,
         request.version,
         spec,
         rollback=request.rollback,
@@ -138,42 +138,42 @@ def _update_service(write: pb.ClusterWrite, _: NewId) -> Decide:
 
 
 def _remove_service(write: pb.ClusterWrite, _: NewId) -> Decide:
-    return lambda seen: services.remove_service(seen, one_service(seen, write.remove_service.id).id)
+    return lambda snapshot: services.remove_service(snapshot, one_service(snapshot, write.remove_service.id).id)
 
 
 def _create_secret(write: pb.ClusterWrite, new_id: NewId) -> Decide:
     spec = secret_spec(write.create_secret.spec, write.create_secret.data)
-    return lambda seen: create_payload(seen, spec, new_id=new_id)
+    return lambda snapshot: create_payload(snapshot, spec, new_id=new_id)
 
 
 def _update_secret(write: pb.ClusterWrite, _: NewId) -> Decide:
     request = write.update_secret
     labels = dict(request.labels)
-    return lambda seen: relabel_payload(
-        one_secret(seen, request.id), request.version, labels, same_data=request.same_data
+    return lambda snapshot: relabel_payload(
+        one_secret(snapshot, request.id), request.version, labels, same_data=request.same_data
     )
 
 
 def _remove_secret(write: pb.ClusterWrite, _: NewId) -> Decide:
-    return lambda seen: remove_payload(seen, one_secret(seen, write.remove_secret.id))
+    return lambda snapshot: remove_payload(snapshot, one_secret(snapshot, write.remove_secret.id))
 
 
 def _create_config(write: pb.ClusterWrite, new_id: NewId) -> Decide:
     spec = config_spec(write.create_config.spec)
-    return lambda seen: create_payload(seen, spec, new_id=new_id)
+    return lambda snapshot: create_payload(snapshot, spec, new_id=new_id)
 
 
 def _update_config(write: pb.ClusterWrite, _: NewId) -> Decide:
     request = write.update_config
     labels = dict(request.labels)
-    return lambda seen: relabel_payload(one_config(seen, request.id), request.version, labels)
+    return lambda snapshot: relabel_payload(one_config(snapshot, request.id), request.version, labels)
 
 
 def _remove_config(write: pb.ClusterWrite, _: NewId) -> Decide:
-    return lambda seen: remove_payload(seen, one_config(seen, write.remove_config.id))
+    return lambda snapshot: remove_payload(snapshot, one_config(snapshot, write.remove_config.id))
 
 
-def _nothing(_write: pb.ClusterWrite, _: NewId) -> Decide:
+def _unknown_write(_write: pb.ClusterWrite, _: NewId) -> Decide:
     raise InvalidArgument(
         "a write has no operation that this manager supports", remedy="Use a client of the same version."
     )
@@ -189,7 +189,7 @@ _DECISIONS: dict[str, Callable[[pb.ClusterWrite, NewId], Decide]] = {
     "create_config": _create_config,
     "update_config": _update_config,
     "remove_config": _remove_config,
-    "": _nothing,
+    "": _unknown_write,
 }
 
 

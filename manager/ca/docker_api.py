@@ -15,7 +15,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import RootCA
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
-_CLUSTERS_OWN = re.compile(r"(?:swarm-(?:manager|worker|ca)|[a-z0-9]{25})\.?")
+_RESERVED_NAME = re.compile(r"(?:swarm-(?:manager|worker|ca)|[a-z0-9]{25})\.?")
 """Names that nodes verify in each other's certificates: a role, the CA, or a node id."""
 
 
@@ -48,7 +48,7 @@ def _host(text: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(text))
     except ValueError as error:
         name = text.lower()
-        if _CLUSTERS_OWN.fullmatch(name):
+        if _RESERVED_NAME.fullmatch(name):
             raise InvalidArgument(
                 f"{text!r} is reserved for authentication between nodes", remedy="Name the machine's address instead."
             ) from error

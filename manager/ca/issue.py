@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from pyswarm.manager.ca.root import BACKDATE_SECONDS, ROOT_NAME, key_from_pem, leaf_usage, moment
+from pyswarm.manager.ca.root import BACKDATE_SECONDS, ROOT_NAME, certificate_time, key_from_pem, leaf_usage
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.identity import NodeIdentity, subject
 from pyswarm.proto.model.objects import RootCA
@@ -54,8 +54,8 @@ def leaf(root: RootCA, csr_pem: str, *, now: float, expiry_seconds: float, seria
         .issuer_name(root_certificate.subject)
         .public_key(_public_key(csr_pem))
         .serial_number(serial)
-        .not_valid_before(moment(now - BACKDATE_SECONDS))
-        .not_valid_after(moment(min(now + expiry_seconds, root_certificate.not_valid_after_utc.timestamp())))
+        .not_valid_before(certificate_time(now - BACKDATE_SECONDS))
+        .not_valid_after(certificate_time(min(now + expiry_seconds, root_certificate.not_valid_after_utc.timestamp())))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(leaf_usage(), critical=True)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key), critical=False)
@@ -81,15 +81,15 @@ def check_clock(client_time: float, *, now: float, expiry_seconds: float) -> Non
     # This form of the comparison also rejects NaN.
     if not now - BACKDATE_SECONDS <= client_time <= now + expiry_seconds:
         raise FailedPrecondition(
-            f"the joining machine's clock says {_shown(client_time)}, the cluster's {_shown(now)}: "
+            f"the joining machine's clock says {_format_time(client_time)}, the cluster's {_format_time(now)}: "
             "its certificate would not be valid there",
             remedy="Set the clock right (for example with chrony or systemd-timesyncd) and join again.",
         )
 
 
-def _shown(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     try:
-        return f"{moment(seconds):%Y-%m-%d %H:%M:%S} UTC"
+        return f"{certificate_time(seconds):%Y-%m-%d %H:%M:%S} UTC"
     except (ValueError, OverflowError, OSError):
         # An unauthenticated client may send a value that is not a valid date.
         return f"{seconds:g} seconds since 1970"

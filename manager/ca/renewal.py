@@ -14,17 +14,17 @@ from pyswarm.manager.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.store.changes import Expect, Plan, Update
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.csr import is_vouched_for
+from pyswarm.proto.csr import is_renewal_signed
 from pyswarm.proto.errors import MANAGER_ANEW, NodeRemoved, NotFound, PermissionDenied
 from pyswarm.proto.identity import NodeIdentity, identity_of_subject
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.identity import Caller
 
-JOIN_ANEW = "Run `pyswarm leave --force` on the node, and have it join again."
+REJOIN_REMEDY = "Run `pyswarm leave --force` on the node, and have it join again."
 
 
-def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
+def renewal(snapshot: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
     """Return a plan that confirms the node's state through a quorum and records its oldest valid certificate.
 
     The presented certificate stays valid until the next renewal, because the response to this one may be lost.
@@ -32,7 +32,7 @@ def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
     Raises:
         NotFound, PermissionDenied: the node may no longer have such a certificate.
     """
-    node = certified_node(seen, caller.node_id)
+    node = certified_node(snapshot, caller.node_id)
     certified_role(node, role, shown=caller.role)
     # Certificates store whole seconds; round down so that the new one does not appear older than this time.
     issued_at = float(int(now - BACKDATE_SECONDS))
@@ -40,18 +40,18 @@ def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
     if role is not caller.role:
         since = issued_at if role is Role.MANAGER else 0.0
     name = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
-    is_known = seen.cluster is not None and seen.cluster.format >= SINCE[f"Node.{name}"]
+    is_known = snapshot.cluster is not None and snapshot.cluster.format >= SINCE[f"Node.{name}"]
     why = "its certificate is renewed"
     # If clocks were set back, the certificate issued now must still count as current.
-    since = min(max(since, since_of(node, role)), issued_at)
-    if not is_known or since == since_of(node, role):
+    since = min(max(since, valid_since(node, role)), issued_at)
+    if not is_known or since == valid_since(node, role):
         return Plan((Expect("node", node.id, node.version),), why=why)
     return Plan((Update(replace(node, **{name: since})),), why=why)
 
 
-def certified_node(seen: Snapshot, node_id: str) -> Node:
+def certified_node(snapshot: Snapshot, node_id: str) -> Node:
     """Return the node that is to be certified. Raises NotFound when it was removed."""
-    node = seen.node(node_id)
+    node = snapshot.node(node_id)
     if node is None:
         raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
     return node
@@ -96,13 +96,13 @@ def proven_certificate(root: RootCA, certificate_pem: str, csr_pem: str, signatu
         certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(root.certificate_pem.encode()))
     except (ValueError, TypeError, InvalidSignature) as error:
-        raise PermissionDenied("the certificate is not of this cluster", remedy=JOIN_ANEW) from error
-    if not is_vouched_for(csr_pem, signature, certificate):
+        raise PermissionDenied("the certificate is not of this cluster", remedy=REJOIN_REMEDY) from error
+    if not is_renewal_signed(csr_pem, signature, certificate):
         raise PermissionDenied("the request is not signed with the key of the certificate")
     return certificate
 
 
-def check_renewable(seen: Snapshot, certificate: x509.Certificate) -> NodeIdentity:
+def check_renewable(snapshot: Snapshot, certificate: x509.Certificate) -> NodeIdentity:
     """Check that a certificate may be renewed despite having expired, and return its identity.
 
     Raises:
@@ -110,21 +110,21 @@ def check_renewable(seen: Snapshot, certificate: x509.Certificate) -> NodeIdenti
         PermissionDenied: it is not a node certificate, or the node has since used a newer one.
     """
     identity = identity_of_subject(certificate.subject)
-    node = certified_node(seen, identity.node_id)
-    if not _is_for_servers(certificate):
+    node = certified_node(snapshot, identity.node_id)
+    if not _has_server_auth(certificate):
         # An administrator certificate also names a manager, and is valid for one day only.
         raise PermissionDenied("the certificate is an administrator's, which is not renewed")
-    if certificate.not_valid_before_utc.timestamp() < since_of(node, identity.role):
-        raise PermissionDenied(f"node {node.id} has had a newer certificate since", remedy=JOIN_ANEW)
+    if certificate.not_valid_before_utc.timestamp() < valid_since(node, identity.role):
+        raise PermissionDenied(f"node {node.id} has had a newer certificate since", remedy=REJOIN_REMEDY)
     return identity
 
 
-def since_of(node: Node, role: Role) -> float:
+def valid_since(node: Node, role: Role) -> float:
     """Return the issue time of the node's oldest certificate for `role` that is not superseded."""
     return node.manager_certificate_since if role is Role.MANAGER else node.agent_certificate_since
 
 
-def _is_for_servers(certificate: x509.Certificate) -> bool:
+def _has_server_auth(certificate: x509.Certificate) -> bool:
     try:
         usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:

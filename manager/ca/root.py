@@ -38,7 +38,7 @@ def certificate_to_pem(certificate: x509.Certificate) -> str:
 def self_signed_root(key: ec.EllipticCurvePrivateKey, *, now: float, serial: int) -> x509.Certificate:
     """Return a new root certificate for `key`, valid from `now` (seconds since the epoch)."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, ROOT_NAME)])
-    begin = moment(now - BACKDATE_SECONDS)
+    begin = certificate_time(now - BACKDATE_SECONDS)
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     return (
         x509.CertificateBuilder()
@@ -55,7 +55,7 @@ def self_signed_root(key: ec.EllipticCurvePrivateKey, *, now: float, serial: int
     )
 
 
-def moment(seconds: float) -> datetime:
+def certificate_time(seconds: float) -> datetime:
     """Convert a timestamp to the form stored in certificates: UTC, whole seconds."""
     return datetime.fromtimestamp(int(seconds), UTC)
 

@@ -24,13 +24,13 @@ log = get_logger(__name__)
 
 CHECK_SECONDS: Final = 1.0
 
-SAMPLE_LIFE_SECONDS: Final = 3.0
+SAMPLE_TTL_SECONDS: Final = 3.0
 """A manager that has sent no sample for so long has no vote."""
 
 STEP_DOWN_SECONDS: Final = 2.0
 """How long the leader's clock must be wrong before it steps down: clocks that are set together are not set at once."""
 
-STEP_DOWN_AGAIN_SECONDS: Final = 30.0
+STEP_DOWN_RETRY_SECONDS: Final = 30.0
 """Delay after a failed attempt, because writes block during a leadership transfer."""
 
 
@@ -101,7 +101,7 @@ class ClockMonitor:
     def _decide(self, *, has_quorum: bool) -> Readings:
         now = self._clock.monotonic()
         self._peers = {
-            member: (clock, at) for member, (clock, at) in self._peers.items() if now - at < SAMPLE_LIFE_SECONDS
+            member: (clock, at) for member, (clock, at) in self._peers.items() if now - at < SAMPLE_TTL_SECONDS
         }
         managers = {self._node_id, *(member.node_id for member in self._peers)}
         offsets = agents.offsets if (agents := self._agents()) is not None else {}
@@ -138,7 +138,7 @@ class ClockMonitor:
                 await group.transfer_leadership(successor)
             except SwarmError as error:
                 log.warning("failed to hand over leadership", reason=error.message)
-                self._step_down_at = now + STEP_DOWN_AGAIN_SECONDS
+                self._step_down_at = now + STEP_DOWN_RETRY_SECONDS
 
     def _successor(self, group: RaftGroup) -> Member | None:
         """Return a voter whose clock is right. Without one, this manager remains leader and uses the cluster time."""

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.kept_volumes import kept_volumes
+from pyswarm.manager.dispatcher.kept_volumes import service_volumes_on
 from pyswarm.manager.orchestrator.in_place import template_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -18,7 +18,7 @@ from pyswarm.proto.model.spec import ContainerSpec, payload_id, replaced_files
 from pyswarm.proto.model.states import TaskState
 
 
-class Assigned(Struct, frozen=True):
+class AssignedTask(Struct, frozen=True):
     """A task with the revision that defines what to run. `in_place`: the ids of files that replace the revision's."""
 
     task: Task
@@ -26,7 +26,7 @@ class Assigned(Struct, frozen=True):
     in_place: tuple[str, ...] = ()
 
 
-class Needed(Struct, frozen=True):
+class Dependency(Struct, frozen=True):
     """Something that tasks need on their node besides their assignment. It is sent once for all of them.
 
     `held` is a secret or config; for a volume, the name of the service whose data it holds; for an image, its message.
@@ -41,43 +41,43 @@ class Needed(Struct, frozen=True):
     version: int = 0
 
 
-Needs = Mapping[tuple[str, str], Needed]
+Dependencies = Mapping[tuple[str, str], Dependency]
 """By kind and id."""
 
 
-class Difference(Struct, frozen=True):
+class AssignmentDiff(Struct, frozen=True):
     """`update` holds new and changed assignments, and `remove` the ids of tasks to forget. `needs` and `remove_needs`
     are the same for dependencies, by kind and id. All are sorted.
     """
 
-    update: tuple[Assigned, ...]
+    update: tuple[AssignedTask, ...]
     remove: tuple[str, ...]
-    needs: tuple[Needed, ...] = ()
+    needs: tuple[Dependency, ...] = ()
     remove_needs: tuple[tuple[str, str], ...] = ()
 
     def __bool__(self) -> bool:
         return bool(self.update or self.remove or self.needs or self.remove_needs)
 
 
-NO_DIFFERENCE = Difference((), ())
+NO_DIFFERENCE = AssignmentDiff((), ())
 
 
 class Assignments(Struct, frozen=True):
     """One node's assignment set: tasks by id, and the dependencies of those that may still start."""
 
-    tasks: Mapping[str, Assigned] = {}
-    needs: Needs = {}
+    tasks: Mapping[str, AssignedTask] = {}
+    needs: Dependencies = {}
 
 
-def is_told(event: Event) -> bool:
+def affects_assignments(event: Event) -> bool:
     """Whether a task event may change its node's assignments. Most events only record the node's own reports."""
     old, new = event.old, event.object
     if not isinstance(old, Task) or not isinstance(new, Task) or event.action != "update":
         return True
-    return _as_told(old) != _as_told(new)
+    return _assignment_fields(old) != _assignment_fields(new)
 
 
-def _as_told(task: Task) -> tuple[object, ...]:
+def _assignment_fields(task: Task) -> tuple[object, ...]:
     return (task.node_id, task.desired_state, task.revision_id, _is_assigned(task), task.is_live)
 
 
@@ -86,10 +86,10 @@ def _is_assigned(task: Task) -> bool:
 
 
 def assignments_of(
-    seen: Snapshot,
+    snapshot: Snapshot,
     node_id: str,
     *,
-    told: Assignments = Assignments(),  # noqa: B008 - immutable
+    sent: Assignments = Assignments(),  # noqa: B008 - immutable
     held: Collection[str] = (),
 ) -> Assignments:
     """Return the assignment set of a node: only its own tasks, never another node's.
@@ -97,26 +97,26 @@ def assignments_of(
     `sent` is an earlier set; tasks that have not changed since are reused from it. `held` are the ids of tasks that are
     to stop, but whose stop must not be sent yet (release.py).
     """
-    found = {}
-    needs: dict[tuple[str, str], Needed] = {}
-    tasks = seen.tasks_of_node(node_id)
+    assigned_tasks = {}
+    needs: dict[tuple[str, str], Dependency] = {}
+    tasks = snapshot.tasks_of_node(node_id)
     for task in [_as_if_wanted(task) if task.id in held else task for task in tasks] if held else tasks:
-        known = told.tasks.get(task.id)
+        known = sent.tasks.get(task.id)
         if known is not None and known.task is task and not _has_files(known):
-            found[task.id] = known
+            assigned_tasks[task.id] = known
             continue
         if not _is_assigned(task):
             continue
         # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
-        revision = seen.revision_of(task)
+        revision = snapshot.revision_of(task)
         if revision is not None:
-            assigned = _with_files(seen, task, revision)
-            found[task.id] = assigned
+            assigned = _with_files(snapshot, task, revision)
+            assigned_tasks[task.id] = assigned
             if task.is_live:
-                needs |= _needs_of(seen, assigned.revision.task_template.container_spec)
-    for volume, service in kept_volumes(seen, node_id):
-        needs["volume", volume] = Needed("volume", volume, service)
-    return Assignments(found, needs)
+                needs |= _dependencies_of(snapshot, assigned.revision.task_template.container_spec)
+    for volume, service in service_volumes_on(snapshot, node_id):
+        needs["volume", volume] = Dependency("volume", volume, service)
+    return Assignments(assigned_tasks, needs)
 
 
 def _as_if_wanted(task: Task) -> Task:
@@ -125,21 +125,21 @@ def _as_if_wanted(task: Task) -> Task:
     return replace(task, desired_state=TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING, stop_why="")
 
 
-def _has_files(assigned: Assigned) -> bool:
+def _has_files(assigned: AssignedTask) -> bool:
     """Whether an assignment depends on more than its task: its service may replace files, and they may be removed."""
     container = assigned.revision.task_template.container_spec
     return bool(container.secrets or container.configs)
 
 
-def _with_files(seen: Snapshot, task: Task, revision: Revision) -> Assigned:
+def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedTask:
     """Return the assignment with the versions of files that its service has replaced in place since."""
     if not replaced_files(revision.task_template.container_spec):
-        return Assigned(task, revision)
-    held = template_held(seen.service(revision.service_id), revision)
+        return AssignedTask(task, revision)
+    held = template_held(snapshot.service(revision.service_id), revision)
     if held is revision.task_template:
-        return Assigned(task, revision)
+        return AssignedTask(task, revision)
     ids = tuple(map(payload_id, replaced_files(held.container_spec)))
-    return Assigned(task, replace(revision, task_template=held), ids)
+    return AssignedTask(task, replace(revision, task_template=held), ids)
 
 
 def replaces_in_place(event: Event) -> bool:
@@ -152,33 +152,39 @@ def replaces_in_place(event: Event) -> bool:
     )
 
 
-def _needs_of(seen: Snapshot, container: ContainerSpec) -> dict[tuple[str, str], Needed]:
+def _dependencies_of(snapshot: Snapshot, container: ContainerSpec) -> dict[tuple[str, str], Dependency]:
     """Return the container's secrets and configs. A removed one is left out, and the agent reports it as missing."""
-    payloads: list[Secret | Config | None] = [seen.secret(r.secret_id) for r in container.secrets]
-    payloads += [seen.config(r.config_id) for r in container.configs]
-    needed = [Needed("payload", payload.id, payload) for payload in payloads if payload is not None]
+    payloads: list[Secret | Config | None] = [snapshot.secret(r.secret_id) for r in container.secrets]
+    payloads += [snapshot.config(r.config_id) for r in container.configs]
+    needed = [Dependency("payload", payload.id, payload) for payload in payloads if payload is not None]
     return {(each.kind, each.id): each for each in needed}
 
 
-def difference(old: Assignments, new: Assignments) -> Difference:
+def difference(old: Assignments, new: Assignments) -> AssignmentDiff:
     """Return what to send to a node that was last sent `old`."""
-    told, now = old.tasks, new.tasks
-    news = [id for id, found in now.items() if (before := told.get(id)) is not found and _is_news(before, found)]
-    return Difference(
-        update=tuple([now[id] for id in sorted(news)]),
-        remove=tuple(sorted(told.keys() - now.keys())),
-        needs=tuple(new.needs[key] for key in sorted(new.needs) if _is_needed_anew(old.needs.get(key), new.needs[key])),
+    sent, now = old.tasks, new.tasks
+    changed_ids = [
+        id
+        for id, assigned in now.items()
+        if (before := sent.get(id)) is not assigned and _assignment_changed(before, assigned)
+    ]
+    return AssignmentDiff(
+        update=tuple([now[id] for id in sorted(changed_ids)]),
+        remove=tuple(sorted(sent.keys() - now.keys())),
+        needs=tuple(
+            new.needs[key] for key in sorted(new.needs) if _dependency_changed(old.needs.get(key), new.needs[key])
+        ),
         remove_needs=tuple(sorted(old.needs.keys() - new.needs.keys())),
     )
 
 
-def _is_needed_anew(told: Needed | None, now: Needed) -> bool:
-    return told is None or told.version != now.version
+def _dependency_changed(sent: Dependency | None, now: Dependency) -> bool:
+    return sent is None or sent.version != now.version
 
 
-def _is_news(told: Assigned | None, now: Assigned) -> bool:
-    return told is None or _decided(told) != _decided(now)
+def _assignment_changed(sent: AssignedTask | None, now: AssignedTask) -> bool:
+    return sent is None or _decided_fields(sent) != _decided_fields(now)
 
 
-def _decided(assigned: Assigned) -> tuple[TaskState, str, tuple[str, ...]]:
+def _decided_fields(assigned: AssignedTask) -> tuple[TaskState, str, tuple[str, ...]]:
     return assigned.task.desired_state, assigned.revision.id, assigned.in_place

@@ -26,35 +26,36 @@ MTU_MAX: Final = 65_535
 """The size that every IPv4 host accepts (RFC 791), and the largest possible packet."""
 
 KEY_BYTES: Final = 32
-TROUBLES_MAX: Final = 16
+PROBLEMS_MAX: Final = 16
 TEXT_MAX: Final = 500
 
 _SHOWN_MAX: Final = 60
 
 
-def knows_networks(seen: Snapshot) -> bool:
+def knows_networks(snapshot: Snapshot) -> bool:
     """Whether all managers can read data paths, node numbers, network problems and `TaskStatus.is_shut`."""
-    return seen.cluster is None or seen.cluster.format >= SINCE["NodeDescription.data_path"]
+    return snapshot.cluster is None or snapshot.cluster.format >= SINCE["NodeDescription.data_path"]
 
 
-def checked_path(said: DataPath) -> DataPath:
+def sanitize_data_path(reported: DataPath) -> DataPath:
     """Return the form in which a node's data path is stored."""
-    routed = tuple(dict.fromkeys(filter(None, map(_routed, said.routed[:ROUTED_MAX]))))
-    address, lacks = _address(said.address), printable_line(said.lacks)
+    routed = tuple(dict.fromkeys(filter(None, map(_routed, reported.routed[:ROUTED_MAX]))))
+    address, lacks = _address(reported.address), printable_line(reported.lacks)
     if not address:
-        unusable = f"its data path address {said.address[:_SHOWN_MAX]!r} is no address of one machine"
+        unusable = f"its data path address {reported.address[:_SHOWN_MAX]!r} is no address of one machine"
         return DataPath(routed=routed, lacks=lacks or unusable)
-    if said.mtu < MTU_MIN:
-        too_small = f"the link of its data path takes {said.mtu} bytes, and tunnels need {MTU_MIN}"
+    if reported.mtu < MTU_MIN:
+        too_small = f"the link of its data path takes {reported.mtu} bytes, and tunnels need {MTU_MIN}"
         return DataPath(address, MTU_MIN, routed, lacks=lacks or too_small)
-    mtu, key = min(said.mtu, MTU_MAX), _key(said.public_key)
-    return replace(said, address=address, mtu=mtu, routed=routed, public_key=key, lacks=lacks)
+    mtu, key = min(reported.mtu, MTU_MAX), _key(reported.public_key)
+    return replace(reported, address=address, mtu=mtu, routed=routed, public_key=key, lacks=lacks)
 
 
-def checked_troubles(said: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
+def sanitize_problems(reported: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
     """Return the form in which a node's network problems are stored."""
     return tuple(
-        NetworkTrouble(printable_line(each.what), printable_line(each.remedy)) for each in islice(said, TROUBLES_MAX)
+        NetworkTrouble(printable_line(each.what), printable_line(each.remedy))
+        for each in islice(reported, PROBLEMS_MAX)
     )
 
 

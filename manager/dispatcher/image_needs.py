@@ -9,15 +9,15 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from pyswarm.manager.dispatcher.assignments import Assigned
+from pyswarm.manager.dispatcher.assignments import AssignedTask
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.image_keeping import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, kept_as
+from pyswarm.proto.codec.image_keeping import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, retention_key
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.objects import ClusterImage, Task
 from pyswarm.proto.model.states import TaskState
 
 
-class Stand(IntEnum):
+class ImagePresence(IntEnum):
     """What is known of an image on a node. Of several tasks the highest counts."""
 
     UNKNOWN = 0
@@ -30,37 +30,37 @@ class Stand(IntEnum):
 class ImageNeed(Struct, frozen=True, gc=False):
     reference: str
     why: str
-    stand: Stand
+    presence: ImagePresence
     is_confirmed: bool = False
 
 
-def image_needs(seen: Snapshot, node_id: str, tasks: Iterable[Assigned]) -> dict[str, ImageNeed]:
+def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) -> dict[str, ImageNeed]:
     """Return the node's image needs by digest, or by reference for an image without a digest."""
-    stands: dict[str, Stand] = {}
+    presences: dict[str, ImagePresence] = {}
     services: dict[str, None] = {}
     for assigned in tasks:
         task, image = assigned.task, assigned.revision.task_template.container_spec.image
-        if stand := _stand(task):
-            stands[image] = max(stand, stands.get(image, stand))
+        if presence := _presence_for(task):
+            presences[image] = max(presence, presences.get(image, presence))
         if task.is_live:
             services[task.service_id] = None
-    found: dict[str, ImageNeed] = {}
-    for service in filter(None, map(seen.service, services)):
+    needs: dict[str, ImageNeed] = {}
+    for service in filter(None, map(snapshot.service, services)):
         if service.previous_spec is not None:
             image = service.previous_spec.task_template.container_spec.image
-            found[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, Stand.UNKNOWN)
-    for image, stand in stands.items():
-        other = found.get(_key(image))
-        if other is None or other.stand < stand:
-            why = FOR_A_TASK if stand > Stand.HAD_IT else other.why if other else ""
-            found[_key(image)] = ImageNeed(image, why, stand)
-    keeping = seen.found_by(ClusterImage, "node", node_id)
-    unconfirmed = {kept.digest for kept in keeping if node_id not in kept.holders}
-    for kept in keeping:
-        is_confirmed = kept.digest not in unconfirmed
-        stand = Stand.HAS_IT if is_confirmed else Stand.WANTS_IT
-        found[kept.digest] = ImageNeed(kept.id, FOR_THE_CLUSTER, stand, is_confirmed)
-    return found
+            needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, ImagePresence.UNKNOWN)
+    for image, presence in presences.items():
+        other = needs.get(_key(image))
+        if other is None or other.presence < presence:
+            why = FOR_A_TASK if presence > ImagePresence.HAD_IT else other.why if other else ""
+            needs[_key(image)] = ImageNeed(image, why, presence)
+    cluster_images = snapshot.found_by(ClusterImage, "node", node_id)
+    unconfirmed = {cluster_image.digest for cluster_image in cluster_images if node_id not in cluster_image.holders}
+    for cluster_image in cluster_images:
+        is_confirmed = cluster_image.digest not in unconfirmed
+        presence = ImagePresence.HAS_IT if is_confirmed else ImagePresence.WANTS_IT
+        needs[cluster_image.digest] = ImageNeed(cluster_image.id, FOR_THE_CLUSTER, presence, is_confirmed)
+    return needs
 
 
 def is_digest(key: str) -> bool:
@@ -68,15 +68,15 @@ def is_digest(key: str) -> bool:
     return key.startswith("sha256:")
 
 
-def _stand(task: Task) -> Stand:
+def _presence_for(task: Task) -> ImagePresence:
     if task.is_live:
-        return Stand.HAS_IT if task.state >= TaskState.READY else Stand.WANTS_IT
-    return Stand.HAD_IT if task.status.container_status is not None else Stand.UNKNOWN
+        return ImagePresence.HAS_IT if task.state >= TaskState.READY else ImagePresence.WANTS_IT
+    return ImagePresence.HAD_IT if task.status.container_status is not None else ImagePresence.UNKNOWN
 
 
 @lru_cache(maxsize=4096)
 def _key(image: str) -> str:
     try:
-        return kept_as(image)
+        return retention_key(image)
     except InvalidReference:
         return image  # the node reports the invalid reference when it pulls

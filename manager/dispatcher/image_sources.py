@@ -44,7 +44,7 @@ class SourceTree:
     def has_it(self, node_id: str) -> bool:
         return node_id in self._holders
 
-    def hold(self, node_id: str, *, serves: bool) -> None:
+    def add_holder(self, node_id: str, *, serves: bool) -> None:
         """Note that a node has the image."""
         member = self._members.get(node_id) or self._members.setdefault(node_id, _Member(node_id, serves))
         if not member.has_it:
@@ -53,9 +53,9 @@ class SourceTree:
             self._free_fetchers.pop(node_id, None)
             if member.serves:
                 self._holders[node_id] = member
-            self._offer(member)
+            self._update_availability(member)
 
-    def deal(self, node_id: str, *, serves: bool) -> tuple[str, ...]:
+    def assign_sources(self, node_id: str, *, serves: bool) -> tuple[str, ...]:
         """Return the peers from which a node should fetch the image, in order. A later call replaces peers that are
         gone.
         """
@@ -66,15 +66,15 @@ class SourceTree:
             parent = next(iter(self._free_holders.values() or self._free_fetchers.values()), None)
             member.earlier = tuple(filter(None, (parent and parent.parent, self._latest)))
             self._attach(member, parent)
-            self._offer(member)
+            self._update_availability(member)
             self._latest = member if serves else self._latest
         elif member.parent is None or member.parent.is_gone:
             self._attach(member, next(iter(self._free_holders.values()), None))
         holders = list(islice(self._holders.values(), SOURCES_MAX))
         if holders:
             self._holders.move_to_end(holders[0].node_id)
-        found = (member.parent, *holders, *member.earlier)
-        return tuple(dict.fromkeys(each.node_id for each in found if each and not each.is_gone))[:SOURCES_MAX]
+        candidates = (member.parent, *holders, *member.earlier)
+        return tuple(dict.fromkeys(each.node_id for each in candidates if each and not each.is_gone))[:SOURCES_MAX]
 
     def leave(self, node_id: str) -> None:
         """Stop using a node as a source."""
@@ -90,9 +90,9 @@ class SourceTree:
         for source, change in ((before, -1), (parent, 1)):
             if source is not None:
                 source.readers += change
-                self._offer(source)
+                self._update_availability(source)
 
-    def _offer(self, member: _Member) -> None:
+    def _update_availability(self, member: _Member) -> None:
         if member.is_gone:
             return
         free = self._free_holders if member.has_it else self._free_fetchers

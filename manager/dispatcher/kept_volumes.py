@@ -7,23 +7,23 @@ from collections.abc import Iterator
 
 from pyswarm.manager.scheduler.home import volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.placeholders import filled_in, has_placeholder
+from pyswarm.proto.codec.placeholders import expand_placeholders, has_placeholder
 from pyswarm.proto.model.objects import Node, Service, VolumeHome
 
 
-def kept_volumes(seen: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
+def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
     """Yield the name of each volume, and of the service that has its data in it."""
-    node = seen.node(node_id)
-    for home in seen.found_by(VolumeHome, "node", node_id):
-        name, _, slot = home.id.rpartition(".")
-        service = seen.service_by_name(name)
+    node = snapshot.node(node_id)
+    for location in snapshot.found_by(VolumeHome, "node", node_id):
+        name, _, slot = location.id.rpartition(".")
+        service = snapshot.service_by_name(name)
         if service is None or node is None:
             continue
-        for volume in sorted(volumes_of(service.spec.task_template).intersection(home.volumes)):
-            found = filled_in(volume, _values(service, slot, node))
+        for volume in sorted(volumes_of(service.spec.task_template).intersection(location.volumes)):
+            volume_name = expand_placeholders(volume, _values(service, slot, node))
             # A volume named after a single task is never reused by another.
-            if not has_placeholder(found):
-                yield found, name
+            if not has_placeholder(volume_name):
+                yield volume_name, name
 
 
 def _values(service: Service, slot: str, node: Node) -> dict[str, str]:

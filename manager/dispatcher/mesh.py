@@ -22,14 +22,14 @@ def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port
     """Return the ports that the mesh load-balances across the tasks of this template."""
     if any(on.network_id in (HOST, NONE) for on in template.networks):
         return ()
-    found = {
+    published = {
         (p.protocol, p.published_port) for p in ports if p.published_port and p.publish_mode is PublishMode.INGRESS
     }
-    return tuple(sorted(found))
+    return tuple(sorted(published))
 
 
-def is_published_for_ipv6(seen: Snapshot, template: TaskSpec) -> bool:
-    return any(has_ipv6(seen.find(Network, on.network_id)) for on in template.networks)
+def is_published_for_ipv6(snapshot: Snapshot, template: TaskSpec) -> bool:
+    return any(has_ipv6(snapshot.find(Network, on.network_id)) for on in template.networks)
 
 
 def has_mesh(node: Node) -> bool:
@@ -45,8 +45,8 @@ def is_entry(node: Node, cluster: ClusterSpec) -> bool:
     return has_mesh(node) and not node.status.has_left and satisfies(node, cluster.mesh_nodes)
 
 
-def cluster_spec(seen: Snapshot) -> ClusterSpec:
-    return seen.cluster.spec if seen.cluster is not None else ClusterSpec()
+def cluster_spec(snapshot: Snapshot) -> ClusterSpec:
+    return snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()
 
 
 def place_of(node: Node, cluster: ClusterSpec) -> OwnPlace | None:

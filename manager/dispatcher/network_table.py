@@ -13,8 +13,8 @@ from itertools import chain
 from msgspec import Struct
 
 from pyswarm.manager.dispatcher.mesh import has_mesh, ingress_ports
-from pyswarm.manager.dispatcher.networks import is_placed, is_serving, reached_as, services_on, settings_of
-from pyswarm.manager.dispatcher.presence import MESH, Presence, of_attachment, of_entry, of_task
+from pyswarm.manager.dispatcher.networks import is_placed, is_serving, reachable_peer, services_on, settings_of
+from pyswarm.manager.dispatcher.presence import MESH, Contribution, of_attachment, of_entry, of_task
 from pyswarm.manager.dispatcher.topics import Topics
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -23,7 +23,7 @@ from pyswarm.proto.model.objects import Attachment, Cluster, Network, Node, Obje
 from pyswarm.proto.model.states import TaskState
 
 
-class Stop(Struct, frozen=True):
+class StoppingTask(Struct, frozen=True):
     """A running task that is to stop, and the topics through which it received connections."""
 
     task: Task
@@ -45,56 +45,56 @@ class NetworkTable:
     """`topics` reflect `snapshot`. The table is empty until `fill` has run to completion."""
 
     def __init__(self) -> None:
-        self.seen = Snapshot()
+        self.snapshot = Snapshot()
         self.topics = Topics()
         self._lost: set[str] = set()
-        self._concerned: Counter[str] = Counter()
+        self._networked_services: Counter[str] = Counter()
         """By service: how many of its revisions have networks, or ports in ingress mode."""
 
-    def hearers(self, topic_ids: Iterable[str]) -> set[str]:
+    def subscribers(self, topic_ids: Iterable[str]) -> set[str]:
         """Return the nodes that subscribe to any of these topics, except lost nodes."""
-        return self.topics.hearers(topic_ids) - self._lost
+        return self.topics.subscribers(topic_ids) - self._lost
 
-    def fill(self, seen: Snapshot) -> Iterator[Stop | None]:
+    def fill(self, snapshot: Snapshot) -> Iterator[StoppingTask | None]:
         """Load the whole snapshot. Yields after each object so that other work can run: its StoppingTask, or None."""
-        before, self.seen = self.seen, seen
-        for network in seen.all(Network):
+        before, self.snapshot = self.snapshot, snapshot
+        for network in snapshot.all(Network):
             self.topics.open(network.id, settings_of(network))
             yield None
-        for node in seen.nodes():
-            self._look_at_node(before, node.id)
+        for node in snapshot.nodes():
+            self._sync_node(before, node.id)
             yield None
-        for service in seen.services():
-            self._look_at_service(before, service.id)
+        for service in snapshot.services():
+            self._sync_service(before, service.id)
             yield None
-        for revision in seen.revisions():
+        for revision in snapshot.revisions():
             self._count_revision(revision, 1)
             yield None
-        for attachment in seen.all(Attachment):
-            self.topics.swap(None, of_attachment(seen, attachment.id))
+        for attachment in snapshot.all(Attachment):
+            self.topics.swap(None, of_attachment(snapshot, attachment.id))
             yield None
-        for service_id in sorted(self._concerned):
-            for task_id in seen.ids_by(Task, "service", service_id):
-                presence = of_task(seen, task_id)
-                self._swap_task(None, presence)
-                yield _stop(seen.task(task_id), presence)
+        for service_id in sorted(self._networked_services):
+            for task_id in snapshot.ids_by(Task, "service", service_id):
+                contribution = of_task(snapshot, task_id)
+                self._swap_task(None, contribution)
+                yield _stop(snapshot.task(task_id), contribution)
 
-    def follow(self, events: Iterable[Event], seen: Snapshot) -> list[Stop]:
+    def follow(self, events: Iterable[Event], snapshot: Snapshot) -> list[StoppingTask]:
         """Apply the commit that produced `snapshot`. Return the tasks that were serving and that it stops."""
-        before, self.seen = self.seen, seen
+        before, self.snapshot = self.snapshot, snapshot
         touched = self._touched_by(events)
         for network_id in sorted(touched.networks):
-            if (network := seen.find(Network, network_id)) is not None:
+            if (network := snapshot.find(Network, network_id)) is not None:
                 self.topics.open(network_id, settings_of(network))
         for node_id in sorted(touched.nodes):
-            self._look_at_node(before, node_id)
+            self._sync_node(before, node_id)
         for service_id in sorted(touched.services):
-            self._look_at_service(before, service_id)
+            self._sync_service(before, service_id)
         for attachment_id in sorted(touched.attachments):
-            self.topics.swap(of_attachment(before, attachment_id), of_attachment(seen, attachment_id))
-        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._look_at_task(before, task_id))]
+            self.topics.swap(of_attachment(before, attachment_id), of_attachment(snapshot, attachment_id))
+        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._sync_task(before, task_id))]
         for network_id in sorted(touched.networks):
-            if seen.find(Network, network_id) is None:
+            if snapshot.find(Network, network_id) is None:
                 self.topics.close(network_id)
         return stops
 
@@ -109,16 +109,18 @@ class NetworkTable:
             else:
                 self._touch(touched, event)
         # Runs after this commit's revisions were counted. If one was deleted, its service may no longer be networked.
-        if self._concerned or touched.services:
+        if self._networked_services or touched.services:
             for event in tasks:
                 task = event.object
                 assert isinstance(task, Task)
-                if (task.service_id in self._concerned or task.service_id in touched.services) and _is_seen(event):
+                if (
+                    task.service_id in self._networked_services or task.service_id in touched.services
+                ) and _affects_views(event):
                     touched.tasks.add(task.id)
         return touched
 
     def _touch(self, touched: _Touched, event: Event) -> None:
-        seen, changed = self.seen, event.object
+        snapshot, changed = self.snapshot, event.object
         old, new = (changed, None) if event.action == "delete" else (event.old, changed)
         if isinstance(changed, Service):
             touched.services.add(changed.id)
@@ -127,67 +129,67 @@ class NetworkTable:
         elif isinstance(changed, Revision):
             self._count_revision(new, 1)
             self._count_revision(old, -1)
-            if _concerns(old) or _concerns(new):
+            if _is_networked(old) or _is_networked(new):
                 touched.services.add(changed.service_id)
                 touched.tasks.update(self._tasks_of(changed))
         elif isinstance(changed, Node):
             touched.nodes.add(changed.id)
-            if _as_its_containers_show(old) != _as_its_containers_show(new):
-                touched.attachments.update(seen.ids_by(Attachment, "node", changed.id))
-                if self._concerned:
-                    tasks = seen.tasks_of_node(changed.id)
-                    touched.tasks.update(task.id for task in tasks if task.service_id in self._concerned)
+            if _node_view_fields(old) != _node_view_fields(new):
+                touched.attachments.update(snapshot.ids_by(Attachment, "node", changed.id))
+                if self._networked_services:
+                    tasks = snapshot.tasks_of_node(changed.id)
+                    touched.tasks.update(task.id for task in tasks if task.service_id in self._networked_services)
         elif isinstance(changed, Network):
             if not (isinstance(old, Network) and new is not None and settings_of(old) == settings_of(changed)):
                 touched.networks.add(changed.id)
-                touched.services.update(seen.ids_by(Service, "network", changed.id))
-                touched.attachments.update(seen.ids_by(Attachment, "network", changed.id))
-                revisions = seen.found_by(Revision, "network", changed.id)
+                touched.services.update(snapshot.ids_by(Service, "network", changed.id))
+                touched.attachments.update(snapshot.ids_by(Attachment, "network", changed.id))
+                revisions = snapshot.found_by(Revision, "network", changed.id)
                 touched.tasks.update(chain.from_iterable(map(self._tasks_of, revisions)))
-        elif isinstance(changed, Cluster) and changes_places(event):
-            touched.nodes.update(node.id for node in seen.nodes())
+        elif isinstance(changed, Cluster) and changes_data_path_roles(event):
+            touched.nodes.update(node.id for node in snapshot.nodes())
 
     def _tasks_of(self, revision: Revision) -> list[str]:
-        tasks = self.seen.tasks_of_service(revision.service_id)
+        tasks = self.snapshot.tasks_of_service(revision.service_id)
         return [task.id for task in tasks if task.spec_version == revision.spec_version]
 
-    def _count_revision(self, revision: Object | None, more: int) -> None:
-        if isinstance(revision, Revision) and _concerns(revision):
-            self._concerned[revision.service_id] += more
-            if not self._concerned[revision.service_id]:
-                del self._concerned[revision.service_id]
+    def _count_revision(self, revision: Object | None, delta: int) -> None:
+        if isinstance(revision, Revision) and _is_networked(revision):
+            self._networked_services[revision.service_id] += delta
+            if not self._networked_services[revision.service_id]:
+                del self._networked_services[revision.service_id]
 
     # -- one object, before and now
 
-    def _look_at_node(self, before: Snapshot, node_id: str) -> None:
-        node = self.seen.node(node_id)
+    def _sync_node(self, before: Snapshot, node_id: str) -> None:
+        node = self.snapshot.node(node_id)
         if node is not None and is_lost(node):
             self._lost.add(node_id)
         else:
             self._lost.discard(node_id)
-        old, new = of_entry(before, node_id), of_entry(self.seen, node_id)
+        old, new = of_entry(before, node_id), of_entry(self.snapshot, node_id)
         if old != new:
             self.topics.swap(old, new)
 
-    def _look_at_service(self, before: Snapshot, service_id: str) -> None:
-        old, new = before.service(service_id), self.seen.service(service_id)
+    def _sync_service(self, before: Snapshot, service_id: str) -> None:
+        old, new = before.service(service_id), self.snapshot.service(service_id)
         self.topics.swap_service(services_on(old) if old else {}, services_on(new) if new else {})
         self.topics.count_publishers(_publishes(new) - _publishes(old))
 
-    def _look_at_task(self, before: Snapshot, task_id: str) -> Stop | None:
-        old, new = of_task(before, task_id), of_task(self.seen, task_id)
+    def _sync_task(self, before: Snapshot, task_id: str) -> StoppingTask | None:
+        old, new = of_task(before, task_id), of_task(self.snapshot, task_id)
         if old == new:
             return None
         self._swap_task(old, new)
         was = before.task(task_id)
-        return _stop(self.seen.task(task_id), new) if was is not None and is_serving(was) else None
+        return _stop(self.snapshot.task(task_id), new) if was is not None and is_serving(was) else None
 
-    def _swap_task(self, old: Presence | None, new: Presence | None) -> None:
+    def _swap_task(self, old: Contribution | None, new: Contribution | None) -> None:
         self.topics.swap(old, new)
         self.topics.count_publishers(_is_in_mesh(new) - _is_in_mesh(old))
 
 
-def changes_places(event: Event) -> bool:
+def changes_data_path_roles(event: Event) -> bool:
     """Whether a cluster event may change any node's role in the data path."""
     old, new = event.old, event.object
     if not isinstance(old, Cluster) or not isinstance(new, Cluster):
@@ -195,31 +197,33 @@ def changes_places(event: Event) -> bool:
     return (old.spec.mesh_nodes, old.spec.data_path_port) != (new.spec.mesh_nodes, new.spec.data_path_port)
 
 
-def _stop(task: Task | None, presence: Presence | None) -> Stop | None:
-    if task is None or presence is None or presence.peer is None or task.is_wanted:
+def _stop(task: Task | None, contribution: Contribution | None) -> StoppingTask | None:
+    if task is None or contribution is None or contribution.peer is None or task.is_wanted:
         return None
-    return Stop(task, presence.topics) if task.state is TaskState.RUNNING and not task.status.is_shut else None
+    return (
+        StoppingTask(task, contribution.topics) if task.state is TaskState.RUNNING and not task.status.is_shut else None
+    )
 
 
-def _is_seen(event: Event) -> bool:
+def _affects_views(event: Event) -> bool:
     """Whether a task event may change a view. Most steps of a task's startup do not."""
     old, new = event.old, event.object
     if event.action != "update" or not isinstance(old, Task) or not isinstance(new, Task):
         return True
-    return _as_views_show(old) != _as_views_show(new)
+    return _task_view_fields(old) != _task_view_fields(new)
 
 
-def _as_views_show(task: Task) -> tuple[object, ...]:
+def _task_view_fields(task: Task) -> tuple[object, ...]:
     return (is_placed(task), is_serving(task), task.node_id, task.slot, task.spec_version, task.addresses)
 
 
-def _as_its_containers_show(node: Object | None) -> tuple[object, ...]:
+def _node_view_fields(node: Object | None) -> tuple[object, ...]:
     if not isinstance(node, Node):
         return ()
-    return (reached_as(node), has_mesh(node), node.description.hostname, node.description.platform)
+    return (reachable_peer(node), has_mesh(node), node.description.hostname, node.description.platform)
 
 
-def _concerns(revision: Object | None) -> bool:
+def _is_networked(revision: Object | None) -> bool:
     if not isinstance(revision, Revision):
         return False
     return bool(revision.task_template.networks or ingress_ports(revision.task_template, revision.ports))
@@ -229,5 +233,5 @@ def _publishes(service: Service | None) -> bool:
     return service is not None and bool(ingress_ports(service.spec.task_template, service.ports))
 
 
-def _is_in_mesh(presence: Presence | None) -> bool:
-    return presence is not None and MESH in presence.topics
+def _is_in_mesh(contribution: Contribution | None) -> bool:
+    return contribution is not None and MESH in contribution.topics

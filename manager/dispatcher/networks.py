@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, NetworkSettings, Peer
 from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
 from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task
@@ -34,18 +34,18 @@ class TaskEndpoint(Struct, frozen=True, gc=False):
     service_id: str
     is_serving: bool
 
-    def as_told(self) -> Endpoint:
+    def to_endpoint(self) -> Endpoint:
         name = _container_name(self.service_name, self.slot, self.task_id)
         return Endpoint(
             self.address, self.node_number, self.task_id, name, self.aliases, self.service_id, self.is_serving
         )
 
 
-def whole_news(seen: Snapshot, network: Network) -> NetworkNews:
+def full_network_update(snapshot: Snapshot, network: Network) -> NetworkNews:
     """Return the complete state of a network. The cost is proportional to the number of its services' tasks."""
-    on_nodes = [*_tasks_on(seen, network.id), *_attachments_on(seen, network.id)]
+    on_nodes = [*_tasks_on(snapshot, network.id), *_attachments_on(snapshot, network.id)]
     peers = {peer.number: peer for _, peer in on_nodes}
-    services = (services_on(service)[network.id] for service in seen.found_by(Service, "network", network.id))
+    services = (services_on(service)[network.id] for service in snapshot.found_by(Service, "network", network.id))
     return NetworkNews(
         network.id,
         settings_of(network),
@@ -55,20 +55,20 @@ def whole_news(seen: Snapshot, network: Network) -> NetworkNews:
     )
 
 
-def _tasks_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
-    revisions = {revision.id: revision for revision in seen.found_by(Revision, "network", network_id)}
+def _tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
+    revisions = {revision.id: revision for revision in snapshot.found_by(Revision, "network", network_id)}
     for service_id in sorted({revision.service_id for revision in revisions.values()}):
-        for task in seen.tasks_of_service(service_id):
-            revision, node = revisions.get(task.revision_id), seen.node(task.node_id)
-            if revision is None or node is None or not is_placed(task) or (peer := reached_as(node)) is None:
+        for task in snapshot.tasks_of_service(service_id):
+            revision, node = revisions.get(task.revision_id), snapshot.node(task.node_id)
+            if revision is None or node is None or not is_placed(task) or (peer := reachable_peer(node)) is None:
                 continue
             if (endpoint := endpoints_of(task, revision, node).get(network_id)) is not None:
-                yield endpoint.as_told(), peer
+                yield endpoint.to_endpoint(), peer
 
 
-def _attachments_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
-    for attachment in seen.found_by(Attachment, "network", network_id):
-        if (peer := reached_as(seen.node(attachment.node_id))) is not None:
+def _attachments_on(snapshot: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
+    for attachment in snapshot.found_by(Attachment, "network", network_id):
+        if (peer := reachable_peer(snapshot.node(attachment.node_id))) is not None:
             yield attached_endpoint(attachment, peer.number), peer
 
 
@@ -98,7 +98,7 @@ def peer_of(node: Node | None) -> Peer | None:
     return Peer(node.number, node.description.hostname[:NAME_MAX], path.address, path.mtu, path.public_key)
 
 
-def reached_as(node: Node | None) -> Peer | None:
+def reachable_peer(node: Node | None) -> Peer | None:
     """Return the peer through which a node's containers are reached; None while they must be presumed dead."""
     return None if is_lost(node) else peer_of(node)
 
@@ -148,7 +148,7 @@ def _host_names(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
         ".Task.Name": _container_name(revision.service_name, task.slot or task.node_id, task.id),
         ".Task.Slot": str(task.slot),
     }
-    hostname = filled_in(hostname, values)
+    hostname = expand_placeholders(hostname, values)
     return (hostname,) if 0 < len(hostname) <= NAME_MAX else ()
 
 

@@ -7,24 +7,24 @@ throttled, and pending updates go out with any other message that is sent meanwh
 
 from typing import Final
 
-NEWS_PER_SECOND_MAX: Final = 400
+UPDATES_PER_SECOND_MAX: Final = 400
 """Messages across all sessions. This costs a seventh of a CPU, and covers more than ten changes a second on networks of
 fifty nodes.
 """
 
-NEWS_AT_ONCE: Final = 5_000
+UPDATE_BURST: Final = 5_000
 """Messages sent without delay after an idle period, so that one change reaches all nodes of a large cluster
 unthrottled.
 """
 
 
-class NewsLine:
+class UpdateThrottle:
     """Times are seconds on a monotonic clock."""
 
     def __init__(self) -> None:
-        self._last_turn = float("-inf")
+        self._last_slot = float("-inf")
 
-    def next_turn(self, *, now: float) -> float:
+    def reserve_slot(self, *, now: float) -> float:
         """Reserve the next send slot and return its time, which may be in the past."""
-        self._last_turn = max(self._last_turn, now - NEWS_AT_ONCE / NEWS_PER_SECOND_MAX) + 1 / NEWS_PER_SECOND_MAX
-        return self._last_turn
+        self._last_slot = max(self._last_slot, now - UPDATE_BURST / UPDATES_PER_SECOND_MAX) + 1 / UPDATES_PER_SECOND_MAX
+        return self._last_slot

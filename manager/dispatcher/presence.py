@@ -19,7 +19,7 @@ from pyswarm.manager.dispatcher.networks import (
     is_placed,
     is_serving,
     peer_of,
-    reached_as,
+    reachable_peer,
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
@@ -30,7 +30,7 @@ MESH: Final = ""
 """The id that represents the mesh among network ids."""
 
 
-class Presence(Struct, frozen=True):
+class Contribution(Struct, frozen=True):
     """The node subscribes to `topics`: network ids, and the mesh. With a `peer`, it is also announced to other
     subscribers.
 
@@ -45,40 +45,40 @@ class Presence(Struct, frozen=True):
     has_ipv6: bool = False
 
 
-def of_task(seen: Snapshot, task_id: str) -> Presence | None:
-    task = seen.task(task_id)
+def of_task(snapshot: Snapshot, task_id: str) -> Contribution | None:
+    task = snapshot.task(task_id)
     if task is None or not is_placed(task):
         return None
-    revision, node = seen.revision_of(task), seen.node(task.node_id)
+    revision, node = snapshot.revision_of(task), snapshot.node(task.node_id)
     if revision is None or node is None:
         return None
-    networks = tuple([id for id in addresses_of(task, revision) if seen.find(Network, id) is not None])
+    networks = tuple([id for id in addresses_of(task, revision) if snapshot.find(Network, id) is not None])
     ports = ingress_ports(revision.task_template, revision.ports) if revision.ports and has_mesh(node) else ()
     topics = (*networks, MESH) if ports else networks
     if not topics:
         return None
-    if (peer := reached_as(node)) is None:
-        return Presence(node.id, topics)
+    if (peer := reachable_peer(node)) is None:
+        return Contribution(node.id, topics)
     endpoints = endpoints_of(task, revision, node)
     served = ports if is_serving(task) else ()
-    has_ipv6 = bool(served) and is_published_for_ipv6(seen, revision.task_template)
-    return Presence(node.id, topics, peer, {id: endpoints[id] for id in networks}, served, has_ipv6)
+    has_ipv6 = bool(served) and is_published_for_ipv6(snapshot, revision.task_template)
+    return Contribution(node.id, topics, peer, {id: endpoints[id] for id in networks}, served, has_ipv6)
 
 
-def of_attachment(seen: Snapshot, attachment_id: str) -> Presence | None:
-    attachment = seen.find(Attachment, attachment_id)
-    if attachment is None or (node := seen.node(attachment.node_id)) is None:
+def of_attachment(snapshot: Snapshot, attachment_id: str) -> Contribution | None:
+    attachment = snapshot.find(Attachment, attachment_id)
+    if attachment is None or (node := snapshot.node(attachment.node_id)) is None:
         return None
     network_id = attachment.network_id
-    if seen.find(Network, network_id) is None:
+    if snapshot.find(Network, network_id) is None:
         return None
-    if (peer := reached_as(node)) is None:
-        return Presence(node.id, (network_id,))
-    return Presence(node.id, (network_id,), peer, {network_id: attached_endpoint(attachment, peer.number)})
+    if (peer := reachable_peer(node)) is None:
+        return Contribution(node.id, (network_id,))
+    return Contribution(node.id, (network_id,), peer, {network_id: attached_endpoint(attachment, peer.number)})
 
 
-def of_entry(seen: Snapshot, node_id: str) -> Presence | None:
-    node = seen.node(node_id)
-    if node is None or not is_entry(node, cluster_spec(seen)) or (peer := peer_of(node)) is None:
+def of_entry(snapshot: Snapshot, node_id: str) -> Contribution | None:
+    node = snapshot.node(node_id)
+    if node is None or not is_entry(node, cluster_spec(snapshot)) or (peer := peer_of(node)) is None:
         return None
-    return Presence(node.id, (MESH,), replace(peer, is_down=is_lost(node)))
+    return Contribution(node.id, (MESH,), replace(peer, is_down=is_lost(node)))

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import count
 
-NOT_ASKED = 0
+NOT_REQUESTED = 0
 """No message has this number."""
 
 
@@ -39,20 +39,20 @@ class Releases:
         """Return the ids of a node's tasks whose stop must not be sent yet."""
         return self._held.get(node_id, ())
 
-    def hold(self, tasks: Iterable[tuple[str, str]], hearers: Iterable[str], *, until: float) -> Hold | None:
+    def hold(self, tasks: Iterable[tuple[str, str]], subscribers: Iterable[str], *, until: float) -> Hold | None:
         """Make tasks wait for receipts from `subscribers`, which are about to get the update; None if there are none to
         wait for.
 
         A task that is already held keeps its deadline.
         """
-        awaited = {node_id for node_id in hearers if self._sessions.get(node_id) != ""}
+        awaited = {node_id for node_id in subscribers if self._sessions.get(node_id) != ""}
         if not awaited:
             return None
         hold = Hold(tuple([(node_id, id) for node_id, id in tasks if id not in self.held_on(node_id)]), awaited)
         for node_id, task_id in hold.tasks:
             self._held.setdefault(node_id, set()).add(task_id)
         for node_id in awaited:
-            self._owed.setdefault(node_id, {})[hold] = NOT_ASKED
+            self._owed.setdefault(node_id, {})[hold] = NOT_REQUESTED
         heapq.heappush(self._deadlines, (until, next(self._order), hold))
         return hold
 
@@ -62,7 +62,7 @@ class Releases:
         """Record a new session. Its message numbers restart, so the receipts that the node owes are requested again."""
         self._sessions[node_id] = session_id
         if node_id in self._owed:
-            self._owed[node_id] = dict.fromkeys(self._owed[node_id], NOT_ASKED)
+            self._owed[node_id] = dict.fromkeys(self._owed[node_id], NOT_REQUESTED)
 
     def closed(self, node_id: str, session_id: str) -> list[Hold]:
         if self._sessions.get(node_id) != session_id:
@@ -75,14 +75,14 @@ class Releases:
         self._sessions.pop(node_id, None)
         return self._settle(node_id, tuple(self._owed.get(node_id, ())))
 
-    def ask(self, node_id: str, session_id: str, sequence: int) -> bool:
+    def request_receipt(self, node_id: str, session_id: str, sequence: int) -> bool:
         """Return whether the message with this number, which brings the node fully up to date, must request
         a receipt.
         """
         owed = self._owed.get(node_id)
         if owed is None or self._sessions.get(node_id) != session_id:
             return False
-        unasked = [hold for hold, asked in owed.items() if asked == NOT_ASKED]
+        unasked = [hold for hold, asked in owed.items() if asked == NOT_REQUESTED]
         owed |= dict.fromkeys(unasked, sequence)
         return bool(unasked)
 
@@ -91,7 +91,7 @@ class Releases:
         if self._sessions.get(node_id) != session_id:
             return []
         owed = self._owed.get(node_id, {})
-        return self._settle(node_id, [hold for hold, asked in owed.items() if NOT_ASKED < asked <= sequence])
+        return self._settle(node_id, [hold for hold, asked in owed.items() if NOT_REQUESTED < asked <= sequence])
 
     # -- time
 

@@ -33,13 +33,13 @@ class Report(Struct, frozen=True):
     status: TaskStatus
 
 
-def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
+def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
     """Return the changes that the reports justify. Of several on one task, the last one with the highest
     state counts.
     """
     furthest: dict[str, Report] = {}
     for report in reports:
-        task = seen.task(report.task_id)
+        task = snapshot.task(report.task_id)
         if task is None or task.node_id != report.node_id:
             continue
         known = furthest.get(report.task_id)
@@ -47,16 +47,16 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             furthest[report.task_id] = report
     changes = []
     for task_id in sorted(furthest):
-        task = seen.task(task_id)
+        task = snapshot.task(task_id)
         assert task is not None
         # The manager sets the start time, and it stays after the task has ended.
-        status = replace(_in_short(furthest[task_id].status), running_at=task.status.running_at)
-        if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(seen)):
+        status = replace(_truncated(furthest[task_id].status), running_at=task.status.running_at)
+        if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(snapshot)):
             status = replace(status, is_shut=False)
         if status.node_condition:
             # Only a task that never ran is excused: once it has, its restart policy decides.
             is_excused = status.state.is_failure and not status.running_at
-            is_kept = is_excused and can_store(seen, "TaskStatus.node_condition")
+            is_kept = is_excused and can_store(snapshot, "TaskStatus.node_condition")
             status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
@@ -69,13 +69,13 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
     return Plan(tuple(changes), why=f"{len(changes)} status reports")
 
 
-def shut_all(seen: Snapshot, node_id: str) -> list[Report]:
+def shut_all(snapshot: Snapshot, node_id: str) -> list[Report]:
     """Return the reports of a node that wants no new connections for the tasks that it runs."""
-    running = [task for task in seen.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
+    running = [task for task in snapshot.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
     return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in running]
 
 
-def _in_short(status: TaskStatus) -> TaskStatus:
+def _truncated(status: TaskStatus) -> TaskStatus:
     container = status.container_status
     if container is not None and len(container.container_id) > ID_MAX:
         status = replace(status, container_status=replace(container, container_id=container.container_id[:ID_MAX]))

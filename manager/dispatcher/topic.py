@@ -31,7 +31,7 @@ Key = str | int | tuple[str] | tuple[str, int, int]
 tuple, and a share's protocol, port and node. The many endpoints thus need no extra key object.
 """
 
-_MEMBERS: Final = {
+_FIELDS: Final = {
     TaskEndpoint: "endpoints",
     Endpoint: "endpoints",
     NetworkService: "services",
@@ -40,17 +40,17 @@ _MEMBERS: Final = {
 }
 """The field of the update that carries each kind of entry."""
 
-ENTRIES_IN_A_PIECE: Final = 200
+ENTRIES_PER_CHUNK: Final = 200
 """About a millisecond to encode. Each alias counts as an entry, but an entry is never split."""
 
 CHANGES_KEPT_MIN: Final = 64
 """The history holds this many changes plus one per entry. A node that is further behind gets the full state."""
 
-WHOLE_KEPT_SHARE: Final = 4
+FULL_STATE_REUSE_RATIO: Final = 4
 """A cached full state is reused, followed by the later changes, while entries outnumber those changes by this ratio."""
 
 
-class Piece:
+class Chunk:
     """Part of an update, shared by all the nodes that need it."""
 
     __slots__ = ("_encoded", "news")
@@ -72,7 +72,7 @@ class _Step(NamedTuple):
 
     version: int
     changes: int
-    pieces: tuple[Piece, ...]
+    chunks: tuple[Chunk, ...]
 
 
 class Topic:
@@ -82,7 +82,7 @@ class Topic:
         self.id = id
         self.settings = settings
         self.version = 0
-        self.hearers: set[str] = set()
+        self.subscribers: set[str] = set()
         """The nodes that must know this topic."""
         self.up_to_date: set[str] = set()
         """The nodes that were sent the last change. The others will check anyway and need not be woken."""
@@ -91,13 +91,13 @@ class Topic:
         """The entries that changed since `_read_at`, the version of the last read, with their values at
         that version.
         """
-        self._asked_at = 0
+        self._read_at = 0
         self._steps: deque[_Step] = deque()
         self._changes_in_steps = 0
         self._recent_from = 0
         """The steps before this version existed when `evict_unused` was last called."""
-        self._whole: tuple[int, tuple[Piece, ...]] | None = None
-        self._was_whole_asked_for = False
+        self._full_state: tuple[int, tuple[Chunk, ...]] | None = None
+        self._was_full_state_read = False
 
     def get(self, key: Key) -> Entry | None:
         return self._entries.get(key)
@@ -117,90 +117,92 @@ class Topic:
                 self._drop_step()
             else:
                 self._forget_changes()
-        if self._whole is not None and (self.version - self._whole[0]) * WHOLE_KEPT_SHARE > len(self._entries):
-            self._whole = None
+        if self._full_state is not None and (self.version - self._full_state[0]) * FULL_STATE_REUSE_RATIO > len(
+            self._entries
+        ):
+            self._full_state = None
         return True
 
-    def resettle(self, settings: NetworkSettings) -> None:
+    def set_settings(self, settings: NetworkSettings) -> None:
         """Change the settings. Only the full state carries them, so all nodes are sent the full state."""
         self.settings = settings
         self.version += 1
         self._forget_changes()
 
-    def whole(self) -> tuple[Piece, ...]:
+    def full_state(self) -> tuple[Chunk, ...]:
         """Return the chunks for a node that knows nothing of the topic. The node must apply them atomically."""
         self._end_step()
-        if self._whole is None or self._whole[0] < self._known_from:
-            self._whole = (self.version, tuple(self._pieces(dict.fromkeys(self._entries), is_whole=True)))
-        self._was_whole_asked_for = True
-        version, pieces = self._whole
-        return pieces + self.since(version)
+        if self._full_state is None or self._full_state[0] < self._known_from:
+            self._full_state = (self.version, tuple(self._chunks(dict.fromkeys(self._entries), is_whole=True)))
+        self._was_full_state_read = True
+        version, chunks = self._full_state
+        return chunks + self.since(version)
 
-    def forget_unasked(self) -> None:
+    def evict_unused(self) -> None:
         """Drop the cached full state unless it was read since the last call, and the steps from before that call."""
-        if not self._was_whole_asked_for:
-            self._whole = None
-        self._was_whole_asked_for = False
+        if not self._was_full_state_read:
+            self._full_state = None
+        self._was_full_state_read = False
         while self._steps and self._steps[0].version < self._recent_from:
             self._drop_step()
-        self._recent_from = self._asked_at
+        self._recent_from = self._read_at
 
-    def since(self, version: int) -> tuple[Piece, ...]:
+    def since(self, version: int) -> tuple[Chunk, ...]:
         """Return the chunks for a node that was last sent the topic at `version`."""
         if version == self.version:
             return ()
         if version < self._known_from:
-            return self.whole()
+            return self.full_state()
         self._end_step()
         steps = list(takewhile(lambda step: step.version >= version, reversed(self._steps)))
-        return tuple([piece for step in reversed(steps) for piece in step.pieces])
+        return tuple([chunk for step in reversed(steps) for chunk in step.chunks])
 
     @property
     def _known_from(self) -> int:
-        return self._steps[0].version if self._steps else self._asked_at
+        return self._steps[0].version if self._steps else self._read_at
 
     def _end_step(self) -> None:
         if self._changed:
-            pieces = tuple(self._pieces(self._changed, is_whole=False))
-            self._steps.append(_Step(self._asked_at, len(self._changed), pieces))
+            chunks = tuple(self._chunks(self._changed, is_whole=False))
+            self._steps.append(_Step(self._read_at, len(self._changed), chunks))
             self._changes_in_steps += len(self._changed)
-            self._changed, self._asked_at = {}, self.version
+            self._changed, self._read_at = {}, self.version
 
     def _drop_step(self) -> None:
         self._changes_in_steps -= self._steps.popleft().changes
 
     def _forget_changes(self) -> None:
         self._steps.clear()
-        self._changed, self._changes_in_steps, self._asked_at = {}, 0, self.version
+        self._changed, self._changes_in_steps, self._read_at = {}, 0, self.version
 
-    def _pieces(self, known: Mapping[Key, Entry | None], *, is_whole: bool) -> Iterator[Piece]:
+    def _chunks(self, known: Mapping[Key, Entry | None], *, is_whole: bool) -> Iterator[Chunk]:
         """Yield the update for these keys, for nodes that have the values in `known`."""
-        members: dict[str, list[Any]] = {}
+        fields: dict[str, list[Any]] = {}
         size = 0
         for key, before in known.items():
-            if size >= ENTRIES_IN_A_PIECE:
-                yield self._piece(members, is_whole=is_whole)
-                members, size, is_whole = {}, 0, False
+            if size >= ENTRIES_PER_CHUNK:
+                yield self._chunk(fields, is_whole=is_whole)
+                fields, size, is_whole = {}, 0, False
             entry = self._entries.get(key)
-            member, value = _changed_to(entry, before) if entry is not None else _gone(key)
-            members.setdefault(member, []).append(value)
+            field_name, value = _changed_to(entry, before) if entry is not None else _removal(key)
+            fields.setdefault(field_name, []).append(value)
             size += 1 + len(getattr(entry, "aliases", ()))
-        yield self._piece(members, is_whole=is_whole)
+        yield self._chunk(fields, is_whole=is_whole)
 
-    def _piece(self, members: dict[str, list[Any]], *, is_whole: bool) -> Piece:
-        return Piece(partial(_news, self.id, self.settings, members, is_whole=is_whole))
+    def _chunk(self, fields: dict[str, list[Any]], *, is_whole: bool) -> Chunk:
+        return Chunk(partial(_build_update, self.id, self.settings, fields, is_whole=is_whole))
 
 
-def _news(
-    id: str, settings: NetworkSettings | None, members: dict[str, list[Any]], *, is_whole: bool
+def _build_update(
+    id: str, settings: NetworkSettings | None, fields: dict[str, list[Any]], *, is_whole: bool
 ) -> NetworkNews | MeshNews:
-    told: dict[str, Any] = {
-        member: tuple([value.as_told() if isinstance(value, TaskEndpoint) else value for value in values])
-        for member, values in members.items()
+    arguments: dict[str, Any] = {
+        field_name: tuple([value.to_endpoint() if isinstance(value, TaskEndpoint) else value for value in values])
+        for field_name, values in fields.items()
     }
     if settings is None:
-        return MeshNews(is_whole, **told)
-    return NetworkNews(id, settings if is_whole else None, **told)
+        return MeshNews(is_whole, **arguments)
+    return NetworkNews(id, settings if is_whole else None, **arguments)
 
 
 def _changed_to(entry: Entry, before: Entry | None) -> tuple[str, object]:
@@ -210,10 +212,10 @@ def _changed_to(entry: Entry, before: Entry | None) -> tuple[str, object]:
     """
     if isinstance(entry, TaskEndpoint) and before == replace(entry, is_serving=not entry.is_serving):
         return ("serving" if entry.is_serving else "leaving"), entry.address
-    return _MEMBERS[type(entry)], entry
+    return _FIELDS[type(entry)], entry
 
 
-def _gone(key: Key) -> tuple[str, object]:
+def _removal(key: Key) -> tuple[str, object]:
     """Return the update field that carries the removal of an entry, and its value."""
     if isinstance(key, str):
         return "gone_endpoints", key

@@ -28,7 +28,7 @@ def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
     elif isinstance(old, Mapping) and isinstance(new, Mapping):
         yield from _keys(path, old, new, hides=False)
     else:
-        yield f"{path}: {_told(old)} -> {_told(new)}"
+        yield f"{path}: {_format_value(old)} -> {_format_value(new)}"
 
 
 def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hides: bool) -> Iterator[str]:
@@ -36,7 +36,7 @@ def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hides: b
         if old.get(key) == new.get(key):
             continue
         what = "added" if key not in old else "removed" if key not in new else "changed"
-        values = "" if hides or what != "changed" else f": {_told(old[key])} -> {_told(new[key])}"
+        values = "" if hides or what != "changed" else f": {_format_value(old[key])} -> {_format_value(new[key])}"
         yield f"{path}: {key} {what}{values}"
 
 
@@ -46,11 +46,11 @@ def _pairs(env: tuple[str, ...]) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
-def _told(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if value is None or value in ("", ()):
         return "none"
     if isinstance(value, tuple):
-        return ", ".join(_told(item) for item in value)
+        return ", ".join(_format_value(item) for item in value)
     if isinstance(value, NetworkReference):
         # Not its id: that of a network which is only planned means nothing.
         more = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]

@@ -11,22 +11,22 @@ from msgspec import Struct
 
 from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.explain.data import awaited_homes, data_remedies, home_groups
+from pyswarm.manager.explain.data import awaited_volume_nodes, data_remedies, volume_node_groups
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
-from pyswarm.manager.explain.story import Commits, StoryStep, stories_of, story_of
+from pyswarm.manager.explain.story import Commits, StoryStep, histories_of, history_of
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
-from pyswarm.manager.orchestrator.breaches import breaches, how_to_enforce
-from pyswarm.manager.orchestrator.relocate import budget, drained_by, starts_first
+from pyswarm.manager.orchestrator.breaches import how_to_enforce, placement_violations
+from pyswarm.manager.orchestrator.relocate import disruption_budget, drained_by, starts_first
 from pyswarm.manager.orchestrator.services import service_counts
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
-from pyswarm.manager.scheduler.company import company_for
+from pyswarm.manager.scheduler.company import affinity_filter_for
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_drained
-from pyswarm.proto.codec.cron import next_moment
+from pyswarm.proto.codec.cron import next_run_time
 from pyswarm.proto.codec.image_keeping import IMAGE_REMARK
 from pyswarm.proto.codec.task_waits import update_wait_reason, wait_reason
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
@@ -51,10 +51,10 @@ class Explanation(Struct, frozen=True):
     remedies: tuple[str, ...] = ()
 
 
-def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
+def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanation:
     """Explain a task's state and placement."""
     waits = _waits(task)
-    revision = _wished_of(seen, task) if waits else seen.revision_of(task)
+    revision = _desired_revision(snapshot, task) if waits else snapshot.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
     if task.stop_why:
         facts.append(f"to be {_word(task.desired_state)} because: {task.stop_why}")
@@ -63,93 +63,105 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
     if task.start_after and task.desired_state is TaskState.READY:
         facts.append("prepared, and started once its predecessor has stopped and its delay is over")
     groups: tuple[NodeGroup, ...] = ()
-    help_: tuple[str, ...] = ()
-    service = seen.service(task.service_id)
+    advice: tuple[str, ...] = ()
+    service = snapshot.service(task.service_id)
     if service is not None and service.hold is not None and waits:
-        help_ = _until_it_starts(service)
+        advice = _dependency_remedies(service)
     elif revision is not None and task.is_live:
         # Evaluate the nodes as if the task were not placed yet.
-        others = seen if waits else seen.with_changes((Delete("task", task.id),), version=seen.version + 1)
-        homes = awaited_homes(seen, (task,)) if waits else ()
-        groups = home_groups(seen, revision, homes) if homes else node_groups(others, revision)
+        others = snapshot if waits else snapshot.with_changes((Delete("task", task.id),), version=snapshot.version + 1)
+        volume_nodes = awaited_volume_nodes(snapshot, (task,)) if waits else ()
+        groups = volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(others, revision)
         if waits:
-            help_ = data_remedies(seen, revision, homes) if homes else remedies(others, revision, groups)
+            advice = (
+                data_remedies(snapshot, revision, volume_nodes) if volume_nodes else remedies(others, revision, groups)
+            )
     if task.state.is_failure and not is_node_fault(task):
-        help_ = (f"Read its output: `pyswarm service logs {_service_name(seen, task)}`.",)
+        advice = (f"Read its output: `pyswarm service logs {_service_name(snapshot, task)}`.",)
     if service is not None and not task.is_live:
-        slot = empty_slots(seen, service, seen.tasks_of_service(service.id)).get(slot_key(service, task))
+        slot = empty_slots(snapshot, service, snapshot.tasks_of_service(service.id)).get(slot_key(service, task))
         if slot is not None:
             facts.append(f"its slot was given up: {slot.reason}" if slot.is_given_up else slot.reason)
-            help_ += (slot.remedy,) if slot.remedy else ()
-    conditions = conditions_of_tasks(seen, (task,))
+            advice += (slot.remedy,) if slot.remedy else ()
+    conditions = conditions_of_tasks(snapshot, (task,))
     facts += conditions.facts
-    help_ = tuple(dict.fromkeys((*help_, *conditions.remedies)))
-    networks = networks_of_task(seen, task)
+    advice = tuple(dict.fromkeys((*advice, *conditions.remedies)))
+    networks = networks_of_task(snapshot, task)
     return Explanation(
         kind="task",
         id=task.id,
-        name=task_name(seen, task),
-        state=_task_state(seen, task),
+        name=task_name(snapshot, task),
+        state=_task_state(snapshot, task),
         facts=(*facts, *networks.facts),
         groups=groups,
-        steps=story_of(task, commits, _node_names(seen)),
-        remedies=(*help_, *networks.remedies),
+        steps=history_of(task, commits, _node_names(snapshot)),
+        remedies=(*advice, *networks.remedies),
     )
 
 
-def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Explanation:
+def explain_service(snapshot: Snapshot, service: Service, commits: Commits) -> Explanation:
     """Return why a service has the tasks that it has, and lacks others."""
-    counts = service_counts(seen, service)
-    tasks = seen.tasks_of_service(service.id)
+    counts = service_counts(snapshot, service)
+    tasks = snapshot.tasks_of_service(service.id)
     facts: list[str] = []
     status = service.update_status
     if status.state is not UpdateState.UNSET:
         facts.append(f"update {_word(status.state)}{': ' + status.message if status.message else ''}")
     if service.spec.mode.is_job:
         run = service.job_status
-        told = f"run {run.iteration} {_word(run.state)}{': ' + run.message if run.message else ''}"
-        facts.append(told if run.iteration else "has not run yet")
-    facts += [*_schedule_facts(service), *_move_facts(seen, service, tasks)]
+        summary = f"run {run.iteration} {_word(run.state)}{': ' + run.message if run.message else ''}"
+        facts.append(summary if run.iteration else "has not run yet")
+    facts += [*_schedule_facts(service), *_move_facts(snapshot, service, tasks)]
     waiting = [t for t in tasks if _waits(t)]
     facts += [
-        f"{count} waiting: {reason}" for reason, count in _told(t.status.err or t.status.message for t in waiting)
+        f"{count} waiting: {reason}"
+        for reason, count in _most_common_reasons(t.status.err or t.status.message for t in waiting)
     ]
     failed = [t for t in tasks if t.state.is_failure]
-    facts += [f"{count} failed: {reason}" for reason, count in _told(t.status.err for t in failed)]
+    facts += [f"{count} failed: {reason}" for reason, count in _most_common_reasons(t.status.err for t in failed)]
     facts += _wait_facts(service, tasks)
     remarks = (t.status.message.partition(IMAGE_REMARK)[2] for t in tasks if t.is_live)
-    facts += [f"{count} got their image by a detour: {remark}" for remark, count in _told(filter(None, remarks))]
+    facts += [
+        f"{count} got their image by a detour: {remark}"
+        for remark, count in _most_common_reasons(filter(None, remarks))
+    ]
     groups: tuple[NodeGroup, ...] = ()
-    help_: list[str] = []
-    if broken := breaches(seen, service):
+    advice: list[str] = []
+    if broken := placement_violations(snapshot, service):
         facts += broken
-        help_.append(f"{how_to_enforce(service)}.")
-    empty = list(empty_slots(seen, service, tasks).values())
+        advice.append(f"{how_to_enforce(service)}.")
+    empty = list(empty_slots(snapshot, service, tasks).values())
     facts += _empty_slot_facts(empty) or (restart_limit_fact(service) if failed else [])
-    help_ += list(dict.fromkeys(slot.remedy for slot in empty if slot.remedy))[:WAITING_MAX]
-    revision = seen.revision(revision_id(service.id, service.spec_version))
+    advice += list(dict.fromkeys(slot.remedy for slot in empty if slot.remedy))[:WAITING_MAX]
+    revision = snapshot.revision(revision_id(service.id, service.spec_version))
     if service.hold is not None:
-        help_ += _until_it_starts(service)
+        advice += _dependency_remedies(service)
     elif revision is not None:
-        homes = awaited_homes(seen, waiting)
-        groups = home_groups(seen, revision, homes) if homes else node_groups(seen, revision)
+        volume_nodes = awaited_volume_nodes(snapshot, waiting)
+        groups = (
+            volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(snapshot, revision)
+        )
         if waiting:
-            help_ += data_remedies(seen, revision, homes) if homes else remedies(seen, revision, groups)
+            advice += (
+                data_remedies(snapshot, revision, volume_nodes)
+                if volume_nodes
+                else remedies(snapshot, revision, groups)
+            )
     if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-        help_.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
+        advice.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
     if failed and counts.running < counts.desired:
-        help_.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
-    conditions = conditions_of_tasks(seen, tasks)
+        advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
+    conditions = conditions_of_tasks(snapshot, tasks)
     facts += conditions.facts
-    help_ += [remedy for remedy in conditions.remedies if remedy not in help_]
-    networks = networks_of_service(seen, service, tasks)
+    advice += [remedy for remedy in conditions.remedies if remedy not in advice]
+    networks = networks_of_service(snapshot, service, tasks)
     facts += networks.facts
-    help_ += networks.remedies
-    names = _node_names(seen)
-    steps = list(story_of(service, commits, names))
-    stories = stories_of(tasks, commits, names)
+    advice += networks.remedies
+    names = _node_names(snapshot)
+    steps = list(history_of(service, commits, names))
+    stories = histories_of(tasks, commits, names)
     for task in tasks:
-        name = task_name(seen, task)
+        name = task_name(snapshot, task)
         steps += [StoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in stories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
     return Explanation(
@@ -160,24 +172,24 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
         facts=tuple(facts),
         groups=groups,
         steps=tuple(steps[-STEPS_MAX:]),
-        remedies=tuple(help_),
+        remedies=tuple(advice),
     )
 
 
-def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
+def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanation:
     """Return why a node has the tasks that it has, and which of those that wait it refuses."""
-    tasks = seen.tasks_of_node(node.id)
+    tasks = snapshot.tasks_of_node(node.id)
     held = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
     stopping = sum(not t.is_wanted for t in held)
     facts = [f"holds {len(held)} tasks" + (f", {stopping} of which are to stop" if stopping else "")]
     reasons = [(t, reason) for t in held if (reason := t.status.err or wait_reason(t))]
-    facts += [f"{task_name(seen, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
+    facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and held:
         facts.append(f"drained: tasks may stay until {utc_time(drained_by(node))}, if others cannot run in their place")
     # Those that are held back wait for other services, not for a node.
-    waiting = [t for t in seen.tasks() if _waits(t) and t.state is TaskState.PENDING]
-    table = NodeTable(seen)
-    facts += [line for t in waiting[:WAITING_MAX] if (line := _refuses(seen, node, t, table))]
+    waiting = [t for t in snapshot.tasks() if _waits(t) and t.state is TaskState.PENDING]
+    table = NodeTable(snapshot)
+    facts += [line for t in waiting[:WAITING_MAX] if (line := _refuses(snapshot, node, t, table))]
     if len(waiting) > WAITING_MAX:
         facts.append(f"{len(waiting) - WAITING_MAX} more tasks wait for a node")
     state = f"{_word(node.status.state)}, availability {_word(node.spec.availability)}"
@@ -192,23 +204,23 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
         name=node_name(node),
         state=state,
         facts=(*facts, *networks.facts),
-        steps=story_of(node, commits, _node_names(seen)),
+        steps=history_of(node, commits, _node_names(snapshot)),
         remedies=(*conditions.remedies, *networks.remedies),
     )
 
 
-def _until_it_starts(service: Service) -> tuple[str, ...]:
+def _dependency_remedies(service: Service) -> tuple[str, ...]:
     """Return the remedies for a service that waits for its dependencies rather than for a node."""
     if service.hold is not None and service.hold.remedy:
         return (service.hold.remedy,)
     return tuple(f"See how {each.service} gets on: `pyswarm why {each.service}`." for each in service.spec.depends_on)
 
 
-def _wished_of(seen: Snapshot, task: Task) -> Revision | None:
+def _desired_revision(snapshot: Snapshot, task: Task) -> Revision | None:
     """Return the service's current revision, so that a waiting task gets no advice about what is already corrected."""
-    service = seen.service(task.service_id)
-    present = None if service is None else seen.revision(revision_id(service.id, service.spec_version))
-    return present if present is not None else seen.revision_of(task)
+    service = snapshot.service(task.service_id)
+    present = None if service is None else snapshot.revision(revision_id(service.id, service.spec_version))
+    return present if present is not None else snapshot.revision_of(task)
 
 
 def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
@@ -241,22 +253,22 @@ def _schedule_facts(service: Service) -> list[str]:
         return []
     if schedule.suspended:
         return ["its schedule is suspended"]
-    found = [f"runs at {schedule.expression} ({schedule.time_zone})"]
+    lines = [f"runs at {schedule.expression} ({schedule.time_zone})"]
     if followed := max(status.since, status.last_at):
-        found.append(f"next at {utc_time(next_moment(schedule, followed))}")
+        lines.append(f"next at {utc_time(next_run_time(schedule, followed))}")
     if status.message:
-        found.append(f"no run at {utc_time(status.last_at)}: {status.message}")
-    return found
+        lines.append(f"no run at {utc_time(status.last_at)}: {status.message}")
+    return lines
 
 
-def _move_facts(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
+def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
     """Describe the tasks that are to be moved, and whether the disruption budget allows it."""
-    drained = {node.id for node in seen.nodes() if is_drained(node)}
+    drained = {node.id for node in snapshot.nodes() if is_drained(node)}
     leaving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
     if not leaving or service.spec.mode.replicated is None:
         return []
     slots = slots_of(service, tasks)
-    allowed = budget(service, len(slots))
+    allowed = disruption_budget(service, len(slots))
     idle = sum(not slot.is_running for slot in slots.values())
     order = "the new one first" if starts_first(service) else "the old one stops first"
     return [
@@ -265,42 +277,44 @@ def _move_facts(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> list
     ]
 
 
-def _node_names(seen: Snapshot) -> Mapping[str, str]:
-    return {node.id: node_name(node) for node in seen.nodes()}
+def _node_names(snapshot: Snapshot) -> Mapping[str, str]:
+    return {node.id: node_name(node) for node in snapshot.nodes()}
 
 
-def task_name(seen: Snapshot, task: Task) -> str:
-    return f"{_service_name(seen, task)}.{task.slot or task.node_id}"
+def task_name(snapshot: Snapshot, task: Task) -> str:
+    return f"{_service_name(snapshot, task)}.{task.slot or task.node_id}"
 
 
-def _service_name(seen: Snapshot, task: Task) -> str:
-    service, revision = seen.service(task.service_id), seen.revision_of(task)
+def _service_name(snapshot: Snapshot, task: Task) -> str:
+    service, revision = snapshot.service(task.service_id), snapshot.revision_of(task)
     return service.spec.name if service else revision.service_name if revision else task.service_id
 
 
-def _task_state(seen: Snapshot, task: Task) -> str:
-    node = seen.node(task.node_id)
+def _task_state(snapshot: Snapshot, task: Task) -> str:
+    node = snapshot.node(task.node_id)
     where = f" on {node_name(node)}" if node is not None else ""
     reason = task.status.err or wait_reason(task, with_detail=True)
     return f"{_word(task.state)}{where}, to be {_word(task.desired_state)}{f': {reason}' if reason else ''}"
 
 
-def _refuses(seen: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
-    revision = seen.revision_of(task)
+def _refuses(snapshot: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
+    revision = snapshot.revision_of(task)
     if revision is None:
         return ""
-    verdicts = verdicts_on(table.infos[node.id], revision, company_for(seen, revision, table))
-    said = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
-    if not said and lacks_address(task):
-        return f"{task_name(seen, task)} may come here, but {task.status.err}"
-    return f"{task_name(seen, task)} waits for a node; " + (f"refused here by {said}" if said else "may come here")
+    verdicts = verdicts_on(table.infos[node.id], revision, affinity_filter_for(snapshot, revision, table))
+    refusals = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
+    if not refusals and lacks_address(task):
+        return f"{task_name(snapshot, task)} may come here, but {task.status.err}"
+    return f"{task_name(snapshot, task)} waits for a node; " + (
+        f"refused here by {refusals}" if refusals else "may come here"
+    )
 
 
 def _waits(task: Task) -> bool:
     return task.is_live and task.state <= TaskState.PENDING
 
 
-def _told(reasons: Iterable[str]) -> list[tuple[str, int]]:
+def _most_common_reasons(reasons: Iterable[str]) -> list[tuple[str, int]]:
     return Counter(reason or "no reason yet" for reason in reasons).most_common(3)
 
 

@@ -32,74 +32,77 @@ _ACTIONS = {"create": "create", "update": "update", "delete": "remove"}
 Attributes = dict[str, str]
 
 
-class Happening(Struct, frozen=True):
+class UserEvent(Struct, frozen=True):
     type: str
     action: str
     id: str
     attributes: Mapping[str, str]
 
 
-def happenings(events: Sequence[Event], seen: Snapshot) -> list[Happening]:
+def user_events(events: Sequence[Event], snapshot: Snapshot) -> list[UserEvent]:
     """Return the user-facing events of one commit; `snapshot` is the state after it."""
     # A task that is deleted in the same commit as its service must still be reported by name.
     gone = {e.object.service_id: e.object.service_name for e in events if isinstance(e.object, Revision)}
-    result: list[Happening] = []
+    result: list[UserEvent] = []
     for event in events:
-        if (happening := _happening(event, seen, gone)) is not None:
-            result.append(happening)
+        if (user_event := _user_event(event, snapshot, gone)) is not None:
+            result.append(user_event)
         if isinstance(event.object, Node) and isinstance(event.old, Node) and event.action == "update":
             result += _condition_events(event.old, event.object)
     return result
 
 
-def _condition_events(old: Node, new: Node) -> Iterator[Happening]:
+def _condition_events(old: Node, new: Node) -> Iterator[UserEvent]:
     """Yield a `node update` for each condition that was raised or cleared."""
     name = new.description.hostname or new.id
     raised, cleared = condition_changes(old, new)
     for each in raised:
         attributes = {"name": name, "condition.raised": each.type, "message": each.message, "remedy": each.remedy}
-        yield Happening("node", "update", new.id, attributes)
+        yield UserEvent("node", "update", new.id, attributes)
     for each in cleared:
-        yield Happening("node", "update", new.id, {"name": name, "condition.cleared": each.type})
+        yield UserEvent("node", "update", new.id, {"name": name, "condition.cleared": each.type})
 
 
-def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happening | None:
+def _user_event(event: Event, snapshot: Snapshot, gone: Mapping[str, str]) -> UserEvent | None:
     """Translate one event; None for kinds that are not reported and for changes of no interest."""
     if isinstance(event.object, Network):
         return _of_network(event, event.object)
     if isinstance(event.object, Attachment):
-        return _of_attachment(event, event.object, seen)
+        return _of_attachment(event, event.object, snapshot)
     if event.kind not in KINDS:
         return None
     changed = dict(_changes(event.object, event.old))
     if event.action == "update" and not changed:
         return None
-    return Happening(
-        event.kind, _ACTIONS[event.action], event.object.id, {**_facts(event.object, seen, gone), **changed}
+    return UserEvent(
+        event.kind,
+        _ACTIONS[event.action],
+        event.object.id,
+        {**_identifying_attributes(event.object, snapshot, gone), **changed},
     )
 
 
-def _of_network(event: Event, network: Network) -> Happening | None:
+def _of_network(event: Event, network: Network) -> UserEvent | None:
     """To users, a network is removed when its removal begins, and created again when the removal is undone."""
     was_there = isinstance(event.old, Network) and not event.old.is_going
     is_there = event.action != "delete" and not network.is_going
     if was_there == is_there:
         return None
     attributes = {"name": network.spec.name, "type": network.spec.driver or OVERLAY}
-    return Happening("network", "create" if is_there else "remove", network.id, attributes)
+    return UserEvent("network", "create" if is_there else "remove", network.id, attributes)
 
 
-def _of_attachment(event: Event, attachment: Attachment, seen: Snapshot) -> Happening:
-    network = seen.find(Network, attachment.network_id)
+def _of_attachment(event: Event, attachment: Attachment, snapshot: Snapshot) -> UserEvent:
+    network = snapshot.find(Network, attachment.network_id)
     name = network.spec.name if network is not None else attachment.network_id
     attributes = {"name": name, "container": attachment.container_id, "address": attachment.address}
     action = "disconnect" if event.action == "delete" else "connect"
-    return Happening("network", action, attachment.network_id, attributes)
+    return UserEvent("network", action, attachment.network_id, attributes)
 
 
-def _facts(subject: Object, seen: Snapshot, gone: Mapping[str, str]) -> Attributes:
+def _identifying_attributes(subject: Object, snapshot: Snapshot, gone: Mapping[str, str]) -> Attributes:
     if isinstance(subject, Task):
-        revision, node = seen.revision_of(subject), seen.node(subject.node_id)
+        revision, node = snapshot.revision_of(subject), snapshot.node(subject.node_id)
         known = revision.service_name if revision is not None else gone.get(subject.service_id)
         name = known or subject.service_id
         where = {"node": node.description.hostname or node.id} if node is not None else {}

@@ -9,19 +9,19 @@ from typing import Final
 
 from msgspec import Struct
 
-from pyswarm.manager.allocator.hosts import MAKE_ROOM, no_address_on
+from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, no_address_on
 from pyswarm.manager.allocator.users import networks_of, tasks_on
 from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.carrying import Need, stored_ids, why_not_carried
+from pyswarm.manager.tasks.carrying import NetworkRequirement, stored_ids, why_unsupported
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import PublishMode, TaskState
 
-TROUBLES_MAX: Final = 10
+PROBLEMS_MAX: Final = 10
 """How many problems are shown: a port that a firewall blocks is a problem on every node."""
 
 
@@ -33,78 +33,86 @@ class Findings(Struct, frozen=True):
         return Findings(self.facts + other.facts, tuple(dict.fromkeys(self.remedies + other.remedies)))
 
 
-def networks_of_task(seen: Snapshot, task: Task) -> Findings:
+def networks_of_task(snapshot: Snapshot, task: Task) -> Findings:
     """Return a task's networks and addresses, why it lacks an address, and its node's network problems."""
-    revision = seen.revision_of(task)
+    revision = snapshot.revision_of(task)
     if revision is None:
         return Findings()
     template, verb = revision.task_template, "was on" if task.state.is_terminal else "on"
     addresses = dict(zip(stored_ids(template.networks), task.addresses, strict=False))
     facts = [
-        f"{verb} network {each.network_name}{_at(seen, each.network_id, addresses.get(each.network_id, ''), 'at')}"
+        f"{verb} network {each.network_name}{_at(snapshot, each.network_id, addresses.get(each.network_id, ''), 'at')}"
         for each in template.networks
     ]
-    connected = [each for each in seen.found_by(Attachment, "node", task.node_id) if each.container_id == task.id]
+    connected = [each for each in snapshot.found_by(Attachment, "node", task.node_id) if each.container_id == task.id]
     for each in connected:
-        if (network := seen.find(Network, each.network_id)) is not None:
-            facts.append(f"connected by hand to network {network.spec.name}{_at(seen, network.id, each.address, 'at')}")
+        if (network := snapshot.find(Network, each.network_id)) is not None:
+            facts.append(
+                f"connected by hand to network {network.spec.name}{_at(snapshot, network.id, each.address, 'at')}"
+            )
     is_concerned = not task.state.is_terminal and (task.addresses or connected or revision.ports)
-    node = seen.node(task.node_id) if is_concerned else None
-    return Findings(tuple(facts)) + _full(seen, template, (task,)) + _troubles([node] if node is not None else [])
+    node = snapshot.node(task.node_id) if is_concerned else None
+    return (
+        Findings(tuple(facts))
+        + _full(snapshot, template, (task,))
+        + _network_problems([node] if node is not None else [])
+    )
 
 
-def networks_of_service(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> Findings:
+def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> Findings:
     """Return a service's networks and virtual IPs, which networks are full, and the network problems of its nodes."""
     template = service.spec.task_template
     virtual = {each.network_id: each.address for each in service.virtual_addresses}
     facts = [
         f"on network {each.network_name}"
-        + _at(seen, each.network_id, virtual.get(each.network_id, ""), "with the virtual address")
+        + _at(snapshot, each.network_id, virtual.get(each.network_id, ""), "with the virtual address")
         for each in template.networks
     ]
     nodes: Iterable[Node | None] = ()
     if any(port.publish_mode is PublishMode.INGRESS for port in service.ports):
-        nodes = seen.nodes()  # any of them may take its connections
+        nodes = snapshot.nodes()  # any of them may take its connections
     elif stored_ids(template.networks):
-        nodes = map(seen.node, sorted({task.node_id for task in tasks if task.is_live}))
-    return Findings(tuple(facts)) + _full(seen, template, tasks) + _troubles(n for n in nodes if n is not None)
+        nodes = map(snapshot.node, sorted({task.node_id for task in tasks if task.is_live}))
+    return (
+        Findings(tuple(facts)) + _full(snapshot, template, tasks) + _network_problems(n for n in nodes if n is not None)
+    )
 
 
 def networks_of_node(node: Node) -> Findings:
     """Return why a node with network support takes no tasks with networks, and its network problems."""
-    lacks = why_not_carried(node, Need.OVERLAY) if node.description.data_path is not None else ""
-    return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _troubles([node])
+    lacks = why_unsupported(node, NetworkRequirement.OVERLAY) if node.description.data_path is not None else ""
+    return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _network_problems([node])
 
 
-def _at(seen: Snapshot, network_id: str, address: str, word: str) -> str:
+def _at(snapshot: Snapshot, network_id: str, address: str, word: str) -> str:
     if not address:
         return ""
-    network = seen.find(Network, network_id)
+    network = snapshot.find(Network, network_id)
     if network is None or len(network.subnets) < 2:
         return f" {word} {address}"
-    twin = twin_of(address, subnet=network.subnets[0].subnet, subnet6=network.subnets[1].subnet)
+    twin = derive_ipv6(address, subnet=network.subnets[0].subnet, subnet6=network.subnets[1].subnet)
     return f" {word} {address} and {twin}"
 
 
-def _full(seen: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
+def _full(snapshot: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
     """Return who holds the addresses of the networks that these tasks wait for."""
     reasons = {task.status.err for task in tasks if task.is_live and task.state is TaskState.PENDING}
-    found = Findings()
-    for network in networks_of(seen, template):
+    findings = Findings()
+    for network in networks_of(snapshot, template):
         if no_address_on(network) in reasons:
-            found += _holders(seen, network)
-    return found
+            findings += _holders(snapshot, network)
+    return findings
 
 
-def _holders(seen: Snapshot, network: Network) -> Findings:
-    holding = [task for task in tasks_on(seen, network.id) if addresses_held(task)]
-    services = sum(bool(service.virtual_addresses) for service in seen.found_by(Service, "network", network.id))
-    connected = len(seen.ids_by(Attachment, "network", network.id))
+def _holders(snapshot: Snapshot, network: Network) -> Findings:
+    tasks_with_address = [task for task in tasks_on(snapshot, network.id) if addresses_held(task)]
+    services = sum(bool(service.virtual_addresses) for service in snapshot.found_by(Service, "network", network.id))
+    connected = len(snapshot.ids_by(Attachment, "network", network.id))
     by_hand = f", {_counted(connected, 'container')} connected by hand" if connected else ""
-    holders = f"{_counted(len(holding), 'task')}{by_hand} and {_counted(services, 'service')}"
+    holders = f"{_counted(len(tasks_with_address), 'task')}{by_hand} and {_counted(services, 'service')}"
     facts = [f"network {network.spec.name} is full: {holders} are on it"]
-    remedies = [f"Make room on network {network.spec.name}: the tasks then start by themselves. {MAKE_ROOM}"]
-    down = [node for task in holding if (node := seen.node(task.node_id)) is not None and is_lost(node)]
+    remedies = [f"Make room on network {network.spec.name}: the tasks then start by themselves. {NETWORK_FULL_REMEDY}"]
+    down = [node for task in tasks_with_address if (node := snapshot.node(task.node_id)) is not None and is_lost(node)]
     if down:
         facts.append(f"{len(down)} of those tasks are on nodes that are down, and keep their addresses: they may run")
         remedies.append(f"Remove a node that does not come back: `pyswarm node rm {node_name(down[0])}`.")
@@ -115,10 +123,10 @@ def _counted(count: int, what: str) -> str:
     return f"{count} {what}{'' if count == 1 else 's'}"
 
 
-def _troubles(nodes: Iterable[Node]) -> Findings:
+def _network_problems(nodes: Iterable[Node]) -> Findings:
     # What a lost node last reported may no longer be true.
-    found = [(node, trouble) for node in nodes if not is_lost(node) for trouble in node.status.network_troubles]
-    facts = [f"node {node_name(node)}: {trouble.what}" for node, trouble in found[:TROUBLES_MAX]]
-    if len(found) > TROUBLES_MAX:
-        facts.append(f"nodes have {len(found) - TROUBLES_MAX} more network problems")
-    return Findings(tuple(facts), tuple(trouble.remedy for _, trouble in found[:TROUBLES_MAX] if trouble.remedy))
+    problems = [(node, problem) for node in nodes if not is_lost(node) for problem in node.status.network_troubles]
+    facts = [f"node {node_name(node)}: {problem.what}" for node, problem in problems[:PROBLEMS_MAX]]
+    if len(problems) > PROBLEMS_MAX:
+        facts.append(f"nodes have {len(problems) - PROBLEMS_MAX} more network problems")
+    return Findings(tuple(facts), tuple(problem.remedy for _, problem in problems[:PROBLEMS_MAX] if problem.remedy))

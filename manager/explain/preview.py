@@ -43,49 +43,51 @@ class Forecast(Struct, frozen=True):
     starts: tuple[Placed, ...]
 
 
-def forecast(seen: Snapshot, changes: Sequence[Change], service_ids: Collection[str], *, now: float) -> list[Forecast]:
+def forecast(
+    snapshot: Snapshot, changes: Sequence[Change], service_ids: Collection[str], *, now: float
+) -> list[Forecast]:
     """Return what becomes of the services when `changes` are written now."""
-    end = _Future(seen, changes, frozenset(service_ids), now).settled()
-    return [_compared(seen, end, id) for id in sorted(service_ids)]
+    end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled()
+    return [_compared(snapshot, end, id) for id in sorted(service_ids)]
 
 
-class _Future:
-    def __init__(self, seen: Snapshot, changes: Sequence[Change], service_ids: frozenset[str], now: float) -> None:
-        self.seen = seen
+class _Simulation:
+    def __init__(self, snapshot: Snapshot, changes: Sequence[Change], service_ids: frozenset[str], now: float) -> None:
+        self.snapshot = snapshot
         self.now = now
-        self.table = NodeTable(seen)
+        self.table = NodeTable(snapshot)
         self._service_ids = service_ids
         self._ids = (f"planned-{number}" for number in range(10**9))
         self._apply(changes)
         for id in service_ids:
-            self._let_start(id)
-            self._hurry(id)
+            self._drop_dependencies(id)
+            self._raise_parallelism(id)
 
     def settled(self) -> Snapshot:
         """Return the view once nothing changes any more."""
         for _ in range(ROUNDS_MAX):
-            moments = [moment for id in sorted(self._service_ids) if (moment := self._decide(id)) is not None]
-            before = self.seen
+            wake_times = [wake_at for id in sorted(self._service_ids) if (wake_at := self._decide(id)) is not None]
+            before = self.snapshot
             self._place()
-            self._apply(list(self._obey()))
-            if moments and self.seen is before:
-                later = [m for m in moments if m > self.now]
+            self._apply(list(self._agent_changes()))
+            if wake_times and self.snapshot is before:
+                later = [m for m in wake_times if m > self.now]
                 if not later:
                     break
                 self.now = min(later)
-            elif self.seen is before:
+            elif self.snapshot is before:
                 break
             else:
                 self.now += 0.01
-        return self.seen
+        return self.snapshot
 
     def _decide(self, service_id: str) -> float | None:
-        service = self.seen.service(service_id)
+        service = self.snapshot.service(service_id)
         if service is None:
-            plan = reap(self.seen, service_id, now=self.now)
+            plan = reap(self.snapshot, service_id, now=self.now)
             self._apply(plan.changes)
             return self.now + 0.01 if plan.changes else None
-        plan = reconcile(self.seen, service, now=self.now, new_id=lambda: next(self._ids))
+        plan = reconcile(self.snapshot, service, now=self.now, new_id=lambda: next(self._ids))
         self._apply(plan.changes)
         if service.spec.schedule is not None and not plan.changes:
             return None  # future scheduled runs are not predicted
@@ -93,15 +95,15 @@ class _Future:
 
     def _place(self) -> None:
         waiting = [
-            t for id in self._service_ids for t in self.seen.tasks_of_service(id) if t.state < TaskState.ASSIGNED
+            t for id in self._service_ids for t in self.snapshot.tasks_of_service(id) if t.state < TaskState.ASSIGNED
         ]
-        self._apply(schedule(self.seen, waiting, now=self.now, table=self.table).changes)
+        self._apply(schedule(self.snapshot, waiting, now=self.now, table=self.table).changes)
 
-    def _obey(self) -> Iterator[Change]:
+    def _agent_changes(self) -> Iterator[Change]:
         """Simulate agents that reach the desired state at once."""
         for id in self._service_ids:
-            for task in self.seen.tasks_of_service(id):
-                state = _obeyed(task)
+            for task in self.snapshot.tasks_of_service(id):
+                state = _reached_state(task)
                 if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING and state is not task.state:
                     yield Update(replace(task, status=TaskStatus(state=state, timestamp=self.now)))
 
@@ -109,33 +111,33 @@ class _Future:
         if not changes:
             return
         stamped = [Create(replace(c.object, created_at=self.now)) if isinstance(c, Create) else c for c in changes]
-        self.seen, events = self.seen.step(stamped, version=self.seen.version + 1)
+        self.snapshot, events = self.snapshot.step(stamped, version=self.snapshot.version + 1)
         for event in events:
             if isinstance(event.object, Task):
                 old = event.old if isinstance(event.old, Task) else None
-                self.table.task_changed(old, None if event.action == "delete" else event.object, self.seen)
+                self.table.task_changed(old, None if event.action == "delete" else event.object, self.snapshot)
             else:
                 self.table.other_changed(event)
 
-    def _let_start(self, service_id: str) -> None:
+    def _drop_dependencies(self, service_id: str) -> None:
         """Dependencies may take any time to start, and do not affect the service's placement."""
-        service = self.seen.service(service_id)
+        service = self.snapshot.service(service_id)
         if service is not None and service.hold is not None:
             spec = replace(service.spec, depends_on=())
             self._apply([Update(replace(service, spec=spec))])
 
-    def _hurry(self, service_id: str) -> None:
+    def _raise_parallelism(self, service_id: str) -> None:
         """Let an update of many tasks take larger steps."""
-        service = self.seen.service(service_id)
+        service = self.snapshot.service(service_id)
         if service is None or service.spec.mode.is_job:
             return
-        least = len(self.seen.tasks_of_service(service_id)) // STEPS_OF_AN_UPDATE
+        least = len(self.snapshot.tasks_of_service(service_id)) // STEPS_OF_AN_UPDATE
         if 0 < service.spec.update_config.parallelism < least:
             config = replace(service.spec.update_config, parallelism=least)
             self._apply([Update(replace(service, spec=replace(service.spec, update_config=config)))])
 
 
-def _obeyed(task: Task) -> TaskState:
+def _reached_state(task: Task) -> TaskState:
     if task.desired_state > TaskState.COMPLETE:
         return TaskState.SHUTDOWN
     if task.desired_state is TaskState.COMPLETE:

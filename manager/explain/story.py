@@ -26,28 +26,28 @@ class StoryStep(Struct, frozen=True):
     cause: str = ""
 
 
-def story_of(subject: Object, commits: Commits, node_names: Mapping[str, str]) -> tuple[StoryStep, ...]:
+def history_of(subject: Object, commits: Commits, node_names: Mapping[str, str]) -> tuple[StoryStep, ...]:
     """Return the steps of one object, oldest first. `node_names` are the nodes' display names, by id."""
-    return stories_of([subject], commits, node_names)[subject.id]
+    return histories_of([subject], commits, node_names)[subject.id]
 
 
-def stories_of(
+def histories_of(
     subjects: Iterable[Object], commits: Commits, node_names: Mapping[str, str]
 ) -> dict[str, tuple[StoryStep, ...]]:
     """Return the steps of each object by its id, in one pass over the commits."""
     known = {subject.id: subject for subject in subjects}
     steps: dict[str, list[StoryStep]] = {id: [] for id in known}
-    whole: set[str] = set()
+    complete: set[str] = set()
     for version, events in commits:
         for event in events:
             subject = known.get(event.object.id)
             if subject is not None and type(event.object) is type(subject):
                 if event.action == "create":
-                    whole.add(subject.id)
+                    complete.add(subject.id)
                 steps[subject.id] += _steps(version, event, node_names)
-    for id in known.keys() - whole:
-        steps[id] = [*_remembered(known[id], steps[id]), *steps[id]]
-    return {id: tuple(found) for id, found in steps.items()}
+    for id in known.keys() - complete:
+        steps[id] = [*_steps_from_object(known[id], steps[id]), *steps[id]]
+    return {id: tuple(object_steps) for id, object_steps in steps.items()}
 
 
 def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterator[StoryStep]:
@@ -123,7 +123,7 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
         )
 
 
-def _remembered(subject: Object, steps: list[StoryStep]) -> Iterator[StoryStep]:
+def _steps_from_object(subject: Object, steps: list[StoryStep]) -> Iterator[StoryStep]:
     """Yield what the object's own fields show of the time before the first step in `steps`."""
     yield StoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.manager.scheduler.company import Company, company_for
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter, affinity_filter_for
 from pyswarm.manager.scheduler.filters import (
     AFFINITY,
     ALL,
@@ -18,13 +18,13 @@ from pyswarm.manager.scheduler.filters import (
     MAX_REPLICAS,
     NETWORKS,
     PLATFORM,
-    POWERS,
+    PRIVILEGES,
     READY,
     RESOURCES,
     condition_type,
     lacking,
     network_refusal,
-    powers_refusal,
+    privileges_refusal,
 )
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.scheduler.nodes import NodeTable
@@ -33,7 +33,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.carrying import NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.placement import is_lost, matches
 from pyswarm.proto.codec.constraint import parse_constraint
-from pyswarm.proto.codec.powers import powers_of, remedy_for
+from pyswarm.proto.codec.powers import privileges_of, remedy_for
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.states import Availability
@@ -44,7 +44,7 @@ NAMES: Mapping[str, str] = {
     CONSTRAINTS[0]: "constraints",
     PLATFORM[0]: "platform",
     NETWORKS[0]: "networks",
-    POWERS[0]: "allowance",
+    PRIVILEGES[0]: "allowance",
     HOST_PORT[0]: "host port",
     MAX_REPLICAS[0]: "max replicas",
     CONDITIONS[0]: "conditions",
@@ -73,47 +73,49 @@ class NodeGroup(Struct, frozen=True):
         return sum(bool(verdict.refusal) for verdict in self.verdicts)
 
 
-def node_groups(seen: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
+def node_groups(snapshot: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
     """Return the verdicts on every node for one more task of a revision, the groups with the fewest refusals first."""
-    table = NodeTable(seen)
-    company = company_for(seen, revision, table)
-    found: dict[tuple[Verdict, ...], list[str]] = {}
+    table = NodeTable(snapshot)
+    affinity_filter = affinity_filter_for(snapshot, revision, table)
+    nodes_by_verdicts: dict[tuple[Verdict, ...], list[str]] = {}
     for info in table.infos.values():
-        found.setdefault(verdicts_on(info, revision, company), []).append(node_name(info.node))
-    groups = [NodeGroup(tuple(sorted(nodes)), verdicts) for verdicts, nodes in found.items()]
+        nodes_by_verdicts.setdefault(verdicts_on(info, revision, affinity_filter), []).append(node_name(info.node))
+    groups = [NodeGroup(tuple(sorted(nodes)), verdicts) for verdicts, nodes in nodes_by_verdicts.items()]
     return tuple(sorted(groups, key=lambda group: (group.refusals, -len(group.nodes), group.nodes)))
 
 
-def remedies(seen: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:
+def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:
     """Return remedies for the nodes that the fewest filters reject, one for each such filter."""
     if not groups:
         return ("Join a node to the cluster: `pyswarm join-token worker` tells how.",)
     if not groups[0].refusals:
         return ()
-    by_name = {node_name(node): node for node in seen.nodes()}
+    by_name = {node_name(node): node for node in snapshot.nodes()}
     nearest = [group for group in groups if group.refusals == groups[0].refusals]
-    found = [
+    advice = [
         _remedy(verdict, revision, by_name[group.nodes[0]])
         for group in nearest
         for verdict in group.verdicts
         if verdict.refusal
     ]
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(advice))
 
 
-def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> tuple[Verdict, ...]:
+def verdicts_on(
+    info: NodeInfo, revision: Revision, affinity_filter: RevisionAffinityFilter | None
+) -> tuple[Verdict, ...]:
     """Return each filter's verdict on one node."""
-    found = [
+    verdicts = [
         Verdict(NAMES[reason], "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL
         if reason != NETWORKS[0] or revision.task_template.networks
-        if reason != POWERS[0] or powers_of(revision.task_template.container_spec)
+        if reason != PRIVILEGES[0] or privileges_of(revision.task_template.container_spec)
     ]
-    is_apart = company is not None and not company.meets_affinities(info)
-    if company is not None and company.exclusive is not None:
-        found.append(Verdict(EXCLUSIVE_MOUNT, company.mount_refusal(info)))
+    is_apart = affinity_filter is not None and not affinity_filter.meets_affinities(info)
+    if affinity_filter is not None and affinity_filter.exclusive is not None:
+        verdicts.append(Verdict(EXCLUSIVE_MOUNT, affinity_filter.mount_refusal(info)))
     affinities = ", ".join(revision.task_template.placement.affinities) or "others want to be apart from it"
-    return (*found, Verdict(NAMES[AFFINITY], affinities if is_apart else ""))
+    return (*verdicts, Verdict(NAMES[AFFINITY], affinities if is_apart else ""))
 
 
 def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
@@ -128,8 +130,8 @@ def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
         return f"is {node.description.platform.os}/{node.description.platform.architecture}"
     if reason == NETWORKS[0]:
         return network_refusal(info, revision)
-    if reason == POWERS[0]:
-        return powers_refusal(info, revision)
+    if reason == PRIVILEGES[0]:
+        return privileges_refusal(info, revision)
     if reason == CONDITIONS[0]:
         return condition_type(info, revision)
     if reason == HOST_PORT[0]:
@@ -166,8 +168,8 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return f"Add a node that the image runs on; {name} {verdict.refusal}."
     if verdict.filter == NAMES[NETWORKS[0]]:
         return _network_remedy(verdict.refusal, name)
-    if verdict.filter == NAMES[POWERS[0]]:
-        return remedy_for(powers_of(revision.task_template.container_spec), node.description, name)
+    if verdict.filter == NAMES[PRIVILEGES[0]]:
+        return remedy_for(privileges_of(revision.task_template.container_spec), node.description, name)
     if verdict.filter == NAMES[CONDITIONS[0]]:
         return next(condition_remedy(node, each) for each in node.status.conditions if each.type == verdict.refusal)
     if verdict.filter == EXCLUSIVE_MOUNT:

@@ -29,7 +29,7 @@ from pyswarm.proto.codec.mount_claims import (
     has_exclusive_mount,
     slot_values,
 )
-from pyswarm.proto.codec.placeholders import names_in
+from pyswarm.proto.codec.placeholders import placeholder_names
 from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, VolumePolicy
@@ -59,7 +59,7 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
 
 def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
     """Yield how tasks of one service could write the storage at the same time."""
-    placeholders = set(names_in(claim.key))
+    placeholders = set(placeholder_names(claim.key))
     if placeholders & {".Task.ID", ".Task.Name"}:
         return
     service, is_shared = f"service {spec.name}", claim.scope is Scope.CLUSTER
@@ -121,7 +121,7 @@ class _Writers:
     def warnings(self, spec: ServiceSpec) -> Iterator[str]:
         warned: set[str] = set()
         for claim in _claims(spec):
-            if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & set(names_in(claim.key)):
+            if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & set(placeholder_names(claim.key)):
                 continue
             others = [(name, held) for name, held in self._of(claim.key) if name != spec.name and claim.overlaps(held)]
             if not others:
@@ -169,7 +169,7 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
             "Copy the volumes to one node, or use one job for each node."
         )
         return
-    node_ids = {home.node_id for home in destination.homes}
+    node_ids = {volume_node.node_id for volume_node in destination.volume_nodes}
     for volume, names in known.items():
         if node_ids.isdisjoint(names):
             yield (
@@ -182,16 +182,16 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
                 f"{service}: volume {volume} has different data on nodes {name_list(names.values())}, and a task sees "
                 "that of one node only. Choose it with a constraint: node.hostname==NODE."
             )
-    obstacles = [_obstacle(snapshot, spec, home.node_id) for home in destination.homes]
+    obstacles = [_obstacle(snapshot, spec, volume_node.node_id) for volume_node in destination.volume_nodes]
     if destination.is_required and obstacles and all(obstacles):
-        home, (state, remedy) = destination.homes[0], obstacles[0] or ("", "")
+        volume_node, (state, remedy) = destination.volume_nodes[0], obstacles[0] or ("", "")
         volumes = name_list(
-            [v for v, names in known.items() if home.node_id in names] or volumes_of(spec.task_template)
+            [v for v, names in known.items() if volume_node.node_id in names] or volumes_of(spec.task_template)
         )
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
         way_out = "" if _may_start_empty(spec) else ", or start without the data: --volume-policy empty"
         yield (
-            f"{service}: the data of volume {volumes} is on node {home.name or home.node_id}, which {state}. "
+            f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which {state}. "
             f"Its task will {outcome}. {remedy}{way_out}."
         )
 
@@ -216,8 +216,12 @@ def _agent_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[s
     if not has_exclusive_mount(spec.task_template):
         return
     snapshot, constraints = locations.snapshot, spec.task_template.placement.constraints
-    homes = [snapshot.node(home.node_id) for home in _destination(locations, spec).homes]
-    nodes = filter(None, homes) if homes else (node for node in snapshot.nodes() if satisfies(node, constraints))
+    volume_nodes = [snapshot.node(volume_node.node_id) for volume_node in _destination(locations, spec).volume_nodes]
+    nodes = (
+        filter(None, volume_nodes)
+        if volume_nodes
+        else (node for node in snapshot.nodes() if satisfies(node, constraints))
+    )
     too_old: list[Node] = []
     for node in nodes:
         if EXCLUSIVE_MOUNTS in node.description.features:

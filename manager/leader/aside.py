@@ -13,16 +13,16 @@ from typing import Protocol, TypeVar
 
 T = TypeVar("T")
 
-SHORT_TASKS = 300
+INLINE_TASKS_MAX = 300
 """A decision on this many tasks takes a few milliseconds at most, no more than handing it to a thread."""
 
 
-class Aside(Protocol):
+class Offload(Protocol):
     async def __call__(self, decide: Callable[[], T], *, tasks: int) -> T:
         """Return the result of `decide`, which examines about `tasks` tasks."""
 
 
-async def at_once(decide: Callable[[], T], *, tasks: int) -> T:  # noqa: ARG001 - takes all in the same way
+async def run_inline(decide: Callable[[], T], *, tasks: int) -> T:  # noqa: ARG001 - takes all in the same way
     """Decide on the event loop, however long it takes."""
     return decide()
 
@@ -34,7 +34,7 @@ class DecisionThread:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)
 
     async def __call__(self, decide: Callable[[], T], *, tasks: int) -> T:
-        if tasks <= SHORT_TASKS:
+        if tasks <= INLINE_TASKS_MAX:
             return decide()
         return await asyncio.get_running_loop().run_in_executor(self._thread, decide)
 

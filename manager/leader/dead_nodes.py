@@ -15,7 +15,7 @@ from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 """Nothing waits for a removal, and polling thousands of nodes costs less than following all their changes."""
 
 
@@ -23,7 +23,7 @@ async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, 
     """Run until cancelled."""
     began, jumps = clock.monotonic(), JumpDetector(clock)
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
         for node_id in [node.id for node in store.view.nodes() if is_lost(node)]:
             if jumps.has_jumped():
                 began = clock.monotonic()  # stored timestamps no longer show how long a node has been down

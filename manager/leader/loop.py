@@ -13,13 +13,13 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.aside import Aside, at_once
-from pyswarm.manager.leader.dirty import Dirty
+from pyswarm.manager.leader.aside import Offload, run_inline
+from pyswarm.manager.leader.dirty import DirtySet
 from pyswarm.manager.leader.networks import tidy_networks
-from pyswarm.manager.leader.placing import Placing
+from pyswarm.manager.leader.placing import SchedulerLoop
 from pyswarm.manager.leader.roles import RoleChanges
-from pyswarm.manager.orchestrator.late import Meanwhile, by_slot, first_part
-from pyswarm.manager.orchestrator.overcommit import relieve
+from pyswarm.manager.orchestrator.late import Revalidator, by_slot, first_part
+from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.raft.port import Consensus
@@ -42,13 +42,13 @@ RETRY_SECONDS = 0.5
 """Pause before retrying after a transient failure."""
 
 
-NODES_AT_ONCE = 50
+NODES_PER_YIELD = 50
 """Nodes checked before yielding to the event loop."""
 
-EVENTS_IN_A_TURN = 200
+EVENTS_PER_YIELD = 200
 """Events processed before yielding to the event loop. Thousands may have arrived during a long decision."""
 
-TASKS_IN_A_TURN = 500
+TASKS_PER_YIELD = 500
 """Tasks of reconciled services before yielding to the event loop: a few milliseconds."""
 
 REST_SECONDS_MAX = 0.5
@@ -66,12 +66,12 @@ REST_SECONDS_MIN = 0.01
 class LeaderLoop:
     """Reconciles and reaps while this manager leads. Placing tasks is placing.py's, changing roles roles.py's."""
 
-    def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, aside: Aside) -> None:
+    def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload) -> None:
         self._store = store
         self._writer = writer
         self._clock = clock
         self._entropy = entropy
-        self._aside = aside
+        self._offload = offload
         self._spent_seconds = 0.0
         """What this round's decisions have taken so far."""
 
@@ -88,26 +88,26 @@ class LeaderLoop:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _follow(self) -> None:
-        dirty, jumps = Dirty(), JumpDetector(self._clock)
-        seen, commits = self._store.view_and_watch(("service", "task", "node", "revision"))
+        dirty, jumps = DirtySet(), JumpDetector(self._clock)
+        snapshot, commits = self._store.view_and_watch(("service", "task", "node", "revision"))
         with commits:
-            await self._aside(partial(dirty.everything, seen), tasks=seen.count("task"))
+            await self._offload(partial(dirty.mark_all, snapshot), tasks=snapshot.count("task"))
             while True:
                 # After a clock jump, every recheck that was planned by the old time is due.
-                dirty.due(math.inf if jumps.has_jumped() else self._clock.now())
+                dirty.mark_due(math.inf if jumps.has_jumped() else self._clock.now())
                 if dirty:
                     await self._decide(dirty, commits)
                     await self._rest()
-                moment = dirty.next_moment()
-                wait = None if moment is None else min(max(0.0, moment - self._clock.now()), RECHECK_SECONDS)
-                await _hear(commits, dirty, wait_seconds=0 if dirty else wait)
+                recheck_at = dirty.next_recheck_at()
+                wait = None if recheck_at is None else min(max(0.0, recheck_at - self._clock.now()), RECHECK_SECONDS)
+                await _consume_commits(commits, dirty, wait_seconds=0 if dirty else wait)
 
     async def _rest(self) -> None:
         spent, self._spent_seconds = self._spent_seconds, 0.0
         if spent > REST_SECONDS_MIN:
             await asyncio.sleep(min(spent, REST_SECONDS_MAX))
 
-    async def _decide(self, dirty: Dirty, commits: Subscription) -> None:
+    async def _decide(self, dirty: DirtySet, commits: Subscription) -> None:
         """Make one round of decisions; each write marks what it touched, so rounds go on until nothing changes."""
         # Small ones do not wait for what large ones have to write.
         size = self._store.view.count_of_service
@@ -117,61 +117,61 @@ class LeaderLoop:
             tasks += self._store.view.count_of_service(service_id)
             others = partial(self._decide_small, dirty, commits, service_id)
             await self._decide_service(service_id, dirty, others)
-            if tasks >= TASKS_IN_A_TURN:
+            if tasks >= TASKS_PER_YIELD:
                 tasks = 0
                 await asyncio.sleep(0)  # heartbeats and API requests must not wait for all services
         nodes, dirty.nodes = sorted(dirty.nodes), set()
         for number, node_id in enumerate(nodes):
             await self._decide_node(node_id, dirty)
-            if number % NODES_AT_ONCE == NODES_AT_ONCE - 1:
+            if number % NODES_PER_YIELD == NODES_PER_YIELD - 1:
                 await asyncio.sleep(0)  # a new leader checks all nodes, and other work must run meanwhile
 
-    async def _decide_small(self, dirty: Dirty, commits: Subscription, large: str) -> None:
+    async def _decide_small(self, dirty: DirtySet, commits: Subscription, large: str) -> None:
         """Decide about small services between the parts of a large one's decision: there may be hundreds."""
-        await _hear(commits, dirty, wait_seconds=0)
-        dirty.due(self._clock.now())
-        seen = self._store.view
-        small = [id for id in dirty.services if id != large and _tasks_in_question(seen, id) <= TASKS_IN_A_TURN]
+        await _consume_commits(commits, dirty, wait_seconds=0)
+        dirty.mark_due(self._clock.now())
+        snapshot = self._store.view
+        small = [id for id in dirty.services if id != large and _estimated_tasks(snapshot, id) <= TASKS_PER_YIELD]
         dirty.services.difference_update(small)
         for service_id in sorted(small):
             await self._decide_service(service_id, dirty)
 
     async def _decide_service(
-        self, service_id: str, dirty: Dirty, others: Callable[[], Awaitable[None]] | None = None
+        self, service_id: str, dirty: DirtySet, others: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         """Decide about a service and write that; `others` is called between the parts."""
-        seen, began = self._store.view, self._clock.monotonic()
-        decide = partial(self._about_service, seen, service_id, dirty)
-        plan = await self._aside(decide, tasks=_tasks_in_question(seen, service_id))
+        snapshot, began = self._store.view, self._clock.monotonic()
+        decide = partial(self._plan_service, snapshot, service_id, dirty)
+        plan = await self._offload(decide, tasks=_estimated_tasks(snapshot, service_id))
         self._spent_seconds += min(self._clock.monotonic() - began, SPENT_SECONDS_MAX)
-        if await self._write_late(plan, service_id, seen, others) < len(plan.changes):
+        if await self._write_revalidated(plan, service_id, snapshot, others) < len(plan.changes):
             # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
             dirty.services.add(service_id)
 
-    async def _write_late(
-        self, plan: Plan, service_id: str, seen: Snapshot, others: Callable[[], Awaitable[None]] | None
+    async def _write_revalidated(
+        self, plan: Plan, service_id: str, snapshot: Snapshot, others: Callable[[], Awaitable[None]] | None
     ) -> int:
         """Write what is still valid of a service's plan, made on `snapshot`; return the number of changes written."""
-        own: set[tuple[str, int]] = set()
+        own_writes: set[tuple[str, int]] = set()
         written = 0
-        meanwhile = Meanwhile(service_id, seen)
-        left = self._still_valid(plan.changes, meanwhile, own)
+        revalidator = Revalidator(service_id, snapshot)
+        left = self._still_valid(plan.changes, revalidator, own_writes)
         while left:
             # A rolled-back service and its revision come first, and must be written together.
-            part = first_part(left, service_id, seen)
-            holding = self._still_valid(part, meanwhile, own)
-            if len(holding) < len(part):
+            part = first_part(left, service_id, snapshot)
+            valid = self._still_valid(part, revalidator, own_writes)
+            if len(valid) < len(part):
                 # If nothing of a part is valid, the rest may not be either, as when the service has changed.
-                left = (*holding, *left[len(part) :]) if holding else self._still_valid(left, meanwhile, own)
+                left = (*valid, *left[len(part) :]) if valid else self._still_valid(left, revalidator, own_writes)
                 continue
             try:
-                version = await self._writer.write(holding)
+                version = await self._writer.write(valid)
             except Conflict as conflict:
                 log.debug("decision overtaken", kind=conflict.kind, id=conflict.id)
-                if self._still_valid(part, meanwhile, own) == holding:
+                if self._still_valid(part, revalidator, own_writes) == valid:
                     break  # the conflict is not in a slot, so the whole service is decided again
             else:
-                own.update((change.object.id, version) for change in part if isinstance(change, Create | Update))
+                own_writes.update((change.object.id, version) for change in part if isinstance(change, Create | Update))
                 written += len(part)
                 left = left[len(part) :]
                 if left and others is not None:
@@ -181,41 +181,41 @@ class LeaderLoop:
         return written
 
     def _still_valid(
-        self, changes: tuple[Change, ...], meanwhile: Meanwhile, own: Collection[tuple[str, int]]
+        self, changes: tuple[Change, ...], revalidator: Revalidator, own_writes: Collection[tuple[str, int]]
     ) -> tuple[Change, ...]:
         # Runs on the event loop: what a thread validates may have changed again by the time it is written. The snapshot
         # is taken before the history is read, so the history may show too many changes but never too few.
-        now = self._store.view
-        if now.version != meanwhile.version:
+        current = self._store.view
+        if current.version != revalidator.version:
             written: Iterable[object]
             try:
-                commits = self._store.history_after(meanwhile.version)
+                commits = self._store.history_after(revalidator.version)
             except VersionTooOld:
                 written = chain.from_iterable(
-                    view.tasks_of_service(meanwhile.service_id) for view in (meanwhile.then, now)
+                    view.tasks_of_service(revalidator.service_id) for view in (revalidator.then, current)
                 )
             else:
                 written = (event.object for commit in commits for event in commit.events if event.kind == "task")
             tasks = (object for object in written if isinstance(object, Task))
-            meanwhile.note(tasks, version=now.version)
-        return meanwhile.still_valid(changes, now, own)
+            revalidator.note(tasks, version=current.version)
+        return revalidator.still_valid(changes, current, own_writes)
 
-    def _about_service(self, seen: Snapshot, service_id: str, dirty: Dirty) -> Plan:
-        service = seen.service(service_id)
+    def _plan_service(self, snapshot: Snapshot, service_id: str, dirty: DirtySet) -> Plan:
+        service = snapshot.service(service_id)
         now = self._clock.now()
-        plan = Plan() if service is None else reconcile(seen, service, now=now, new_id=self._entropy.new_id)
+        plan = Plan() if service is None else reconcile(snapshot, service, now=now, new_id=self._entropy.new_id)
         if not plan.changes:
-            plan = plan + reap(seen, service_id, now=now)
+            plan = plan + reap(snapshot, service_id, now=now)
         if plan.look_again_at is None:
-            dirty.moments.pop(service_id, None)
+            dirty.recheck_at.pop(service_id, None)
         else:
-            dirty.moments[service_id] = plan.look_again_at
-        return replace(plan, changes=by_slot(plan.changes, service_id, seen))
+            dirty.recheck_at[service_id] = plan.look_again_at
+        return replace(plan, changes=by_slot(plan.changes, service_id, snapshot))
 
-    async def _decide_node(self, node_id: str, dirty: Dirty) -> None:
-        seen, began = self._store.view, self._clock.monotonic()
-        node = seen.node(node_id)
-        plan = Plan() if node is None else relieve(seen, node, now=self._clock.now())
+    async def _decide_node(self, node_id: str, dirty: DirtySet) -> None:
+        snapshot, began = self._store.view, self._clock.monotonic()
+        node = snapshot.node(node_id)
+        plan = Plan() if node is None else evict_overcommitted(snapshot, node, now=self._clock.now())
         self._spent_seconds += self._clock.monotonic() - began
         for part in parts(plan.changes):
             try:
@@ -228,7 +228,7 @@ class LeaderLoop:
             log.info("decided", subject=node_id, changes=len(plan.changes), why=plan.why[:300])
 
 
-async def _hear(commits: Subscription, dirty: Dirty, *, wait_seconds: float | None) -> None:
+async def _consume_commits(commits: Subscription, dirty: DirtySet, *, wait_seconds: float | None) -> None:
     """Mark the objects in the next commits as dirty, if any arrive within `wait_seconds`; None waits forever."""
     try:
         async with asyncio.timeout(wait_seconds):
@@ -237,21 +237,21 @@ async def _hear(commits: Subscription, dirty: Dirty, *, wait_seconds: float | No
         return
     events = 0
     for commit in batch:
-        dirty.after(commit)
+        dirty.mark_commit(commit)
         events += len(commit.events)
-        if events >= EVENTS_IN_A_TURN:
+        if events >= EVENTS_PER_YIELD:
             events = 0
             await asyncio.sleep(0)
 
 
-def _tasks_in_question(seen: Snapshot, service_id: str) -> int:
+def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     """Estimate how many tasks a decision on a service examines or creates. A new service has none yet."""
-    there, service = seen.count_of_service(service_id), seen.service(service_id)
+    there, service = snapshot.count_of_service(service_id), snapshot.service(service_id)
     if service is None:
         return there
     mode, wanted = service.spec.mode, 0
     if mode.is_per_node:
-        wanted = seen.count("node")
+        wanted = snapshot.count("node")
     elif mode.replicated is not None:
         wanted = mode.replicated.replicas
     elif mode.replicated_job is not None:
@@ -266,7 +266,7 @@ async def lead(
     clock: Clock,
     entropy: Entropy,
     consensus: Consensus,
-    aside: Aside = at_once,
+    offload: Offload = run_inline,
     also: Iterable[Callable[[], Awaitable[None]]] = (),
     may_place: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
@@ -274,8 +274,8 @@ async def lead(
 
     Long decisions are run through `offload`. No task is placed before `may_place` has returned.
     """
-    loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, aside=aside)
-    placing = Placing(store=store, writer=writer, clock=clock, aside=aside)
+    loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, offload=offload)
+    placing = SchedulerLoop(store=store, writer=writer, clock=clock, offload=offload)
     roles = RoleChanges(store=store, writer=writer, consensus=consensus)
     async with asyncio.TaskGroup() as group:
         group.create_task(loop.run(), name="leader-loop")

@@ -5,10 +5,10 @@ It watches networks and attachments, and only those tasks and nodes that a delet
 
 import asyncio
 
-from pyswarm.manager.orchestrator.network_ends import tidy
+from pyswarm.manager.orchestrator.network_ends import plan_cleanup
 from pyswarm.manager.store.store import Overrun, Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Attachment
@@ -36,17 +36,17 @@ async def tidy_networks(store: Store, writer: Writer) -> None:
 
 async def _round(store: Store, writer: Writer) -> None:
     """Delete what can go, or else return when something may have changed that."""
-    seen = store.view
-    plan, awaited = tidy(seen)
+    snapshot = store.view
+    plan, awaited = plan_cleanup(snapshot)
     if plan.changes:
         await writer.write_batch(plan.changes)
         log.info("decided", changes=len(plan.changes), why=plan.why)
         return
     selectors = [Selector("task", "id", task.id) for task in awaited]
     selectors += [Selector("node", "id", task.node_id) for task in awaited if task.node_id]
-    nodes = {each.node_id for each in seen.all(Attachment) if is_own_id(each.container_id)}
+    nodes = {each.node_id for each in snapshot.all(Attachment) if is_standalone_id(each.container_id)}
     selectors += [Selector("node", "id", node_id) for node_id in sorted(nodes)]
-    with store.watch_after(seen.version, ("network", "attachment"), selectors=selectors) as commits:
+    with store.watch_after(snapshot.version, ("network", "attachment"), selectors=selectors) as commits:
         await commits.next_batch()
     if awaited or nodes:
         await asyncio.sleep(REST_SECONDS)

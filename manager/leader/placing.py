@@ -9,8 +9,8 @@ import asyncio
 from functools import partial
 from operator import attrgetter
 
-from pyswarm.manager.leader.aside import Aside, at_once
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.leader.aside import Offload, run_inline
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.store import Overrun, Store
@@ -24,10 +24,10 @@ log = get_logger(__name__)
 TASKS_PER_ROUND = 10_000
 """Tasks scheduled before store events are processed again, so that those do not wait long."""
 
-TASKS_IN_A_TURN = 2_000
+TASKS_PER_DECISION = 2_000
 """Tasks scheduled on one snapshot: a few hundredths of a second."""
 
-EVENTS_IN_A_TURN = 200
+EVENTS_PER_YIELD = 200
 """Events processed before yielding to the event loop."""
 
 RETRY_SECONDS = 0.5
@@ -38,14 +38,14 @@ _NODE_OF = attrgetter("object.node_id")
 """Of the scheduler's changes, which are updates of tasks."""
 
 
-class Placing:
+class SchedulerLoop:
     """Runs the scheduler."""
 
-    def __init__(self, *, store: Store, writer: Writer, clock: Clock, aside: Aside = at_once) -> None:
+    def __init__(self, *, store: Store, writer: Writer, clock: Clock, offload: Offload = run_inline) -> None:
         self._store = store
         self._writer = writer
         self._clock = clock
-        self._aside = aside
+        self._offload = offload
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -60,30 +60,30 @@ class Placing:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _follow(self) -> None:
-        seen, commits = self._store.view_and_watch({"task", "node", "service", "network", "attachment"})
+        snapshot, commits = self._store.view_and_watch({"task", "node", "service", "network", "attachment"})
         with commits:
-            work = await self._aside(partial(Waiting, seen), tasks=seen.count("task"))
+            work = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
             while True:
                 has_written = False if work.is_done else await self._round(work)
                 if not work.is_done and not has_written:
                     continue  # else what was written comes back, so there is something to wait for
                 events = 0
                 for commit in await commits.next_batch():
-                    work.after(commit)
+                    work.apply_commit(commit)
                     events += len(commit.events)
-                    if events >= EVENTS_IN_A_TURN:
+                    if events >= EVENTS_PER_YIELD:
                         events = 0
                         await asyncio.sleep(0)
 
-    async def _round(self, work: Waiting) -> bool:
+    async def _round(self, work: PendingTasks) -> bool:
         """Decide on some tasks and write; return whether anything was written."""
         changes: list[Change] = []
         while not work.is_done and len(changes) < TASKS_PER_ROUND:
-            seen = self._store.view
-            tasks = work.take(TASKS_IN_A_TURN, seen)
-            decide = partial(schedule, seen, tasks, now=self._clock.now(), table=work.table)
-            decided = (await self._aside(decide, tasks=len(tasks))).changes
-            work.decided(tasks, decided, seen)
+            snapshot = self._store.view
+            tasks = work.take(TASKS_PER_DECISION, snapshot)
+            decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=work.table)
+            decided = (await self._offload(decide, tasks=len(tasks))).changes
+            work.decided(tasks, decided, snapshot)
             changes += decided
             await asyncio.sleep(0)
         # Group by node: the fewer nodes a Raft entry concerns, the less its indexes and streams cost.
@@ -91,12 +91,12 @@ class Placing:
         try:
             outcome = await self._writer.write_batch(changes, are_stamped=True)
         except SwarmError:
-            work.again(changes)
+            work.requeue(changes)
             raise
         for part in outcome.overtaken:
             # A task moved while we decided: its event is on the way.
             log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)
-            work.again(part.changes)
+            work.requeue(part.changes)
         if changes:
             log.info("placed", changes=len(changes))
         return bool(changes)

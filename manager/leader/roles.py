@@ -30,12 +30,12 @@ RETRY_SECONDS = 0.5
 """Pause before role changes that could not be made are tried again."""
 
 
-def check_demotion(seen: Snapshot, node_id: str, reachable: Collection[str]) -> None:
+def check_demotion(snapshot: Snapshot, node_id: str, reachable: Collection[str]) -> None:
     """Raise FailedPrecondition when the managers that stay could not form a quorum of reachable members.
 
     `reachable` are raft ids; counted are the members left after the removal (swarm mistake 11).
     """
-    managers = [n for n in seen.managers() if n.spec.role is Role.MANAGER]
+    managers = [n for n in snapshot.managers() if n.spec.role is Role.MANAGER]
     rest = [n for n in managers if n.id != node_id]
     if not rest:
         raise FailedPrecondition(
@@ -50,12 +50,12 @@ def check_demotion(seen: Snapshot, node_id: str, reachable: Collection[str]) -> 
         )
 
 
-def next_role_change(seen: Snapshot, *, tried: Collection[str] = ()) -> Node | None:
+def next_role_change(snapshot: Snapshot, *, tried: Collection[str] = ()) -> Node | None:
     """Return a node whose role differs from its spec, and whose id is not in `tried`.
 
     Promotions come first, so that demotions find a quorum.
     """
-    differing = [n for n in seen.nodes() if _is_to_change(n) and n.id not in tried]
+    differing = [n for n in snapshot.nodes() if _is_to_change(n) and n.id not in tried]
     return min(differing, key=lambda n: (n.spec.role is not Role.MANAGER, n.id), default=None)
 
 
@@ -113,7 +113,7 @@ async def _until_wanted(commits: Subscription, *, seconds: float | None) -> None
 async def change_role(node: Node, *, consensus: Consensus, writer: Writer) -> None:
     """Take the step that this node's role change needs now. Raises SwarmError when it must be tried again."""
     if node.spec.role is Role.MANAGER:
-        await writer.update(lambda seen: _with_role(seen, node.id, Role.MANAGER))
+        await writer.update(lambda snapshot: _with_role(snapshot, node.id, Role.MANAGER))
         log.info("node promoted", node=node.id)
         return
     member = next((m for m in consensus.members() if m.node_id == node.id), None)
@@ -122,12 +122,12 @@ async def change_role(node: Node, *, consensus: Consensus, writer: Writer) -> No
         return
     if member is not None:
         await consensus.remove_member(member.raft_id)
-    await writer.update(lambda seen: _with_role(seen, node.id, Role.WORKER))
+    await writer.update(lambda snapshot: _with_role(snapshot, node.id, Role.WORKER))
     log.info("node demoted", node=node.id)
 
 
-def _with_role(seen: Snapshot, node_id: str, role: Role) -> Plan:
-    node = seen.node(node_id)
+def _with_role(snapshot: Snapshot, node_id: str, role: Role) -> Plan:
+    node = snapshot.node(node_id)
     if node is None or node.role is role:
         return Plan()
     changed = (

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from pyswarm.manager.orchestrator.nodes import keep_addresses
+from pyswarm.manager.orchestrator.nodes import sync_manager_addresses
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.writer import Writer
@@ -36,14 +36,14 @@ async def during_leadership(
         term, after_outage = 0, True
         try:
             async for leadership in changes:
-                should = leadership.is_leader and leadership.is_ready
-                if leading is not None and (not should or leadership.term != term):
+                should_lead = leadership.is_leader and leadership.is_ready
+                if leading is not None and (not should_lead or leadership.term != term):
                     await _end(leading)
                     leading = None
-                if should and leading is None:
+                if should_lead and leading is None:
                     term = leadership.term
                     leading = group.create_task(lead(term, after_outage), name=f"lead-term-{term}")
-                if should or (leadership.leader is not None and not leadership.is_leader):
+                if should_lead or (leadership.leader is not None and not leadership.is_leader):
                     after_outage = False
         finally:
             if leading is not None:
@@ -52,8 +52,10 @@ async def during_leadership(
 
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
     """Copy the managers' addresses from the Raft membership into the store, where workers look them up."""
-    async for present in members:
-        decide = partial(keep_addresses, addresses={member.raft_id: member.api_addr for member in present})
+    async for current_members in members:
+        decide = partial(
+            sync_manager_addresses, addresses={member.raft_id: member.api_addr for member in current_members}
+        )
         while True:
             try:
                 await writer.update(decide)

@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import raft_pb2 as pb
 
 log = get_logger(__name__)
 
-ASK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 
 
 async def raise_format(
@@ -35,11 +35,11 @@ async def raise_format(
             await writer.update(partial(_raised, to=common))
         except SwarmError as error:
             log.info("failed to query the supported format of all managers; retrying", reason=error.message)
-        await asyncio.sleep(ASK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
-def _raised(seen: Snapshot, to: int) -> Plan:
-    cluster = seen.cluster
+def _raised(snapshot: Snapshot, to: int) -> Plan:
+    cluster = snapshot.cluster
     if cluster is None or cluster.format >= to:
         return Plan()
     return Plan((Update(replace(cluster, format=to)),), why=f"all managers read format {to}")

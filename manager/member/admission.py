@@ -46,20 +46,20 @@ class Admission:
 
     async def unlock_key(self) -> Kek:
         """Return the cluster's key encryption key, which is empty without autolock."""
-        answer = await self._ask(
+        response = await self._call_any_manager(
             lambda channel: control_pb2_grpc.ControlStub(channel).GetUnlockKey(
                 control_pb2.GetUnlockKeyRequest(), timeout=10
             )
         )
-        return Kek(answer.key, answer.version)
+        return Kek(response.key, response.version)
 
     async def members(self) -> tuple[Member, ...]:
-        answer = await self._ask(
+        response = await self._call_any_manager(
             lambda channel: raft_pb2_grpc.RaftMembershipStub(channel).ListMembers(
                 raft_pb2.RaftListMembersRequest(), timeout=10
             )
         )
-        return tuple(member_of(m) for m in answer.members)
+        return tuple(member_of(m) for m in response.members)
 
     async def join(self, member: Member, shown: Source) -> None:
         """Ask the leader to make this manager a voter. Until then, serve only the leader's dial-back ping."""
@@ -71,7 +71,7 @@ class Admission:
         await server.start()
         try:
             request = raft_pb2.RaftJoinRequest(member=message_of(member))
-            await self._ask(
+            await self._call_any_manager(
                 lambda channel: raft_pb2_grpc.RaftMembershipStub(channel).Join(request, timeout=JOIN_SECONDS)
             )
         finally:
@@ -79,9 +79,11 @@ class Admission:
         log.info("joined the managers", raft_id=member.raft_id)
 
     async def _certify(self, request: ca_pb2.RenewNodeCertificateRequest) -> ca_pb2.RenewNodeCertificateResponse:
-        return await self._ask(lambda channel: ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(request, timeout=10))
+        return await self._call_any_manager(
+            lambda channel: ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(request, timeout=10)
+        )
 
-    async def _ask(self, ask: Callable[[Any], Awaitable[T]]) -> T:
+    async def _call_any_manager(self, call: Callable[[Any], Awaitable[T]]) -> T:
         """Call the known managers in turn until one succeeds. Raises Unavailable if none is known."""
         config = self._config
         remotes = [a for a in dict.fromkeys([config.join_remote, *config.managers]) if a and a != config.api_addr]
@@ -91,7 +93,7 @@ class Admission:
             remote = remotes[attempt % len(remotes)]
             try:
                 async with self._open_api(remote) as channel:
-                    return await ask(channel)
+                    return await call(channel)
             except SwarmError as error:
                 log.warning("could not join the managers yet", remote=remote, reason=error.message, remedy=error.remedy)
                 await asyncio.sleep(JOIN_BACKOFF.delay_seconds(attempt, SYSTEM_ENTROPY.uniform(0, 1)))

@@ -16,23 +16,25 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 COMPARE_SECONDS = 10.0
-ANSWER_SECONDS = 5.0
+FETCH_TIMEOUT_SECONDS = 5.0
 
 REMEDY = (
     "Keep this manager's files and log for a report: this is a fault in pyswarm. Then demote and remove the node "
     "(`pyswarm node demote`, `pyswarm node rm --force`), run `pyswarm leave --force` there, and let it join again."
 )
 
-Ask = Callable[[str], Awaitable[Sequence[Checkpoint]]]
+FetchCheckpoints = Callable[[str], Awaitable[Sequence[Checkpoint]]]
 """Fetch the checkpoints of the manager at this API address; raises SwarmError."""
 
 
-class Agreement:
-    def __init__(self, *, own_node_id: str, members: Callable[[], Sequence[Member]], store: Store, ask: Ask) -> None:
+class CorruptionChecker:
+    def __init__(
+        self, *, own_node_id: str, members: Callable[[], Sequence[Member]], store: Store, ask: FetchCheckpoints
+    ) -> None:
         self._own_node_id = own_node_id
         self._members = members
         self._store = store
-        self._ask = ask
+        self._fetch_checkpoints = ask
         self._compared = 0
         """The newest version that has been compared."""
 
@@ -48,15 +50,15 @@ class Agreement:
         Raises:
             Internal: a majority agrees on a state that differs from this manager's.
         """
-        own = await checkpoints_of(self._store)
-        if not own or own[-1].version == self._compared:
+        local = await checkpoints_of(self._store)
+        if not local or local[-1].version == self._compared:
             return
-        self._compared = own[-1].version
+        self._compared = local[-1].version
         members = self._members()
         others = [member for member in members if member.node_id != self._own_node_id]
         answers = await asyncio.gather(*(self._checkpoints_of(member) for member in others))
-        found = {member.node_id: answer for member, answer in zip(others, answers, strict=True)}
-        disagreement = find_disagreement(own, found, managers=len(members))
+        by_node = {member.node_id: answer for member, answer in zip(others, answers, strict=True)}
+        disagreement = find_disagreement(local, by_node, managers=len(members))
         if disagreement is None:
             return
         differing = ", ".join(disagreement.differing)
@@ -69,8 +71,8 @@ class Agreement:
 
     async def _checkpoints_of(self, member: Member) -> Sequence[Checkpoint]:
         try:
-            async with asyncio.timeout(ANSWER_SECONDS):
-                return await self._ask(member.api_addr)
+            async with asyncio.timeout(FETCH_TIMEOUT_SECONDS):
+                return await self._fetch_checkpoints(member.api_addr)
         except (SwarmError, TimeoutError) as error:
             log.info("state not compared", node=member.node_id, reason=str(error) or "no answer in time")
             return ()

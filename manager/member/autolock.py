@@ -20,7 +20,7 @@ from pyswarm.proto.model.objects import Cluster
 
 log = get_logger(__name__)
 
-TellKeys = Callable[[Sequence[bytes]], Awaitable[bool]]
+SendKeys = Callable[[Sequence[bytes]], Awaitable[bool]]
 """Replace the unlock keys that pyswarmd holds for this manager's next start; return whether that succeeded."""
 
 
@@ -32,17 +32,17 @@ class Autolock:
         store: Store,
         rotate_data_key: Callable[[], Awaitable[int]],
         renew_certificate: Callable[[], None],
-        tell: TellKeys,
+        send_keys: SendKeys,
     ) -> None:
         """`renew_certificate` schedules a renewal for as soon as the CA is reachable, and does not wait for it."""
         self._keys = keys
         self._store = store
         self._rotate_data_key = rotate_data_key
         self._renew_certificate = renew_certificate
-        self._tell = tell
-        self._openers = _in_force(keys.kek)
+        self._send_keys = send_keys
+        self._unlock_keys = _keys_of(keys.kek)
         """The keys that may be needed to open the file that is on disk now."""
-        self._telling = asyncio.Lock()
+        self._send_lock = asyncio.Lock()
 
     async def run(self) -> None:
         """Watch the cluster object until cancelled.
@@ -50,12 +50,12 @@ class Autolock:
         Raises:
             OSError: the key file cannot be written; the file on disk is unchanged.
         """
-        await self.tell_again()
+        await self.resend_keys()
         while True:
-            seen, commits = self._store.view_and_watch({"cluster"})
+            snapshot, commits = self._store.view_and_watch({"cluster"})
             with commits:
                 try:
-                    await self.follow(seen.cluster)
+                    await self.follow(snapshot.cluster)
                     async for commit in commits:
                         await self.follow(commit.snapshot.cluster)
                 except Overrun:
@@ -64,29 +64,29 @@ class Autolock:
     async def follow(self, cluster: Cluster | None) -> None:
         """Wrap the key file with `cluster`'s unlock key, unless it already uses that key or a newer one."""
         if cluster is not None:
-            await self._take(Kek(cluster.unlock_key, cluster.version))
+            await self._apply_kek(Kek(cluster.unlock_key, cluster.version))
         if self._keys.needs_rotation:
             await self._rotate_data_key()
         if self._keys.needs_renewal:
             self._renew_certificate()
 
-    async def tell_again(self) -> bool:
+    async def resend_keys(self) -> bool:
         """Send pyswarmd the current unlock keys; return whether it received them."""
         # Serialized, so that the last keys that pyswarmd receives are the newest.
-        async with self._telling:
-            return await self._tell(self._openers)
+        async with self._send_lock:
+            return await self._send_keys(self._unlock_keys)
 
-    async def _take(self, kek: Kek) -> None:
+    async def _apply_kek(self, kek: Kek) -> None:
         before = self._keys.kek
         if not kek.supersedes(before):
             return
-        self._openers = [*_in_force(before), *_in_force(kek)]
-        await self.tell_again()
+        self._unlock_keys = [*_keys_of(before), *_keys_of(kek)]
+        await self.resend_keys()
         await asyncio.to_thread(self._keys.rewrap, kek)
-        self._openers = _in_force(kek)
-        await self.tell_again()
+        self._unlock_keys = _keys_of(kek)
+        await self.resend_keys()
         log.info("rewrapped this manager's keys", locked=bool(kek.key), version=kek.version)
 
 
-def _in_force(kek: Kek) -> list[bytes]:
+def _keys_of(kek: Kek) -> list[bytes]:
     return [kek.key] if kek.key else []

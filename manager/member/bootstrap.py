@@ -73,8 +73,8 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
     )
     create_key_file(paths.manager / "sealing", kek=Kek(unlock_key), certificates=certificates, entropy=entropy)
     write_initial_objects(initial_objects_file(paths), objects, unlock_key=unlock_key, entropy=entropy)
-    made = {"node_id": node_id, "cluster_id": cluster_id}
-    return {**made, "unlock_key": format_unlock_key(unlock_key)} if unlock_key else made
+    ids = {"node_id": node_id, "cluster_id": cluster_id}
+    return {**ids, "unlock_key": format_unlock_key(unlock_key)} if unlock_key else ids
 
 
 def _availability(options: dict[str, Any]) -> Availability:
@@ -106,14 +106,14 @@ def _cluster_spec(options: dict[str, Any]) -> ClusterSpec:
         subnet_size=int(_number(options, "subnet_size", 0)),
         data_path_port=int(_number(options, "data_path_port", 0)),
         remove_down_nodes_after_seconds=_number(options, "remove_down_nodes_after_seconds", 0),
-        labels=_texts(options, "labels"),
-        without_effect=_texts(options, "without_effect"),
+        labels=_string_map(options, "labels"),
+        without_effect=_string_map(options, "without_effect"),
     )
     validate_cluster_spec(spec)
     return spec
 
 
-def _texts(options: dict[str, Any], name: str) -> dict[str, str]:
+def _string_map(options: dict[str, Any], name: str) -> dict[str, str]:
     value = options.get(name) or {}
     if not isinstance(value, dict) or not all(isinstance(each, str) for each in value.values()):
         raise InvalidArgument(f"{name} is not a map of strings: {value!r}")

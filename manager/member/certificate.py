@@ -19,13 +19,13 @@ from pyswarm.proto.errors import MAKE_ROOM, MANAGER_ANEW, FailedPrecondition, Re
 from pyswarm.proto.identity import identity_of
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import keep_renewed
+from pyswarm.proto.renewal import run_renewal
 from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 
 log = get_logger(__name__)
 
-AskCA = Callable[[ca_pb2.RenewNodeCertificateRequest], Awaitable[ca_pb2.RenewNodeCertificateResponse]]
+RequestCertificate = Callable[[ca_pb2.RenewNodeCertificateRequest], Awaitable[ca_pb2.RenewNodeCertificateResponse]]
 """Send a renewal request to the cluster's CA; raises SwarmError."""
 
 
@@ -33,31 +33,31 @@ class ManagerCertificate:
     """Use `certificates` wherever this manager authenticates itself."""
 
     def __init__(
-        self, keys: KeyFile, *, ask: AskCA, clock: Clock = SYSTEM_CLOCK, entropy: Entropy = SYSTEM_ENTROPY
+        self, keys: KeyFile, *, ask: RequestCertificate, clock: Clock = SYSTEM_CLOCK, entropy: Entropy = SYSTEM_ENTROPY
     ) -> None:
         self._keys = keys
-        self._ask = ask
+        self._request = ask
         self._clock = clock
         self._entropy = entropy
-        self._at_once = asyncio.Event()
+        self._renew_now = asyncio.Event()
 
     def certificates(self) -> Certificates:
         """Return the current certificates."""
-        found = self._keys.certificates
-        assert found is not None, "a key file without them adopts the node's when it is opened"
-        return found
+        current = self._keys.certificates
+        assert current is not None, "a key file without them adopts the node's when it is opened"
+        return current
 
     def renew_soon(self) -> None:
-        self._at_once.set()
+        self._renew_now.set()
 
     async def run(self) -> None:
         """Renew for ever, until cancelled."""
-        await keep_renewed(
+        await run_renewal(
             lambda: self.certificates().certificate,
             self.renew,
             clock=self._clock,
             entropy=self._entropy,
-            at_once=self._at_once,
+            at_once=self._renew_now,
         )
 
     async def renew(self) -> None:
@@ -65,12 +65,12 @@ class ManagerCertificate:
         if self._keys.needs_renewal:
             # The certificate presented in a renewal stays valid until the next renewal (ca/renewal.py). Renew twice, so
             # that a copy of the exposed certificate cannot be renewed after it expires.
-            await self._exchange(lay_open=True)
-        await self._exchange(lay_open=False)
+            await self._rotate(lay_open=True)
+        await self._rotate(lay_open=False)
         log.info("this manager's certificate is renewed")
 
-    async def _exchange(self, *, lay_open: bool) -> None:
-        fresh = await request_certificates(self._ask)
+    async def _rotate(self, *, lay_open: bool) -> None:
+        fresh = await request_certificates(self._request)
         try:
             await asyncio.to_thread(partial(self._keys.save_certificates, fresh, lay_open=lay_open))
         except OSError as error:
@@ -80,12 +80,12 @@ class ManagerCertificate:
             ) from error
 
 
-async def request_certificates(ask: AskCA) -> Certificates:
+async def request_certificates(ask: RequestCertificate) -> Certificates:
     """Request a manager certificate for a new key. Raises SwarmError."""
     key, csr = make_csr()
-    answer = await ask(ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.MANAGER))
-    check_issued(answer.certificate_pem, key_pem=key, root_pem=answer.root_ca_pem)
-    return Certificates(answer.root_ca_pem.encode(), answer.certificate_pem.encode(), key.encode())
+    response = await ask(ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.MANAGER))
+    check_issued(response.certificate_pem, key_pem=key, root_pem=response.root_ca_pem)
+    return Certificates(response.root_ca_pem.encode(), response.certificate_pem.encode(), key.encode())
 
 
 def adopt_node_certificate(keys: KeyFile, directory: Path) -> None:
@@ -95,7 +95,7 @@ def adopt_node_certificate(keys: KeyFile, directory: Path) -> None:
     """
     if keys.certificates is not None:
         return
-    found = read_certificates(directory)
-    if identity_of(found.certificate).role is not Role.MANAGER:
+    node_certificates = read_certificates(directory)
+    if identity_of(node_certificates.certificate).role is not Role.MANAGER:
         raise FailedPrecondition("this manager has no certificate of its own", remedy=MANAGER_ANEW)
-    keys.save_certificates(found, lay_open=True)
+    keys.save_certificates(node_certificates, lay_open=True)

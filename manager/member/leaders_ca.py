@@ -24,7 +24,7 @@ Renew = Callable[[pb.RenewNodeCertificateRequest, Caller], Awaitable[pb.RenewNod
 
 
 class LeadersCA:
-    here: Renew | None = None
+    local_renew: Renew | None = None
     """The local CA's renew method, set once this manager is serving."""
 
     def __init__(
@@ -36,24 +36,26 @@ class LeadersCA:
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         self._leadership = leadership
-        self._shown = shown
+        self._certificate_source = shown
         self._open_api = open_api
         self._clock = clock
 
     async def certify(self, request: pb.RenewNodeCertificateRequest) -> pb.RenewNodeCertificateResponse:
         """Return the leader's response. Raises SwarmError."""
-        leads, leader = self._leadership()
-        shown = certificates_of(self._shown())
-        if leads and self.here is not None:
-            own = identity_of(shown.certificate)
-            issued_at = issued_at_of(shown.certificate)
-            return await self.here(request, Caller(own.node_id, own.role, own.cluster_id, issued_at=issued_at))
+        is_leader, leader = self._leadership()
+        current = certificates_of(self._certificate_source())
+        if is_leader and self.local_renew is not None:
+            identity = identity_of(current.certificate)
+            issued_at = issued_at_of(current.certificate)
+            return await self.local_renew(
+                request, Caller(identity.node_id, identity.role, identity.cluster_id, issued_at=issued_at)
+            )
         if leader is None:
             raise NoLeader("the cluster has no leader")
-        if not is_valid_at(shown.certificate, self._clock.now()):
-            return await renew_expired(leader, shown, request.csr_pem)
+        if not is_valid_at(current.certificate, self._clock.now()):
+            return await renew_expired(leader, current, request.csr_pem)
         async with self._open_api(leader) as channel:
-            answer: pb.RenewNodeCertificateResponse = await ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(
+            response: pb.RenewNodeCertificateResponse = await ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(
                 request, timeout=RENEWAL_SECONDS
             )
-            return answer
+            return response

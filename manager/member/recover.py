@@ -15,7 +15,7 @@ from typing import Any, Final
 from pyswarm.manager.member.state_lock import hold_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.orchestrator.nodes import keep_only_manager
-from pyswarm.manager.raft.disk.recovery import plant, read_all
+from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.apply import Applied, Entry, decode_outcome, encode_entry
@@ -32,13 +32,13 @@ from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import RAFT_PORT, NodePaths
 from pyswarm.proto.unlock_key import parse_unlock_key
 
-REPLACED = "raft.replaced"
+REPLACED_DIRECTORY = "raft.replaced"
 """The directory to which the previous state is moved."""
 
-NEW = "raft.new"
+STAGING_DIRECTORY = "raft.new"
 """The directory in which the new state is written."""
 
-LEFT_OUT: Final = 1_000_000_000
+REVISION_BUMP: Final = 1_000_000_000
 """How many versions the new cluster skips (like etcd's `--bump-revision`): more than the old cluster can have issued
 since this disk was written. A client that updates or resumes a watch with an old version then gets an error, instead of
 being matched to an unrelated version of the new cluster.
@@ -53,31 +53,31 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     """
     node = _this_manager(paths)
     directory = paths.manager / "raft"
-    undo_half_exchange(directory)
+    undo_interrupted_replace(directory)
     unlock_keys = [parse_unlock_key(text) for text in options.get("unlock_keys", ())]
     sealer = open_sealer(paths.manager / "sealing", unlock_keys=unlock_keys)
     store = Store()
-    last_index, term = read_all(directory, sealer=sealer, machine=store)
-    index = last_index + LEFT_OUT
+    last_index, term = replay_state(directory, sealer=sealer, machine=store)
+    index = last_index + REVISION_BUMP
     address = str(options.get("advertise_addr") or node.advertise_addr)
     # Use a new raft id, so that messages from the former members, addressed to the old one, are ignored.
     member = Member(str(options["raft_id"]), node.node_id, f"{address}:{RAFT_PORT}", f"{address}:{node.port}")
     removed = make_only_manager(store, member, index=index, clock=clock, entropy=entropy)
-    exchange_state(directory, lambda new: plant(
+    replace_state(directory, lambda new: write_initial_state(
         new, sealer=sealer, member=member, machine=store, index=index, term=term + 1, entropy=entropy
     ))  # fmt: skip
-    answer = {"node_id": member.node_id, "raft_id": member.raft_id, "advertise_addr": address}
-    return {**answer, "removed": removed, "stranded": stranded_volumes(store.view, paths, member.node_id)}
+    result = {"node_id": member.node_id, "raft_id": member.raft_id, "advertise_addr": address}
+    return {**result, "removed": removed, "stranded": stranded_volumes(store.view, paths, member.node_id)}
 
 
 def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock, entropy: Entropy) -> list[str]:
     """Have the entry at `index` make `member` the store's only manager; return the hostnames of those removed."""
-    seen = store.view
+    snapshot = store.view
     status = ManagerStatus(raft_id=member.raft_id, addr=member.api_addr, reachability=Reachability.REACHABLE)
-    plan = keep_only_manager(seen, member.node_id, status, now=clock.now())
+    plan = keep_only_manager(snapshot, member.node_id, status, now=clock.now())
     write_entry(store, plan.changes, index=index, entropy=entropy)
-    gone = [node for node in seen.nodes() if store.view.node(node.id) is None]
-    return sorted(node.description.hostname or node.id for node in gone)
+    removed = [node for node in snapshot.nodes() if store.view.node(node.id) is None]
+    return sorted(node.description.hostname or node.id for node in removed)
 
 
 def write_entry(store: Store, changes: tuple[Change, ...], *, index: int, entropy: Entropy) -> None:
@@ -87,27 +87,27 @@ def write_entry(store: Store, changes: tuple[Change, ...], *, index: int, entrop
         raise Internal(f"the state could not be changed: {outcome}")
 
 
-def exchange_state(directory: Path, write: Any) -> None:
+def replace_state(directory: Path, write: Any) -> None:
     """Call `write` with a staging directory, then swap that in for `directory`, which is kept as a backup."""
-    aside, replaced = directory.with_name(NEW), directory.with_name(REPLACED)
-    shutil.rmtree(aside, ignore_errors=True)
+    staging, replaced = directory.with_name(STAGING_DIRECTORY), directory.with_name(REPLACED_DIRECTORY)
+    shutil.rmtree(staging, ignore_errors=True)
     try:
-        write(aside)
+        write(staging)
     except BaseException:
-        shutil.rmtree(aside, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
         raise
     if directory.exists():
         shutil.rmtree(replaced, ignore_errors=True)
         directory.rename(replaced)
-    aside.rename(directory)
+    staging.rename(directory)
     sync_directory(directory.parent)
 
 
-def undo_half_exchange(directory: Path) -> None:
+def undo_interrupted_replace(directory: Path) -> None:
     """Restore the old state after a crash between the two renames of `replace_state`."""
-    replaced = directory.with_name(REPLACED)
+    replaced = directory.with_name(REPLACED_DIRECTORY)
     # Without a staging directory, the backup is from an earlier replacement and the current state has been lost.
-    if not directory.exists() and replaced.exists() and directory.with_name(NEW).exists():
+    if not directory.exists() and replaced.exists() and directory.with_name(STAGING_DIRECTORY).exists():
         replaced.rename(directory)
 
 

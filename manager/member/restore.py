@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.manager.member.first_manager import certify_first_manager
-from pyswarm.manager.member.recover import LEFT_OUT, exchange_state, make_only_manager, write_entry
+from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
 from pyswarm.manager.member.state_lock import hold_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
-from pyswarm.manager.raft.disk.recovery import plant
+from pyswarm.manager.raft.disk.recovery import write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, create_key_file
 from pyswarm.manager.store.changes import Create
@@ -44,7 +44,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     if paths.node_file.exists():
         raise FailedPrecondition("this machine is a node already", remedy="Leave its cluster first: `pyswarm leave`.")
     store, version = _read(Path(options["file"]), parse_key(str(options["key"])))
-    index = version + LEFT_OUT
+    index = version + REVISION_BUMP
     cluster = store.view.cluster
     if cluster is None:
         raise BackupUnreadable(f"{options['file']} holds no cluster")
@@ -64,9 +64,9 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     )
     kek = _kek_of(store)
     sealer = create_key_file(paths.manager / "sealing", kek=kek, certificates=certificates).sealer
-    exchange_state(
+    replace_state(
         paths.manager / "raft",
-        lambda new: plant(
+        lambda new: write_initial_state(
             new, sealer=sealer, member=member, machine=store, index=index, term=FIRST_TERM, entropy=entropy
         ),
     )
@@ -92,9 +92,9 @@ def _kek_of(store: Store) -> Kek:
 def _read(file: Path, key: bytes) -> tuple[Store, int]:
     store = Store()
     with BackupReader(file, key) as backup:
-        version = backup.facts.version
+        version = backup.metadata.version
         try:
-            store.restore(version, backup.pieces())
+            store.restore(version, backup.chunks())
         except SnapshotDamaged as error:
             raise BackupUnreadable(f"{file} opens, but what it holds is damaged: {error.message}") from error
     return store, version

@@ -19,7 +19,7 @@ def hold_state(paths: NodePaths) -> None:
     Raises:
         FailedPrecondition: another process holds the lock.
     """
-    if not lock_file.hold(paths.state / "manager-state.lock"):
+    if not lock_file.try_lock(paths.state / "manager-state.lock"):
         raise FailedPrecondition(
             f"another process works on the manager's state in {paths.manager}",
             remedy="Wait until it has ended. A manager that was started by hand must be stopped first.",

@@ -5,7 +5,7 @@ from typing import Any
 from pyswarm.manager.scheduler.home import stays_with_its_data, volumes_of
 from pyswarm.manager.scheduler.volume_locations import data_node, local_volumes, reattach_command
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.model.objects import VolumeHome
 from pyswarm.proto.paths import NodePaths
 
@@ -19,20 +19,20 @@ def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> 
     hostnames: dict[str, str] = {}
     services: dict[str, set[str]] = {}
     volumes: dict[str, set[str]] = {}
-    for home in snapshot.all(VolumeHome):
-        name, _, slot = home.id.rpartition(".")
+    for location in snapshot.all(VolumeHome):
+        name, _, slot = location.id.rpartition(".")
         service = snapshot.service_by_name(name)
-        if service is None or not stays_with_its_data(snapshot, service) or data_node(snapshot, home.node_id):
+        if service is None or not stays_with_its_data(snapshot, service) or data_node(snapshot, location.node_id):
             continue
         template = service.spec.task_template
-        if not volumes_of(template).isdisjoint(home.volumes):
-            hostnames[home.node_id] = home.hostname or home.node_id
-            services.setdefault(home.node_id, set()).add(name)
-            volumes.setdefault(home.node_id, set()).update(local_volumes(template, name, int(slot)))
+        if not volumes_of(template).isdisjoint(location.volumes):
+            hostnames[location.node_id] = location.hostname or location.node_id
+            services.setdefault(location.node_id, set()).add(name)
+            volumes.setdefault(location.node_id, set()).update(local_volumes(template, name, int(slot)))
     report = []
     for node_id in sorted(hostnames, key=hostnames.__getitem__):
         values = {".Node.ID": node_id, ".Node.Hostname": hostnames[node_id]}
-        names = sorted(filled_in(volume, values) for volume in volumes[node_id])
+        names = sorted(expand_placeholders(volume, values) for volume in volumes[node_id])
         is_here = bool(names) and all((paths.volumes / name).is_dir() for name in names)
         report.append(
             {

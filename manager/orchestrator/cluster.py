@@ -43,25 +43,27 @@ def update_cluster(
     until = cluster.older_certificates_until
     if spec.node_cert_expiry_seconds < cluster.spec.node_cert_expiry_seconds:
         until = max(until, now + cluster.spec.node_cert_expiry_seconds)
-    changed = replace(cluster, spec=_as_born(cluster.spec, spec), unlock_key=key, older_certificates_until=until)
+    changed = replace(
+        cluster, spec=_with_immutable_fields(cluster.spec, spec), unlock_key=key, older_certificates_until=until
+    )
     return Plan((Update(changed),), why="the operator changed the cluster's settings")
 
 
-def _as_born(born: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:
+def _with_immutable_fields(stored: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:
     """Return `spec` with the immutable fields as they are stored: clients that do not know them leave them empty."""
-    for what, wished, present in (
-        ("address pools", spec.default_address_pools, born.default_address_pools or DEFAULT_ADDRESS_POOLS),
-        ("mask length of subnets", spec.subnet_size, born.subnet_size or DEFAULT_SUBNET_SIZE),
-        ("data path port", spec.data_path_port, born.data_path_port or DEFAULT_DATA_PATH_PORT),
+    for what, requested, present in (
+        ("address pools", spec.default_address_pools, stored.default_address_pools or DEFAULT_ADDRESS_POOLS),
+        ("mask length of subnets", spec.subnet_size, stored.subnet_size or DEFAULT_SUBNET_SIZE),
+        ("data path port", spec.data_path_port, stored.data_path_port or DEFAULT_DATA_PATH_PORT),
     ):
-        if wished and wished != present:
+        if requested and requested != present:
             raise InvalidArgument(
                 f"the {what} cannot change after `pyswarm init`",
                 remedy="Leave that out. A network can have any subnet: `pyswarm network create --subnet …`.",
             )
     return replace(
         spec,
-        default_address_pools=born.default_address_pools,
-        subnet_size=born.subnet_size,
-        data_path_port=born.data_path_port,
+        default_address_pools=stored.default_address_pools,
+        subnet_size=stored.subnet_size,
+        data_path_port=stored.data_path_port,
     )

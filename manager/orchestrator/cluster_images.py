@@ -18,12 +18,12 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.objects import ClusterImage, Node
 from pyswarm.proto.model.states import Availability, NodeState
 
-KEEPERS: Final = 3
-KEEPERS_MAX: Final = 12
+IMAGE_REPLICAS: Final = 3
+ASSIGNED_NODES_MAX: Final = 12
 """If this many nodes cannot get an image, the fault lies with those that have it."""
 FETCH_SECONDS: Final = 30.0
 """How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
-FORMER_STAYS_SECONDS: Final = 600.0
+UNTAGGED_RETENTION_SECONDS: Final = 600.0
 """A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
 
 _SAME_ARCHITECTURE: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
@@ -37,15 +37,15 @@ def name_of(text: str) -> str:
     return reference.familiar
 
 
-def images_called(seen: Snapshot, text: str) -> tuple[ClusterImage, ...]:
+def images_named(snapshot: Snapshot, text: str) -> tuple[ClusterImage, ...]:
     """Return a name's current and former images; with a digest, only that one. Raises InvalidReference."""
     reference = parse_reference(text)
-    found = seen.found_by(ClusterImage, "base", replace(reference, digest="").familiar)
-    return tuple(image for image in found if reference.digest in ("", image.digest))
+    images = snapshot.found_by(ClusterImage, "base", replace(reference, digest="").familiar)
+    return tuple(image for image in images if reference.digest in ("", image.digest))
 
 
 def push_image(
-    seen: Snapshot, name: str, digest: str, *, size_bytes: int, node_id: str, now: float, serving: Collection[str]
+    snapshot: Snapshot, name: str, digest: str, *, size_bytes: int, node_id: str, now: float, serving: Collection[str]
 ) -> Plan:
     """Point a name at an image that a node has. Its other holders are chosen from the nodes in `serving`.
 
@@ -54,9 +54,9 @@ def push_image(
     name = name_of(name)
     id = pinned(name, digest)
     parse_reference(id)
-    if seen.node(node_id) is None:
+    if snapshot.node(node_id) is None:
         raise NotFound(f"no such node: {node_id}", remedy="Push the image on a manager of this cluster.")
-    before = seen.find(ClusterImage, id)
+    before = snapshot.find(ClusterImage, id)
     image = before or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
     image = replace(
         image,
@@ -65,19 +65,19 @@ def push_image(
         pushed_at=now,
         former_since=0.0,
     )
-    image = _with_keepers(seen, image, _chooser(seen, serving))
+    image = _with_assigned_nodes(snapshot, image, _chooser(snapshot, serving))
     changes: list[Change] = [Create(image) if before is None else Update(image)]
-    others = [other for other in images_called(seen, name) if other.id != id and not other.former_since]
+    others = [other for other in images_named(snapshot, name) if other.id != id and not other.former_since]
     changes += [Update(replace(other, former_since=now)) for other in others]
     return Plan(tuple(changes), why=f"{name} was pushed to the cluster")
 
 
-def check_for_all(seen: Snapshot, architecture: str, older: Collection[str]) -> None:
+def check_for_all(snapshot: Snapshot, architecture: str, older: Collection[str]) -> None:
     """Raise FailedPrecondition when a node could not fetch an image of the cluster, or not run it.
 
     `older` are the nodes whose version fetches from no other.
     """
-    for node in filter(is_up, seen.nodes()):
+    for node in filter(is_up, snapshot.nodes()):
         theirs = node.description.platform.architecture
         if node.id in older:
             raise FailedPrecondition(f"{node.description.hostname} runs an older version", remedy="Upgrade it.")
@@ -88,22 +88,22 @@ def check_for_all(seen: Snapshot, architecture: str, older: Collection[str]) -> 
             )
 
 
-def confirm_image(seen: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
+def confirm_image(snapshot: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
     """Record whether an assigned node has the image. A report from any other node changes nothing."""
     changes = [
         Update(replace(image, holders=_with(image.holders, node_id) if has_it else _without(image.holders, {node_id})))
-        for image in seen.found_by(ClusterImage, "node", node_id)
+        for image in snapshot.found_by(ClusterImage, "node", node_id)
         if image.digest == digest and (node_id in image.holders) != has_it
     ]
     return Plan(tuple(changes), why="an image holder has reported on its image")
 
 
-def remove_images(seen: Snapshot, text: str) -> Plan:
+def remove_images(snapshot: Snapshot, text: str) -> Plan:
     """Remove a name's current and former images. Raises NotFound, and FailedPrecondition while a service runs one."""
-    images = images_called(seen, text)
+    images = images_named(snapshot, text)
     if not images:
         raise NotFound(f"the cluster keeps no image {text}", remedy="`pyswarm image ls --cluster` lists them.")
-    used = _used(seen, with_rollbacks=False)
+    used = _used(snapshot, with_rollbacks=False)
     for image in images:
         if image.id in used:
             raise FailedPrecondition(
@@ -112,84 +112,89 @@ def remove_images(seen: Snapshot, text: str) -> Plan:
     return Plan(tuple(Delete("image", image.id, image.version) for image in images), why=f"{text} was removed")
 
 
-def keep_images(seen: Snapshot, serving: Collection[str], *, now: float) -> Plan:
+def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float) -> Plan:
     """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
-    images = list(seen.all(ClusterImage))
-    used = _used(seen, with_rollbacks=True) if any(image.former_since for image in images) else {}
-    choose = _chooser(seen, serving)
+    images = list(snapshot.all(ClusterImage))
+    used = _used(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
+    choose = _chooser(snapshot, serving)
     changes: list[Change] = []
-    moments = []
+    recheck_times = []
     for image in images:
         if image.former_since and image.id not in used:
-            if now >= image.former_since + FORMER_STAYS_SECONDS:
+            if now >= image.former_since + UNTAGGED_RETENTION_SECONDS:
                 changes.append(Delete("image", image.id, image.version))
                 continue
-            moments.append(image.former_since + FORMER_STAYS_SECONDS)
-        kept, due = _with_keepers(seen, image, choose), image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6
-        if kept == image and (lacking := _lacking(seen, image)):
+            recheck_times.append(image.former_since + UNTAGGED_RETENTION_SECONDS)
+        updated, due = (
+            _with_assigned_nodes(snapshot, image, choose),
+            image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6,
+        )
+        if updated == image and (lacking := _lacking(snapshot, image)):
             if now < due:
-                moments.append(due)
+                recheck_times.append(due)
             else:
-                kept = replace(image, keepers=(*image.keepers, *choose(image.keepers, lacking)))
-        if kept != image:
-            changes.append(Update(kept))
-    return Plan(tuple(changes), min(moments, default=None), "cluster images are to have three holders")
+                updated = replace(image, keepers=(*image.keepers, *choose(image.keepers, lacking)))
+        if updated != image:
+            changes.append(Update(updated))
+    return Plan(tuple(changes), min(recheck_times, default=None), "cluster images are to have three holders")
 
 
 def is_up(node: Node | None) -> bool:
     return node is not None and node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
-def _with_keepers(
-    seen: Snapshot, image: ClusterImage, choose: Callable[[Collection[str], int], list[str]]
+def _with_assigned_nodes(
+    snapshot: Snapshot, image: ClusterImage, choose: Callable[[Collection[str], int], list[str]]
 ) -> ClusterImage:
-    keepers = [keeper for keeper in image.keepers if seen.node(keeper) is not None]
-    up = [keeper for keeper in keepers if is_up(seen.node(keeper))]
-    safe = [keeper for keeper in up if keeper in image.holders]
-    if len(safe) >= KEEPERS:
-        keepers = safe[:KEEPERS]
+    assigned = [node_id for node_id in image.keepers if snapshot.node(node_id) is not None]
+    up = [node_id for node_id in assigned if is_up(snapshot.node(node_id))]
+    safe = [node_id for node_id in up if node_id in image.holders]
+    if len(safe) >= IMAGE_REPLICAS:
+        assigned = safe[:IMAGE_REPLICAS]
     else:
-        keepers = [keeper for keeper in keepers if keeper in up or keeper in image.holders]
-        keepers += choose(keepers, KEEPERS - len(up)) if len(up) < KEEPERS else ()
-    return replace(image, keepers=tuple(keepers), holders=tuple(each for each in image.holders if each in keepers))
+        assigned = [node_id for node_id in assigned if node_id in up or node_id in image.holders]
+        assigned += choose(assigned, IMAGE_REPLICAS - len(up)) if len(up) < IMAGE_REPLICAS else ()
+    return replace(image, keepers=tuple(assigned), holders=tuple(each for each in image.holders if each in assigned))
 
 
-def _lacking(seen: Snapshot, image: ClusterImage) -> int:
+def _lacking(snapshot: Snapshot, image: ClusterImage) -> int:
     """Return how many more assigned nodes could help: none while no node that has the image is up."""
-    safe = sum(is_up(seen.node(holder)) for holder in image.holders)
-    return max(0, min(KEEPERS - safe, KEEPERS_MAX - len(image.keepers))) if safe else 0
+    safe = sum(is_up(snapshot.node(holder)) for holder in image.holders)
+    return max(0, min(IMAGE_REPLICAS - safe, ASSIGNED_NODES_MAX - len(image.keepers))) if safe else 0
 
 
-def _chooser(seen: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
+def _chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
     """Return a function that picks `count` further nodes: those with the fewest images, round-robin, and
     none drained.
     """
     ranked: list[str] | None = None
-    turn = 0
+    cursor = 0
 
     def choose(besides: Collection[str], count: int) -> list[str]:
-        nonlocal ranked, turn
+        nonlocal ranked, cursor
         if ranked is None:
-            nodes = [node for node in map(seen.node, serving) if node is not None and is_up(node)]
+            nodes = [node for node in map(snapshot.node, serving) if node is not None and is_up(node)]
             ranked = [node.id for node in nodes if node.spec.availability is not Availability.DRAIN]
-            ranked.sort(key=lambda id: (len(seen.ids_by(ClusterImage, "node", id)), id))
-        near = (ranked[(turn + step) % len(ranked)] for step in range(min(len(ranked), len(besides) + count)))
+            ranked.sort(key=lambda id: (len(snapshot.ids_by(ClusterImage, "node", id)), id))
+        near = (ranked[(cursor + step) % len(ranked)] for step in range(min(len(ranked), len(besides) + count)))
         chosen = [id for id in near if id not in besides][:count]
-        turn += len(chosen)
+        cursor += len(chosen)
         return chosen
 
     return choose
 
 
-def _used(seen: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
+def _used(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
     """Return the name of a service for each image that one needs."""
     used: dict[str, str] = {}
-    for service in seen.services():
+    for service in snapshot.services():
         specs = [service.spec, *([service.previous_spec] if with_rollbacks and service.previous_spec else [])]
         templates = [spec.task_template for spec in specs]
-        templates += [revision.task_template for revision in seen.revisions_of_service(service.id) if with_rollbacks]
+        templates += [
+            revision.task_template for revision in snapshot.revisions_of_service(service.id) if with_rollbacks
+        ]
         used |= {_familiar(template.container_spec.image): service.spec.name for template in templates}
-    for stack in seen.stacks() if with_rollbacks else ():
+    for stack in snapshot.stacks() if with_rollbacks else ():
         used |= {_familiar(spec.task_template.container_spec.image): spec.name for spec in stack.previous}
     return used
 

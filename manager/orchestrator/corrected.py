@@ -15,11 +15,11 @@ from pyswarm.proto.model.spec import Placement
 from pyswarm.proto.model.states import TaskState
 
 
-def taken_up(seen: Snapshot, service: Service, task: Task) -> Task:
+def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Task:
     """Return a task at the service's present version, if it waits and runs the same container there."""
     if task.spec_version == service.spec_version or task.state >= TaskState.ASSIGNED or not task.is_live:
         return task
-    revision = seen.revision_of(task)
+    revision = snapshot.revision_of(task)
     # A task that is held back (start_order.py) always adopts the current version: no update waits for it to run.
     if task.state is not TaskState.NEW and (revision is None or not runs_the_same(revision, service)):
         return task

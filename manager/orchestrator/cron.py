@@ -17,7 +17,7 @@ from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import desire
-from pyswarm.proto.codec.cron import last_moment, next_moment
+from pyswarm.proto.codec.cron import last_run_time, next_run_time
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
@@ -28,7 +28,7 @@ waited out, because the times in between have had their runs.
 """
 
 
-class _Turn(Struct, frozen=True):
+class _ScheduleStep(Struct, frozen=True):
     """The service after advancing its schedule; `look_again_at` is the next scheduled time."""
 
     service: Service
@@ -36,65 +36,69 @@ class _Turn(Struct, frozen=True):
     why: str = ""
 
 
-def reconcile_scheduled(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     """Return the next changes of a scheduled job. Repeated calls converge until its next scheduled time."""
     schedule = service.spec.schedule
     assert schedule is not None
-    turn = _turn(service, schedule, now)
-    if turn.service != service:
-        return Plan((Update(turn.service),), turn.look_again_at, turn.why)
+    step = _advance_schedule(service, schedule, now)
+    if step.service != service:
+        return Plan((Update(step.service),), step.look_again_at, step.why)
     changes: list[Change] = []
-    moments = [] if turn.look_again_at is None else [turn.look_again_at]
+    recheck_times = [] if step.look_again_at is None else [step.look_again_at]
     whys: list[str] = []
     runs: list[JobStatus] = []
     of_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
-    for task in seen.tasks_of_service(service.id):
+    for task in snapshot.tasks_of_service(service.id):
         of_run[task.job_iteration][task.id] = task
     for run in (*service.runs, service.job_status):
-        mine = of_run.pop(run.iteration, {})
+        run_tasks = of_run.pop(run.iteration, {})
         if run.is_active:
-            plan = plan_run(seen, replace(service, job_status=run), mine, now=now, new_id=new_id)
+            plan = plan_run(snapshot, replace(service, job_status=run), run_tasks, now=now, new_id=new_id)
             changes += plan.changes
-            moments += [] if plan.look_again_at is None else [plan.look_again_at]
+            recheck_times += [] if plan.look_again_at is None else [plan.look_again_at]
             whys += [plan.why] if plan.changes else []
             runs.append(plan.status)
         else:
-            changes += _stopped(mine.values(), f"run {run.iteration} has ended")
+            changes += _stopped(run_tasks.values(), f"run {run.iteration} has ended")
             runs.append(run)
     changes += _stopped((task for forgotten in of_run.values() for task in forgotten.values()), "its run is forgotten")
-    after = replace(service, runs=_remembered(schedule, runs[:-1]), job_status=runs[-1])
+    after = replace(service, runs=_retained_runs(schedule, runs[:-1]), job_status=runs[-1])
     if after != service:
         changes.insert(0, Update(after))
-    return Plan(tuple(changes), min(moments, default=None), "; ".join(whys))
+    return Plan(tuple(changes), min(recheck_times, default=None), "; ".join(whys))
 
 
-def _turn(service: Service, schedule: CronSchedule, now: float) -> _Turn:
+def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _ScheduleStep:
     """Follow the schedule up to now."""
     status = service.cron
     if service.spec.task_template.force_update > status.forced:
         forced = replace(status, forced=service.spec.task_template.force_update)
-        return _Turn(_begun(replace(service, cron=forced), schedule, 0.0, now), None, "the operator runs it by hand")
+        return _ScheduleStep(
+            _with_new_run(replace(service, cron=forced), schedule, 0.0, now), None, "the operator runs it by hand"
+        )
     if schedule.suspended:
         # Times during the suspension do not count as missed: the schedule restarts when it ends.
-        return _Turn(replace(service, cron=CronStatus(forced=status.forced)), None, "the schedule is suspended")
+        return _ScheduleStep(replace(service, cron=CronStatus(forced=status.forced)), None, "the schedule is suspended")
     if not status.since:
-        return _Turn(replace(service, cron=replace(status, since=now)), next_moment(schedule, now), "it is scheduled")
-    look_again_at = next_moment(schedule, now)
+        return _ScheduleStep(
+            replace(service, cron=replace(status, since=now)), next_run_time(schedule, now), "it is scheduled"
+        )
+    look_again_at = next_run_time(schedule, now)
     if max(status.since, status.last_at) > now + CLOCK_SECONDS_MAX:
-        anew = replace(service, cron=CronStatus(since=now, forced=status.forced))
-        return _Turn(anew, look_again_at, "the clock was set back: the schedule is followed from now on")
-    moment = last_moment(schedule, now)
-    if moment <= max(status.since, status.last_at):
-        return _Turn(service, look_again_at)
-    followed = replace(service, cron=replace(status, last_at=moment, message=""))
-    if why_not := _why_not(service, schedule, moment, now):
+        reset = replace(service, cron=CronStatus(since=now, forced=status.forced))
+        return _ScheduleStep(reset, look_again_at, "the clock was set back: the schedule is followed from now on")
+    scheduled_at = last_run_time(schedule, now)
+    if scheduled_at <= max(status.since, status.last_at):
+        return _ScheduleStep(service, look_again_at)
+    followed = replace(service, cron=replace(status, last_at=scheduled_at, message=""))
+    if why_not := _skip_reason(service, schedule, scheduled_at, now):
         skipped = replace(followed, cron=replace(followed.cron, message=why_not))
-        return _Turn(skipped, look_again_at, f"no run: {why_not}")
-    return _Turn(_begun(followed, schedule, moment, now), look_again_at, "a run is due")
+        return _ScheduleStep(skipped, look_again_at, f"no run: {why_not}")
+    return _ScheduleStep(_with_new_run(followed, schedule, scheduled_at, now), look_again_at, "a run is due")
 
 
-def _why_not(service: Service, schedule: CronSchedule, moment: float, now: float) -> str:
-    late = now - moment
+def _skip_reason(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> str:
+    late = now - scheduled_at
     if late > schedule.missed_run_window_seconds:
         return f"it was missed by {late:.0f} s, and the window is {schedule.missed_run_window_seconds:g} s"
     active = [run.iteration for run in (*service.runs, service.job_status) if run.is_active]
@@ -103,7 +107,7 @@ def _why_not(service: Service, schedule: CronSchedule, moment: float, now: float
     return ""
 
 
-def _begun(service: Service, schedule: CronSchedule, moment: float, now: float) -> Service:
+def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> Service:
     number = service.job_status.iteration + 1
     earlier = [run for run in (*service.runs, service.job_status) if run.iteration]
     if schedule.concurrency is Concurrency.REPLACE:
@@ -114,12 +118,12 @@ def _begun(service: Service, schedule: CronSchedule, moment: float, now: float) 
         ]
     return replace(
         service,
-        runs=_remembered(schedule, earlier),
-        job_status=JobStatus(iteration=number, scheduled_at=moment),
+        runs=_retained_runs(schedule, earlier),
+        job_status=JobStatus(iteration=number, scheduled_at=scheduled_at),
     )
 
 
-def _remembered(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobStatus, ...]:
+def _retained_runs(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobStatus, ...]:
     """Return the runs that are active, and the last ones that ended well or badly, in their order."""
     kept = {run.iteration for run in runs if run.is_active}
     for state, count in ((JobState.COMPLETE, schedule.keep_completed), (JobState.FAILED, schedule.keep_failed)):
@@ -130,5 +134,5 @@ def _remembered(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobS
 
 def _stopped(tasks: Iterable[Task], why: str) -> list[Change]:
     """Shut down running and failed tasks, so that the reaper counts them."""
-    found = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
-    return [Update(desire(task, TaskState.SHUTDOWN, why)) for task in found]
+    to_stop = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
+    return [Update(desire(task, TaskState.SHUTDOWN, why)) for task in to_stop]

@@ -45,9 +45,9 @@ def _exchanged(references: tuple[R, ...], fresh: Mapping[str, R]) -> tuple[R, ..
 
 def _newer(held: R, fresh: R | None) -> R:
     # Another owner, mode or signal is no new version: that takes another task.
-    return fresh if fresh is not None and _manner(held) == _manner(fresh) else held
+    return fresh if fresh is not None and _file_options(held) == _file_options(fresh) else held
 
 
-def _manner(reference: SecretReference | ConfigReference) -> tuple[object, ...]:
+def _file_options(reference: SecretReference | ConfigReference) -> tuple[object, ...]:
     file = reference.file
     return file.in_place, file.uid, file.gid, file.mode, file.signal

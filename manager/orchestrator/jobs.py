@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.corrected import taken_up
+from pyswarm.manager.orchestrator.corrected import with_current_version
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.restart import after_death, after_loss
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
@@ -26,7 +26,7 @@ from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState
 
 
-class _Wish(Struct, frozen=True):
+class _TaskRequest(Struct, frozen=True):
     """A slot's request for a task, not before `not_before` (seconds since the epoch). None means never, because of
     `why`.
     """
@@ -44,32 +44,32 @@ class RunPlan(Struct, frozen=True):
     why: str
 
 
-def reconcile_job(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     """Return the next changes of one job. Deciding again on the result settles after a few rounds."""
-    tasks = {task.id: task for task in seen.tasks_of_service(service.id)}
-    run = plan_run(seen, service, tasks, now=now, new_id=new_id)
+    tasks = {task.id: task for task in snapshot.tasks_of_service(service.id)}
+    run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
     changes = run.changes
     if run.status != service.job_status:
         changes = (Update(replace(service, job_status=run.status)), *changes)
     return Plan(changes, run.look_again_at, run.why if changes else "")
 
 
-def plan_run(seen: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
+def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
     """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down."""
-    conditions = ConditionPolicy(seen, service, now=now)
-    kept = {id: _kept(seen, service, task, conditions) for id, task in tasks.items()}
-    changes: list[Change] = [Update(task) for id, task in sorted(kept.items()) if task != tasks[id]]
-    slots = _slots_of_iteration(service, kept.values())
-    wishes = _wishes(seen, service, slots, now)
-    due = [key for key, wish in wishes.items() if wish.not_before is not None and wish.not_before <= now]
-    moments = [w.not_before for w in wishes.values() if w.not_before is not None and w.not_before > now]
-    moments += [] if conditions.recheck_at is None else [conditions.recheck_at]
-    for key in due[: _room(seen, service, slots)]:
+    conditions = ConditionPolicy(snapshot, service, now=now)
+    reconciled = {id: _reconciled_task(snapshot, service, task, conditions) for id, task in tasks.items()}
+    changes: list[Change] = [Update(task) for id, task in sorted(reconciled.items()) if task != tasks[id]]
+    slots = _slots_of_iteration(service, reconciled.values())
+    requests = _task_requests(snapshot, service, slots, now)
+    due = [key for key, request in requests.items() if request.not_before is not None and request.not_before <= now]
+    recheck_times = [w.not_before for w in requests.values() if w.not_before is not None and w.not_before > now]
+    recheck_times += [] if conditions.recheck_at is None else [conditions.recheck_at]
+    for key in due[: _free_concurrency(snapshot, service, slots)]:
         attempt = next_attempt(slots[key].tasks) if key in slots else 0
-        changes.append(Create(_new_task(service, key, new_id(), wishes[key].why, now, attempt)))
-    status = _status(service, [wishes.get(key) for key in _open_slots(seen, service, slots)], now)
-    why = f"job {service.spec.name}, run {status.iteration}: {_told(slots, wishes)}"
-    return RunPlan(tuple(changes), status, min(moments, default=None), why)
+        changes.append(Create(_new_task(service, key, new_id(), requests[key].why, now, attempt)))
+    status = _status(service, [requests.get(key) for key in _open_slots(snapshot, service, slots)], now)
+    why = f"job {service.spec.name}, run {status.iteration}: {_summary(slots, requests)}"
+    return RunPlan(tuple(changes), status, min(recheck_times, default=None), why)
 
 
 def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKey]:
@@ -79,7 +79,7 @@ def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKe
     return frozenset(slot_key(service, t) for t in completed if t.desired_state < TaskState.REMOVE)
 
 
-def _kept(seen: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
+def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
     """Return the task with its new desired state: shut down if it is of an earlier run or may not stay on its node."""
     is_surplus = task.job_iteration != service.job_status.iteration or not _is_wanted_slot(service, task)
     if is_surplus or (task.is_wanted and task.state.is_terminal):
@@ -87,10 +87,10 @@ def _kept(seen: Snapshot, service: Service, task: Task, conditions: ConditionPol
         return desire(task, TaskState.SHUTDOWN, why) if task.state is not TaskState.COMPLETE or is_surplus else task
     if not task.is_live:
         return task
-    task = taken_up(seen, service, task)
-    revision = seen.revision_of(task)
+    task = with_current_version(snapshot, service, task)
+    revision = snapshot.revision_of(task)
     template = revision.task_template if revision is not None else service.spec.task_template
-    why = reason_to_leave(task, seen.node(task.node_id), template.placement)
+    why = reason_to_leave(task, snapshot.node(task.node_id), template.placement)
     return desire(task, TaskState.SHUTDOWN, why) if why else conditions.withdrawn(task) or task
 
 
@@ -103,27 +103,29 @@ def _slots_of_iteration(service: Service, tasks: Iterable[Task]) -> Mapping[Slot
     return slots_of(service, [t for t in tasks if t.job_iteration == service.job_status.iteration])
 
 
-def _wishes(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], now: float) -> Mapping[SlotKey, _Wish]:
+def _task_requests(
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], now: float
+) -> Mapping[SlotKey, _TaskRequest]:
     """Return the request of each slot that is not complete, filled or still being emptied."""
     return {
-        key: _wish(service, slots.get(key), now)
-        for key in _open_slots(seen, service, slots)
-        if key not in slots or not (slots[key].live or is_being_emptied(seen, slots[key].tasks))
+        key: _task_request(service, slots.get(key), now)
+        for key in _open_slots(snapshot, service, slots)
+        if key not in slots or not (slots[key].live or is_being_emptied(snapshot, slots[key].tasks))
     }
 
 
-def _open_slots(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> list[SlotKey]:
+def _open_slots(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> list[SlotKey]:
     done = completed_slots(service, (task for slot in slots.values() for task in slot.tasks))
     # A paused node gets no task, but keeps the one it has.
     busy = [key for key, slot in slots.items() if slot.live]
-    return [key for key in dict.fromkeys((*_all_slots(seen, service), *busy)) if key not in done]
+    return [key for key in dict.fromkeys((*_all_slots(snapshot, service), *busy)) if key not in done]
 
 
-def _all_slots(seen: Snapshot, service: Service) -> list[SlotKey]:
+def _all_slots(snapshot: Snapshot, service: Service) -> list[SlotKey]:
     job = service.spec.mode.replicated_job
     if job is not None:
         return list(range(1, job.total_completions + 1))
-    return sorted(node.id for node in seen.nodes() if _may_run(service, node))
+    return sorted(node.id for node in snapshot.nodes() if _may_run(service, node))
 
 
 def _may_run(service: Service, node: Node) -> bool:
@@ -131,19 +133,19 @@ def _may_run(service: Service, node: Node) -> bool:
     return may_start and not is_drained(node) and satisfies(node, service.spec.task_template.placement.constraints)
 
 
-def _wish(service: Service, slot: Slot | None, now: float) -> _Wish:
+def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskRequest:
     if slot is None:
-        return _Wish(now, "a task to complete")
+        return _TaskRequest(now, "a task to complete")
     policy = _policy(service)
     newest = slot.newest
     if was_withdrawn(newest):
-        return _Wish(now, newest.stop_why)
+        return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:
         verdict = after_death(slot, newest, policy, now=now)
     else:
         # It was stopped, or its outcome is unknown because its node is lost. Neither is its own fault.
         verdict = after_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
-    return _Wish(verdict.start_after, verdict.why)
+    return _TaskRequest(verdict.start_after, verdict.why)
 
 
 def _policy(service: Service) -> RestartPolicy:
@@ -153,12 +155,12 @@ def _policy(service: Service) -> RestartPolicy:
     return policy
 
 
-def _room(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> int | None:
+def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> int | None:
     """Return how many tasks may be added now, counting those that are still stopping; None for no limit."""
     job = service.spec.mode.replicated_job
     if job is None or job.max_concurrent == 0:
         return None
-    at_work = sum(1 for slot in slots.values() if slot.live or is_being_emptied(seen, slot.tasks))
+    at_work = sum(1 for slot in slots.values() if slot.live or is_being_emptied(snapshot, slot.tasks))
     return max(0, job.max_concurrent - at_work)
 
 
@@ -177,11 +179,11 @@ def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, att
     )
 
 
-def _status(service: Service, still_open: Sequence[_Wish | None], now: float) -> JobStatus:
+def _status(service: Service, still_open: Sequence[_TaskRequest | None], now: float) -> JobStatus:
     """Return the run's status. `still_open` has the request of each incomplete slot, None while the slot is busy."""
     status = service.job_status
     started = status.started_at or now
-    given_up = [wish for wish in still_open if wish is not None and wish.not_before is None]
+    given_up = [request for request in still_open if request is not None and request.not_before is None]
     if len(given_up) < len(still_open):
         return replace(status, state=JobState.RUNNING, started_at=started, ended_at=0.0, message="")
     state = JobState.FAILED if given_up else JobState.COMPLETE
@@ -191,7 +193,7 @@ def _status(service: Service, still_open: Sequence[_Wish | None], now: float) ->
     return replace(status, state=state, started_at=started, ended_at=now, message=message)
 
 
-def _told(slots: Mapping[SlotKey, Slot], wishes: Mapping[SlotKey, _Wish]) -> str:
+def _summary(slots: Mapping[SlotKey, Slot], requests: Mapping[SlotKey, _TaskRequest]) -> str:
     live = sum(1 for slot in slots.values() if slot.live)
-    reasons = list(dict.fromkeys(wish.why for wish in wishes.values()))
+    reasons = list(dict.fromkeys(request.why for request in requests.values()))
     return "; ".join([f"{live} active", *reasons[:3]])

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.slots import SlotKey, slot_key
 from pyswarm.manager.orchestrator.update import update_config
-from pyswarm.manager.store.batch import TOGETHER_BYTES, parts
+from pyswarm.manager.store.batch import ATOMIC_PART_BYTES, parts
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
@@ -50,15 +50,15 @@ def still_valid(
     if version != (0 if before is None else before.version) and (service_id, version) not in own:
         return ()
     if touched is None:
-        touched = {task.id for seen in (then, now) for task in seen.tasks_of_service(service_id)}
-    moved = {_slot(service, task) for task in _moved(touched, then, now, own)}
-    holding = [c for c in changes if (task := _task_of(c, then)) is None or _slot(service, task) not in moved]
-    if len(holding) < len(changes) and service is not None and update_config(service).canary:
+        touched = {task.id for snapshot in (then, now) for task in snapshot.tasks_of_service(service_id)}
+    changed_slots = {_slot(service, task) for task in _changed_tasks(touched, then, now, own)}
+    valid = [c for c in changes if (task := _task_of(c, then)) is None or _slot(service, task) not in changed_slots]
+    if len(valid) < len(changes) and service is not None and update_config(service).canary:
         return ()
-    return tuple(made for change in holding if (made := _made_for(now, change, then)) is not None)
+    return tuple(rebased for change in valid if (rebased := _rebased(now, change, then)) is not None)
 
 
-class Meanwhile:
+class Revalidator:
     """Tracks which tasks of a service were written since a plan was made. Each commit is examined once, however many
     parts of the plan are validated.
     """
@@ -101,7 +101,7 @@ def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tu
     """Return the longest prefix of `changes`, ordered by `by_slot`, that fits one Raft entry without
     splitting a slot.
     """
-    part = next(parts(changes, bytes_max=TOGETHER_BYTES))
+    part = next(parts(changes, bytes_max=ATOMIC_PART_BYTES))
     service, end = then.service(service_id), len(part)
     if end < len(changes) and (cut := _slot_of(changes[end], service, then)) is not None:
         while end and _slot_of(changes[end - 1], service, then) == cut:
@@ -109,23 +109,23 @@ def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tu
     return part[:end] or part
 
 
-def is_news(old: Task, new: Task) -> bool:
+def affects_decisions(old: Task, new: Task) -> bool:
     """Whether a change of a task may change what is decided about its service.
 
     Progress towards RUNNING does not, and that is most of what agents report.
     """
     if old.version == new.version:
         return False
-    if not (_is_on_its_way(old) and _is_on_its_way(new)):
+    if not (_is_starting(old) and _is_starting(new)):
         return True
     return replace(new, status=old.status, version=old.version, updated_at=old.updated_at) != old
 
 
-def _is_on_its_way(task: Task) -> bool:
+def _is_starting(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.state <= TaskState.STARTING
 
 
-def _made_for(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
+def _rebased(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
     """Rebase a change onto the current version of a task that has progressed in its startup.
 
     Returns None for a change that would have altered the task's status.
@@ -140,14 +140,16 @@ def _made_for(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
     return Update(replace(change.object, status=current.status, version=current.version))
 
 
-def _moved(touched: Collection[str], then: Snapshot, now: Snapshot, own: Collection[tuple[str, int]]) -> Iterator[Task]:
+def _changed_tasks(
+    touched: Collection[str], then: Snapshot, now: Snapshot, own: Collection[tuple[str, int]]
+) -> Iterator[Task]:
     """Yield those tasks that were changed, made or forgotten in between, by others."""
     for id in touched:
         old, new = then.task(id), now.task(id)
         if new is None:
             if old is not None:
                 yield old
-        elif (id, new.version) not in own and (old is None or is_news(old, new)):
+        elif (id, new.version) not in own and (old is None or affects_decisions(old, new)):
             yield new
 
 

@@ -9,6 +9,6 @@ SKEW_SECONDS = 60.0
 """How far the clocks of two managers may differ. A timestamp no further ahead than this is waited for."""
 
 
-def passed(moment: float, *, now: float) -> float:
+def past_timestamp(timestamp: float, *, now: float) -> float:
     """Return the timestamp of a past event, or 0 if it lies too far in the future to be true."""
-    return moment if moment <= now + SKEW_SECONDS else 0.0
+    return timestamp if timestamp <= now + SKEW_SECONDS else 0.0

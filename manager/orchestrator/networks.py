@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.allocator.subnets import Subnets
+from pyswarm.manager.allocator.subnets import SubnetAllocator
 from pyswarm.manager.orchestrator.network_references import check_networks_known
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
@@ -19,7 +19,7 @@ from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, MTU_OPTION, OVERLAY, NetworkSpec
 from pyswarm.proto.model.objects import Network
 
-OPTIONS_HEEDED: Final = frozenset({ENCRYPTED_OPTION, MTU_OPTION})
+SUPPORTED_OPTIONS: Final = frozenset({ENCRYPTED_OPTION, MTU_OPTION})
 
 
 class NetworkStep(Struct, frozen=True):
@@ -31,31 +31,31 @@ class NetworkStep(Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-def create_network(seen: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> tuple[Plan, tuple[str, ...]]:
+def create_network(snapshot: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> tuple[Plan, tuple[str, ...]]:
     """Return the plan and its warnings. Raises AlreadyExists when the name is taken, and as `new_networks` does."""
-    if (there := seen.named(Network, spec.name)) is not None:
+    if (existing := snapshot.named(Network, spec.name)) is not None:
         raise AlreadyExists(
-            f"a network called {there.spec.name} already exists",
-            remedy=f"Choose another name, or remove it first: `pyswarm network rm {there.spec.name}`.",
+            f"a network called {existing.spec.name} already exists",
+            remedy=f"Choose another name, or remove it first: `pyswarm network rm {existing.spec.name}`.",
         )
-    (step,) = new_networks(seen, (spec,), new_id=new_id)
+    (step,) = new_networks(snapshot, (spec,), new_id=new_id)
     return Plan(step.changes, why=f"network {spec.name} was created"), step.warnings
 
 
-def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
+def new_networks(snapshot: Snapshot, requested: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
     """Return a step for each network; their names must be free. One being removed is restored if it has the same spec.
 
-    Raises NotUpgradedYet, NotFound for a missing configuration network, and what `Subnets` raises.
+    Raises NotUpgradedYet, NotFound for a missing configuration network, and what `SubnetAllocator` raises.
     """
-    if not wishes:
+    if not requested:
         return []
-    check_networks_known(seen)
-    specs = [configured(seen, wish) for wish in wishes]
+    check_networks_known(snapshot)
+    specs = [configured(snapshot, request) for request in requested]
     going: dict[str, list[Network]] = {}
-    for network in seen.found_by(Network, "going", YES):
+    for network in snapshot.found_by(Network, "going", YES):
         going.setdefault(network.spec.name, []).append(network)
-    back = [next((n for n in going.get(spec.name, ()) if not differing(n.spec, spec)), None) for spec in specs]
-    subnets = Subnets(seen)
+    back = [next((n for n in going.get(spec.name, ()) if not differing_fields(n.spec, spec)), None) for spec in specs]
+    subnets = SubnetAllocator(snapshot)
     # Reserve all requested subnets first, so that an automatically chosen one cannot take them.
     for spec, old in zip(specs, back, strict=True):
         if old is None and not spec.config_only:
@@ -63,11 +63,11 @@ def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId
     return [_step(spec, old, subnets, new_id) for spec, old in zip(specs, back, strict=True)]
 
 
-def configured(seen: Snapshot, spec: NetworkSpec) -> NetworkSpec:
+def configured(snapshot: Snapshot, spec: NetworkSpec) -> NetworkSpec:
     """Return the spec with the settings of its configuration network. Raises NotFound, InvalidArgument."""
     if not spec.config_from:
         return spec
-    base = seen.named(Network, spec.config_from) or seen.find(Network, spec.config_from)
+    base = snapshot.named(Network, spec.config_from) or snapshot.find(Network, spec.config_from)
     if base is None or not base.spec.config_only:
         raise NotFound(
             f"network {spec.name}: there is no configuration network {spec.config_from}",
@@ -89,22 +89,25 @@ def configured(seen: Snapshot, spec: NetworkSpec) -> NetworkSpec:
     )
 
 
-def differing(one: NetworkSpec, other: NetworkSpec) -> list[str]:
+def differing_fields(one: NetworkSpec, other: NetworkSpec) -> list[str]:
     """Return the names of the fields in which two specs differ in meaning."""
     one, other = (replace(s, name=name_key(s.name), driver=s.driver or OVERLAY) for s in (one, other))
     return [name for name in one.__struct_fields__ if getattr(one, name) != getattr(other, name)]
 
 
-def _step(spec: NetworkSpec, old: Network | None, subnets: Subnets, new_id: NewId) -> NetworkStep:
+def _step(spec: NetworkSpec, old: Network | None, subnets: SubnetAllocator, new_id: NewId) -> NetworkStep:
     if old is not None:
         return NetworkStep(old, "created", (Update(replace(old, is_going=False)),))
-    network, warnings = Network(id=new_id(), spec=spec), _unheeded(spec)
+    network, warnings = Network(id=new_id(), spec=spec), _ignored_option_warnings(spec)
     if not spec.config_only:
-        allotted = subnets.allot(spec)
-        network, warnings = replace(network, subnets=allotted.subnets, vni=allotted.vni), warnings + allotted.warnings
+        allocation = subnets.allocate(spec)
+        network, warnings = (
+            replace(network, subnets=allocation.subnets, vni=allocation.vni),
+            warnings + allocation.warnings,
+        )
     return NetworkStep(network, "created", (Create(network),), warnings)
 
 
-def _unheeded(spec: NetworkSpec) -> tuple[str, ...]:
-    names = sorted((spec.options.keys() - OPTIONS_HEEDED) | spec.ipam_options.keys())
+def _ignored_option_warnings(spec: NetworkSpec) -> tuple[str, ...]:
+    names = sorted((spec.options.keys() - SUPPORTED_OPTIONS) | spec.ipam_options.keys())
     return (f"network {spec.name}: these options are kept, and have no effect: {', '.join(names)}",) if names else ()

@@ -16,15 +16,15 @@ from pyswarm.proto.model.states import Role, TaskState
 
 BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
 
-FOR_GOOD = 1e12
+FOREVER = 1e12
 """A time, in seconds since 1970, that no clock will reach. A removed manager must be rejected whenever it comes back:
 by its own old state it is still a member, and two such managers accept each other even with expired certificates.
 """
 
 
-def remove_node(seen: Snapshot, node_id: str, *, force: bool, now: float) -> Plan:
+def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) -> Plan:
     """Raises NotFound, and FailedPrecondition while the node is up and `force` is not given."""
-    node = seen.node(node_id)
+    node = snapshot.node(node_id)
     if node is None:
         raise NotFound(f"no such node: {node_id}", remedy="`pyswarm node ls` lists what there is.")
     name = node.description.hostname or node.id
@@ -33,35 +33,35 @@ def remove_node(seen: Snapshot, node_id: str, *, force: bool, now: float) -> Pla
             f"node {name} is not down and can't be removed",
             remedy="Run `pyswarm leave` on it first, or remove it with --force.",
         )
-    changes: list[Change] = [Delete("node", node.id, node.version), *_orphaned_tasks(seen, node.id, now)]
-    if seen.cluster is not None:
-        changes.append(Update(_without_nodes(seen.cluster, [node], now)))
+    changes: list[Change] = [Delete("node", node.id, node.version), *_orphaned_tasks(snapshot, node.id, now)]
+    if snapshot.cluster is not None:
+        changes.append(Update(_without_nodes(snapshot.cluster, [node], now)))
     return Plan(tuple(changes), why=f"node {name} was removed")
 
 
-def keep_only_manager(seen: Snapshot, node_id: str, status: ManagerStatus, *, now: float) -> Plan:
+def keep_only_manager(snapshot: Snapshot, node_id: str, status: ManagerStatus, *, now: float) -> Plan:
     """Make a node the cluster's only manager, and remove the others permanently.
 
     Their certificates are rejected from now on, so one that does come back takes part in nothing until it has left and
     joined again. Raises NotFound when the node is not part of the cluster.
     """
-    node = seen.node(node_id)
+    node = snapshot.node(node_id)
     if node is None:
         raise NotFound(f"node {node_id} is not part of the cluster whose state it holds")
-    others = [n for n in seen.nodes() if n.id != node_id and _is_manager(n)]
+    others = [n for n in snapshot.nodes() if n.id != node_id and _is_manager(n)]
     spec = replace(node.spec, role=Role.MANAGER)
     changes: list[Change] = [Update(replace(node, role=Role.MANAGER, spec=spec, manager_status=status))]
     for other in others:
-        changes += [Delete("node", other.id, other.version), *_orphaned_tasks(seen, other.id, now)]
-    if seen.cluster is not None and others:
-        changes.append(Update(_without_nodes(seen.cluster, others, now)))
+        changes += [Delete("node", other.id, other.version), *_orphaned_tasks(snapshot, other.id, now)]
+    if snapshot.cluster is not None and others:
+        changes.append(Update(_without_nodes(snapshot.cluster, others, now)))
     return Plan(tuple(changes), why=f"{len(others)} managers were given up")
 
 
-def keep_addresses(seen: Snapshot, addresses: Mapping[str, str]) -> Plan:
+def sync_manager_addresses(snapshot: Snapshot, addresses: Mapping[str, str]) -> Plan:
     """Store the managers' API addresses in their node objects; `addresses` are by raft id."""
     changes: list[Change] = []
-    for node in seen.managers():
+    for node in snapshot.managers():
         status = node.manager_status
         addr = addresses.get(status.raft_id) if status is not None else None
         if status is not None and addr is not None and addr != status.addr:
@@ -73,9 +73,9 @@ def _is_manager(node: Node) -> bool:
     return node.manager_status is not None or Role.MANAGER in (node.role, node.spec.role)
 
 
-def _orphaned_tasks(seen: Snapshot, node_id: str, now: float) -> list[Change]:
+def _orphaned_tasks(snapshot: Snapshot, node_id: str, now: float) -> list[Change]:
     changes: list[Change] = []
-    for task in seen.tasks_of_node(node_id):
+    for task in snapshot.tasks_of_node(node_id):
         if not task.state.is_terminal:
             status = replace(
                 task.status, state=TaskState.ORPHANED, timestamp=now, message="its node was removed", err=""
@@ -89,7 +89,7 @@ def _without_nodes(cluster: Cluster, nodes: list[Node], now: float) -> Cluster:
     """Return the cluster with the nodes' certificates refused until they have expired, a manager's for good."""
     expired_at = max(now + cluster.spec.node_cert_expiry_seconds, cluster.older_certificates_until)
     kept = {id: end for id, end in cluster.blacklist.items() if end > now}
-    refused = {n.id: FOR_GOOD if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}
+    refused = {n.id: FOREVER if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}
     return replace(cluster, blacklist=kept | refused)
 
 

@@ -9,7 +9,7 @@ before an agent began to reserve some for the system keep running.
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.generic import Pieces
+from pyswarm.manager.scheduler.generic import GenericResourcePool
 from pyswarm.manager.scheduler.home import stays_with_its_data
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.store.changes import Plan, Update
@@ -19,22 +19,26 @@ from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.states import TaskState
 
 
-def relieve(seen: Snapshot, node: Node, *, now: float) -> Plan:
+def evict_overcommitted(snapshot: Snapshot, node: Node, *, now: float) -> Plan:
     """Return the plan that marks the tasks that no longer fit the node to be moved."""
     held = [
-        (t, r) for t in seen.tasks_of_node(node.id) if holds_resources(t) and (r := seen.revision_of(t)) is not None
+        (t, r)
+        for t in snapshot.tasks_of_node(node.id)
+        if holds_resources(t) and (r := snapshot.revision_of(t)) is not None
     ]
     held.sort(key=lambda one: (-one[1].task_template.placement.priority, one[0].created_at, one[0].id))
-    free, pieces = node.description.resources, Pieces(node.description.resources.generic)
+    free, generic = node.description.resources, GenericResourcePool(node.description.resources.generic)
     surplus: list[Task] = []
     for task, revision in held:
         wanted = revision.task_template.resources.reservations
         if wanted == NO_RESOURCES:
             continue
-        if _fits(wanted, free, has_pids=bool(node.description.resources.pids)) and pieces.hold(task.assigned_generic):
+        if _fits(wanted, free, has_pids=bool(node.description.resources.pids)) and generic.are_free(
+            task.assigned_generic
+        ):
             free -= wanted
-            pieces.take(task.assigned_generic)
-        elif _can_be_moved(seen, task, revision):
+            generic.take(task.assigned_generic)
+        elif _can_be_moved(snapshot, task, revision):
             surplus.append(task)
     why = f"node {node.description.hostname or node.id} has less than is reserved on it (index {node.version})"
     marks = tuple(Update(replace(task, move=Move(why, now))) for task in surplus)
@@ -49,8 +53,8 @@ def _fits(wanted: Resources, free: Resources, *, has_pids: bool) -> bool:
     )
 
 
-def _can_be_moved(seen: Snapshot, task: Task, revision: Revision) -> bool:
-    service = seen.service(revision.service_id)
+def _can_be_moved(snapshot: Snapshot, task: Task, revision: Revision) -> bool:
+    service = snapshot.service(revision.service_id)
     is_replicated = service is not None and service.spec.mode.replicated is not None
-    can_move = is_replicated and not stays_with_its_data(seen, service)
+    can_move = is_replicated and not stays_with_its_data(snapshot, service)
     return can_move and task.is_live and task.state is TaskState.RUNNING and task.move is None

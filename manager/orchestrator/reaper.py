@@ -24,33 +24,33 @@ NODE_GONE_SECONDS = 24 * 3600.0
 """A node that is down for so long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
 
 
-def reap(seen: Snapshot, service_id: str, *, now: float) -> Plan:
+def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     """Return the deletions for one service, whether it still exists or not."""
-    service = seen.service(service_id)
-    tasks = seen.tasks_of_service(service_id)
-    doomed = {task.id: task for task in tasks if _may_go(seen, task, now)}
+    service = snapshot.service(service_id)
+    tasks = snapshot.tasks_of_service(service_id)
+    doomed = {task.id: task for task in tasks if _may_go(snapshot, task, now)}
     if service is not None:
-        doomed |= {task.id: task for task in _beyond_history(seen, service, tasks)}
+        doomed |= {task.id: task for task in _beyond_history(snapshot, service, tasks)}
     changes: list[Change] = [Delete("task", task.id, task.version) for task in doomed.values()]
-    changes += _orphaned(seen, service, [t for t in tasks if t.id not in doomed], now)
+    changes += _orphaned(snapshot, service, [t for t in tasks if t.id not in doomed], now)
     if service is None:
         changes += [
-            Update(desire(task, TaskState.REMOVE, _why_removed(seen, task)))
+            Update(desire(task, TaskState.REMOVE, _why_removed(snapshot, task)))
             for task in tasks
             if task.id not in doomed and task.desired_state < TaskState.REMOVE
         ]
     named = {task.spec_version for task in tasks if task.id not in doomed}
     if service is not None:
         named.add(service.spec_version)
-    unnamed = [r for r in seen.revisions_of_service(service_id) if r.spec_version not in named]
+    unnamed = [r for r in snapshot.revisions_of_service(service_id) if r.spec_version not in named]
     changes += [Delete("revision", revision.id, revision.version) for revision in unnamed if _is_settled(revision)]
-    look_again_at = _next_node_gone_at(seen, tasks, now)
+    look_again_at = _next_node_gone_at(snapshot, tasks, now)
     return Plan(tuple(changes), look_again_at, f"forgetting {len(doomed)} tasks" if doomed else "")
 
 
-def _next_node_gone_at(seen: Snapshot, tasks: Iterable[Task], now: float) -> float | None:
+def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], now: float) -> float | None:
     """Return when the next of the nodes that hold these tasks is gone for good, if it stays away."""
-    nodes = [seen.node(id) for id in {t.node_id for t in tasks if not t.state.is_terminal}]
+    nodes = [snapshot.node(id) for id in {t.node_id for t in tasks if not t.state.is_terminal}]
     lost = [_gone_at(node) for node in nodes if node is not None and is_lost(node)]
     return min((at for at in lost if at > now), default=None)
 
@@ -63,8 +63,8 @@ def _is_gone(node: Node | None, now: float) -> bool:
     return node is None or (is_lost(node) and _gone_at(node) <= now)
 
 
-def _why_removed(seen: Snapshot, task: Task) -> str:
-    revision = seen.revision_of(task)
+def _why_removed(snapshot: Snapshot, task: Task) -> str:
+    revision = snapshot.revision_of(task)
     return f"service {revision.service_name if revision is not None else task.service_id} was removed"
 
 
@@ -72,20 +72,20 @@ def _is_settled(revision: Revision) -> bool:
     return revision.version > 0
 
 
-def _may_go(seen: Snapshot, task: Task, now: float) -> bool:
+def _may_go(snapshot: Snapshot, task: Task, now: float) -> bool:
     if task.desired_state < TaskState.REMOVE:
         return False
     never_sent = task.state < TaskState.ASSIGNED
-    return task.state.is_terminal or never_sent or _is_gone(seen.node(task.node_id), now)
+    return task.state.is_terminal or never_sent or _is_gone(snapshot.node(task.node_id), now)
 
 
-def _orphaned(seen: Snapshot, service: Service | None, tasks: list[Task], now: float) -> list[Change]:
+def _orphaned(snapshot: Snapshot, service: Service | None, tasks: list[Task], now: float) -> list[Change]:
     """Tasks of nodes that are gone for good end as ORPHANED, so that nothing waits for their report."""
     changes: list[Change] = []
     for task in tasks:
         if task.state.is_terminal or task.state < TaskState.ASSIGNED or service is None:
             continue
-        if _is_gone(seen.node(task.node_id), now):
+        if _is_gone(snapshot.node(task.node_id), now):
             status = replace(task.status, state=TaskState.ORPHANED, timestamp=now, message="its node is gone")
             changes.append(
                 Update(replace(task, status=status, desired_state=max(task.desired_state, TaskState.SHUTDOWN)))
@@ -93,8 +93,8 @@ def _orphaned(seen: Snapshot, service: Service | None, tasks: list[Task], now: f
     return changes
 
 
-def _beyond_history(seen: Snapshot, service: Service, tasks: tuple[Task, ...]) -> list[Task]:
-    limit = (seen.cluster.spec if seen.cluster is not None else ClusterSpec()).task_history_retention_limit
+def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...]) -> list[Task]:
+    limit = (snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()).task_history_retention_limit
     if limit < 0:
         return []
     # Restart attempts are counted from the history, so it must reach that far back (swarm mistake 24).
@@ -108,8 +108,8 @@ def _beyond_history(seen: Snapshot, service: Service, tasks: tuple[Task, ...]) -
         tasks = tuple(task for task in tasks if task.job_iteration in runs)
     if service.spec.mode.is_per_node:
         # The slot went with its node: nodes that come and go would leave their tasks behind for ever.
-        forgotten += [task for task in tasks if task.state.is_terminal and seen.node(task.node_id) is None]
-        tasks = tuple(task for task in tasks if seen.node(task.node_id) is not None)
+        forgotten += [task for task in tasks if task.state.is_terminal and snapshot.node(task.node_id) is None]
+        tasks = tuple(task for task in tasks if snapshot.node(task.node_id) is not None)
     for task in tasks:
         # A job's completed tasks are the record of its completion, so those of its current run stay.
         is_result = task.job_iteration in runs and task.state is TaskState.COMPLETE

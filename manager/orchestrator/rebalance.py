@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.slots import Slot, slots_of
-from pyswarm.manager.scheduler.company import company_for
+from pyswarm.manager.scheduler.company import affinity_filter_for
 from pyswarm.manager.scheduler.home import keeps_data
 from pyswarm.manager.scheduler.keepers import label_value
 from pyswarm.manager.scheduler.node_info import NodeInfo
@@ -41,20 +41,20 @@ class PlannedMove(Struct, frozen=True):
     to_node: str
 
 
-def rebalance(seen: Snapshot, services: Iterable[Service], *, now: float) -> tuple[Plan, tuple[PlannedMove, ...]]:
+def rebalance(snapshot: Snapshot, services: Iterable[Service], *, now: float) -> tuple[Plan, tuple[PlannedMove, ...]]:
     """Return the plan that marks tasks to be moved, and the nodes that they would get if they moved now."""
-    table = NodeTable(seen)
-    moves = [move for service in services for move in _moves(seen, service, table, now)]
+    table = NodeTable(snapshot)
+    moves = [move for service in services for move in _moves(snapshot, service, table, now)]
     marks = [Update(replace(move.task, move=Move("to spread the service evenly", now))) for move in moves]
     return Plan(tuple(marks), why=f"{len(moves)} tasks are to be moved" if moves else ""), tuple(moves)
 
 
-def looks_uneven(seen: Snapshot, service: Service, *, now: float) -> tuple[bool, float | None]:
+def looks_uneven(snapshot: Snapshot, service: Service, *, now: float) -> tuple[bool, float | None]:
     """Return whether a full rebalance is worthwhile, and when to check again: new nodes must settle first."""
-    held = Counter(task.node_id for task in seen.tasks_of_service(service.id) if task.is_live)
+    held = Counter(task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live)
     counts: list[int] = []
-    moments: list[float] = []
-    for node in seen.nodes():
+    settle_times: list[float] = []
+    for node in snapshot.nodes():
         if node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
             continue
         if not satisfies(node, service.spec.task_template.placement.constraints):
@@ -63,10 +63,10 @@ def looks_uneven(seen: Snapshot, service: Service, *, now: float) -> tuple[bool,
             continue
         settled_at = node.status.changed_at + SETTLED_SECONDS
         if settled_at > now:
-            moments.append(settled_at)
+            settle_times.append(settled_at)
         counts.append(held[node.id])
     is_uneven = bool(counts) and max(counts) - min(counts) > 1
-    return is_uneven and not moments, min(moments, default=None) if is_uneven else None
+    return is_uneven and not settle_times, min(settle_times, default=None) if is_uneven else None
 
 
 def can_be_rebalanced(service: Service) -> bool:
@@ -102,31 +102,31 @@ def check_can_be_rebalanced(service: Service) -> None:
         )
 
 
-def _moves(seen: Snapshot, service: Service, table: NodeTable, now: float) -> list[PlannedMove]:
+def _moves(snapshot: Snapshot, service: Service, table: NodeTable, now: float) -> list[PlannedMove]:
     if not can_be_rebalanced(service):
         return []
     loads = _Loads(service, table)
     left: dict[str, list[Task]] = {}
-    for slot in slots_of(service, seen.tasks_of_service(service.id)).values():
+    for slot in slots_of(service, snapshot.tasks_of_service(service.id)).values():
         if (task := _movable(slot)) is not None and task.node_id in table.infos:
             left.setdefault(task.node_id, []).append(task)
     moves: list[PlannedMove] = []
-    fullest = Ranking((loads.path_of(table.infos[id]) for id in left), loads.room_at)
-    places = _Places(seen, table, now)
+    fullest = Ranking((loads.path_of(table.infos[id]) for id in left), loads.rank_of)
+    placer = _TrialPlacer(snapshot, table, now)
     while (path := fullest.best()) is not None:
         # The highest slot of the node that has most of the service.
         task = left[path[-1]].pop()
         if not left[path[-1]]:
             fullest.remove(path)
-        revision = seen.revision_of(task)
-        to_node = "" if revision is None else _better_node(task, revision, table, loads, places)
+        revision = snapshot.revision_of(task)
+        to_node = "" if revision is None else _better_node(task, revision, table, loads, placer)
         if not to_node:
             # No node is better for the other tasks there either, but nodes under other label values may be uneven.
             fullest.remove(path)
             continue
         moves.append(PlannedMove(task, to_node))
-        fullest.eased(loads.path_of(table.infos[to_node]))
-    places.end()
+        fullest.load_decreased(loads.path_of(table.infos[to_node]))
+    placer.end()
     return moves
 
 
@@ -139,33 +139,33 @@ def _movable(slot: Slot) -> Task | None:
     return task if is_settled and task.move is None else None
 
 
-def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Loads", places: "_Places") -> str:
+def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Loads", placer: "_TrialPlacer") -> str:
     """Move the task in the table and return where to, or leave it there and return ""."""
     here = table.infos[task.node_id]
     before = loads.of(here)
     table.lift(task, revision)
     loads.change(here, -1)
     moved = replace(task, node_id="", id=f"{task.id}-moved")
-    to_node = places.choose(moved, revision, here)
+    to_node = placer.choose(moved, revision, here)
     if to_node:
         loads.change(table.infos[to_node], 1)
         is_impaired = severity_of(table.infos[to_node].node, revision.task_template.networks)
         if not is_impaired and loads.of(table.infos[to_node]) < before:
             return to_node
         loads.change(table.infos[to_node], -1)
-        table.take_back([moved])
-        places.changed(table.infos[to_node], -1)
+        table.roll_back([moved])
+        placer.changed(table.infos[to_node], -1)
     table.put_back(task, revision)
-    places.changed(here, 1)
+    placer.changed(here, 1)
     loads.change(here, 1)
     return ""
 
 
-class _Places:
+class _TrialPlacer:
     """Where the scheduler would place the tasks of a service, one after the other."""
 
-    def __init__(self, seen: Snapshot, table: NodeTable, now: float) -> None:
-        self._seen = seen
+    def __init__(self, snapshot: Snapshot, table: NodeTable, now: float) -> None:
+        self._snapshot = snapshot
         self._table = table
         self._now = now
         self._spreading: tuple[str, Spreading] | None = None
@@ -173,8 +173,10 @@ class _Places:
     def choose(self, task: Task, revision: Revision, lifted_from: NodeInfo) -> str:
         """Return the node that a task would get, "" for none, and book the decision."""
         # Spreading over labels needs a pass over all nodes of the service, so it is done once for all of its tasks.
-        if not revision.task_template.placement.preferences or company_for(self._seen, revision, self._table):
-            return place_one(self._seen, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
+        if not revision.task_template.placement.preferences or affinity_filter_for(
+            self._snapshot, revision, self._table
+        ):
+            return place_one(self._snapshot, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
         if self._spreading is None or self._spreading[0] != revision.id:
             self.end()
             self._spreading = (revision.id, Spreading(revision, self._table, self._now, None))
@@ -217,7 +219,7 @@ class _Loads:
         """Return the labels that a node is found by, outermost first, and its id."""
         return (*[label_value(info.node, key) for key in self._preferences], info.node.id)
 
-    def room_at(self, path: Path) -> tuple[int, ...]:
+    def rank_of(self, path: Path) -> tuple[int, ...]:
         """Return a rank that is lowest where there is most to move away, for a label branch or for a node under it."""
         if len(path) <= len(self._preferences):
             return (-self._branches[path],)

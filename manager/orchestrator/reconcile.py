@@ -12,20 +12,20 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.corrected import taken_up
+from pyswarm.manager.orchestrator.corrected import with_current_version
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
-from pyswarm.manager.orchestrator.homes import remember_homes
+from pyswarm.manager.orchestrator.homes import record_volume_locations
 from pyswarm.manager.orchestrator.jobs import reconcile_job
-from pyswarm.manager.orchestrator.moments import passed
+from pyswarm.manager.orchestrator.moments import past_timestamp
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, looks_uneven, rebalance
 from pyswarm.manager.orchestrator.relocate import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.restart import RestartDecision, after_death, after_loss, retry_after_node_fault
-from pyswarm.manager.orchestrator.room import Room
+from pyswarm.manager.orchestrator.room import StartFirstCapacity
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt
-from pyswarm.manager.orchestrator.start_order import in_order
+from pyswarm.manager.orchestrator.start_order import apply_start_order
 from pyswarm.manager.orchestrator.update import UpdateStep, decide_update, superseded, updates_start_first
-from pyswarm.manager.orchestrator.victims import victims
+from pyswarm.manager.orchestrator.victims import slots_to_remove
 from pyswarm.manager.scheduler.home import stays_with_its_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -42,19 +42,19 @@ STOP_WAIT_SECONDS = 60.0
 _UPDATE_WAITS = "waiting to replace a running task: "
 
 
-def reconcile(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     """Return the next changes of one service. Repeated calls on the result converge after a few rounds."""
-    plan = in_order(seen, service, _decided(seen, service, now=now, new_id=new_id), now=now)
-    homes = remember_homes(seen, service)
-    return replace(plan, changes=(*plan.changes, *homes)) if homes else plan
+    plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now=now, new_id=new_id), now=now)
+    location_changes = record_volume_locations(snapshot, service)
+    return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
 
-def _decided(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
+def _plan_tasks(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     if service.spec.schedule is not None:
-        return reconcile_scheduled(seen, service, now=now, new_id=new_id)
+        return reconcile_scheduled(snapshot, service, now=now, new_id=new_id)
     if service.spec.mode.is_job:
-        return reconcile_job(seen, service, now=now, new_id=new_id)
-    decision = _Pass(seen, service, now, new_id)
+        return reconcile_job(snapshot, service, now=now, new_id=new_id)
+    decision = _Pass(snapshot, service, now, new_id)
     plan = decision.plan()
     decision.table.free()
     return plan
@@ -63,38 +63,38 @@ def _decided(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> 
 class _Pass:
     """One decision. Holds the tasks as they will be after the changes decided so far."""
 
-    def __init__(self, seen: Snapshot, service: Service, now: float, new_id: NewId) -> None:
-        self.seen = seen
+    def __init__(self, snapshot: Snapshot, service: Service, now: float, new_id: NewId) -> None:
+        self.snapshot = snapshot
         self.service = service
         self.now = now
         self.new_id = new_id
         self.policy = service.spec.task_template.restart_policy
-        self.stays = stays_with_its_data(seen, service)
-        self.conditions = ConditionPolicy(seen, service, now=now)
-        self.stored = {task.id: task for task in seen.tasks_of_service(service.id)}
+        self.stays = stays_with_its_data(snapshot, service)
+        self.conditions = ConditionPolicy(snapshot, service, now=now)
+        self.stored = {task.id: task for task in snapshot.tasks_of_service(service.id)}
         self.tasks = dict(self.stored)
         self.table = SlotTable(service, self.stored.values())
         self.created: dict[str, Task] = {}
         # Whether a task must leave depends only on its node and its spec, so it is cached by both.
         self.leaving: dict[tuple[str, int], str] = {}
         self.service_after = service
-        self.was_taken_up = False
+        self.has_adopted_version = False
         self.extra: list[Change] = []
-        self.moments: list[float] = []
+        self.recheck_times: list[float] = []
         self.reasons: list[str] = []
 
     def plan(self) -> Plan:
-        self._take_up_what_was_corrected()
-        self._leave_where_they_may_not_stay()
+        self._update_pending_tasks()
+        self._evict_from_ineligible_nodes()
         self._withdraw_from_impaired_nodes()
-        self._bury_and_restart()
+        self._restart_dead_tasks()
         if self.service.spec.mode.global_mode is not None:
             self._one_slot_per_node()
         else:
-            self._as_many_slots_as_replicas()
+            self._scale_to_replicas()
             self._move()
         self._update()
-        self._start_what_may_start()
+        self._start_ready_tasks()
         changed = [Update(task) for id, task in sorted(self._touched()) if task != self.stored[id]]
         changes: list[Change] = [*self.extra, *changed]
         changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
@@ -102,7 +102,7 @@ class _Pass:
             changes.insert(0, Update(self.service_after))
         if not changes:
             changes += self._rebalance()
-        later = [m for m in self.moments if m > self.now]
+        later = [m for m in self.recheck_times if m > self.now]
         return Plan(tuple(changes), min(later) if later else None, "; ".join(dict.fromkeys(self.reasons)))
 
     # -- the parts of a decision
@@ -110,13 +110,16 @@ class _Pass:
     def _slots(self) -> Mapping[SlotKey, Slot]:
         return self.table.slots
 
-    def _take_up_what_was_corrected(self) -> None:
+    def _update_pending_tasks(self) -> None:
         for task in self.stored.values():
-            if task.state < TaskState.ASSIGNED and (present := taken_up(self.seen, self.service, task)) is not task:
+            if (
+                task.state < TaskState.ASSIGNED
+                and (present := with_current_version(self.snapshot, self.service, task)) is not task
+            ):
                 self._put(present)
-                self.was_taken_up = True
+                self.has_adopted_version = True
 
-    def _leave_where_they_may_not_stay(self) -> None:
+    def _evict_from_ineligible_nodes(self) -> None:
         for slot in self._slots().values():
             # A move gives the slot another task first.
             reasons = {t.id: why for t in slot.live if (why := self._reason_to_leave(t)) and not self._is_moved(t)}
@@ -131,20 +134,20 @@ class _Pass:
                 self._replace(slot, after_loss(self.policy, now=self.now, why=why))
 
     def _reason_to_leave(self, task: Task) -> str:
-        place = (task.node_id, task.spec_version)
-        why = self.leaving.get(place)
+        key = (task.node_id, task.spec_version)
+        why = self.leaving.get(key)
         if why is None:
-            revision = self.seen.revision_of(task)
+            revision = self.snapshot.revision_of(task)
             template = revision.task_template if revision is not None else self.service.spec.task_template
-            why = reason_to_leave(task, self.seen.node(task.node_id), template.placement)
+            why = reason_to_leave(task, self.snapshot.node(task.node_id), template.placement)
             if task.node_id:
-                self.leaving[place] = why
+                self.leaving[key] = why
         return why
 
     def _is_moved(self, task: Task) -> bool:
         # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
         can_move = self.service.spec.mode.replicated is not None and not self.stays
-        return can_move and bool(reason_to_move(self.seen, task, now=self.now))
+        return can_move and bool(reason_to_move(self.snapshot, task, now=self.now))
 
     def _withdraw_from_impaired_nodes(self) -> None:
         for slot in self._slots().values():
@@ -157,9 +160,9 @@ class _Pass:
             if withdrawn and len(withdrawn) == len(slot.live):
                 self._replace(slot, RestartDecision(max(self.now, withdrawn[-1].start_after), withdrawn[-1].stop_why))
         if self.conditions.recheck_at is not None:
-            self.moments.append(self.conditions.recheck_at)
+            self.recheck_times.append(self.conditions.recheck_at)
 
-    def _bury_and_restart(self) -> None:
+    def _restart_dead_tasks(self) -> None:
         for slot in self._slots().values():
             if len(slot.live) == len(slot.tasks):
                 continue
@@ -189,20 +192,20 @@ class _Pass:
         was_not_prepared = dead.state is TaskState.REJECTED or is_node_fault(dead)
         if not was_not_prepared or verdict.start_after is None or verdict.start_after <= self.now:
             return False
-        self.moments.append(verdict.start_after)
+        self.recheck_times.append(verdict.start_after)
         return True
 
     def _may_hold(self, slot: Slot) -> bool:
         """Whether a global service's slot is still on a node that should run it."""
-        return not isinstance(slot.key, str) or self._is_eligible(self.seen.node(slot.key))
+        return not isinstance(slot.key, str) or self._is_eligible(self.snapshot.node(slot.key))
 
-    def _as_many_slots_as_replicas(self) -> None:
+    def _scale_to_replicas(self) -> None:
         mode = self.service.spec.mode.replicated
         wanted = mode.replicas if mode is not None else 0
         slots = self._slots()
         if len(slots) > wanted:
             why = f"scaled down to {wanted} replicas (index {self.service.version})"
-            for slot in victims(slots, len(slots) - wanted):
+            for slot in slots_to_remove(slots, len(slots) - wanted):
                 for task in slot.tasks:
                     self._desire(task, TaskState.REMOVE, why)
             self.reasons.append(why)
@@ -216,12 +219,12 @@ class _Pass:
     def _one_slot_per_node(self) -> None:
         slots = self._slots()
         for key, slot in slots.items():
-            node = self.seen.node(str(key))
+            node = self.snapshot.node(str(key))
             if not self._is_eligible(node) and not is_lost(node):
                 why = "its node is to run this service no more" + (f" (index {node.version})" if node else "")
                 for task in slot.tasks:
                     self._desire(task, TaskState.REMOVE, why)
-        for node in self.seen.nodes():
+        for node in self.snapshot.nodes():
             slot_or_none = slots.get(node.id)
             start_after = self.now if slot_or_none is None else self._may_start_again(slot_or_none)
             can_start = node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY
@@ -249,25 +252,25 @@ class _Pass:
         return node is not None and is_eligible(node, constraints)
 
     def _move(self) -> None:
-        step = decide_moves(self.seen, self.service, self._slots(), now=self.now)
+        step = decide_moves(self.snapshot, self.service, self._slots(), now=self.now)
         for task in step.unmark:
             self._put(replace(self.tasks[task.id], move=None))
         for task, why in step.stop:
             self._desire(task, TaskState.SHUTDOWN, why)
         for slot, why in step.replace:
             self._replace(slot, RestartDecision(self.now, why))
-        self.moments += step.moments
+        self.recheck_times += step.recheck_times
 
     def _rebalance(self) -> tuple[Change, ...]:
         """Return the move marks that rebalance the service, if it has automatic rebalancing enabled."""
         if not self.service.spec.move_config.rebalances or not can_be_rebalanced(self.service):
             return ()
-        is_worth_it, look_again_at = looks_uneven(self.seen, self.service, now=self.now)
+        is_worth_it, look_again_at = looks_uneven(self.snapshot, self.service, now=self.now)
         if look_again_at is not None:
-            self.moments.append(look_again_at)
+            self.recheck_times.append(look_again_at)
         if not is_worth_it or any(len(slot.live) != 1 or not slot.is_running for slot in self._slots().values()):
             return ()
-        plan, _ = rebalance(self.seen, [self.service], now=self.now)
+        plan, _ = rebalance(self.snapshot, [self.service], now=self.now)
         if plan.why:
             self.reasons.append(plan.why)
         return plan.changes
@@ -276,21 +279,21 @@ class _Pass:
         step = self._next_update_step()
         self.service_after = step.service
         self.extra += step.extra
-        self.moments += step.moments
+        self.recheck_times += step.recheck_times
         if step.why:
             self.reasons.append(step.why)
         if step.service.spec_version != self.service.spec_version:
             return  # a rollback has just begun: the next decision works with its spec
-        room = Room(self.seen, self.service, self.conditions)
+        capacity = StartFirstCapacity(self.snapshot, self.service, self.conditions)
         for slot in self._slots().values():
             if len(slot.live) < 2:
                 continue
-            for task in superseded(self.seen, self.service, slot):
+            for task in superseded(self.snapshot, self.service, slot):
                 self._desire(task, TaskState.SHUTDOWN, f"the task of spec version {self.service.spec_version} runs")
-            for task in room.in_the_way(slot):
+            for task in capacity.blocking_tasks(slot):
                 self._desire(task, TaskState.SHUTDOWN, "its slot's new task has room nowhere else")
         for slot in step.replace:
-            stops_first = not updates_start_first(self.seen, self.service, slot)
+            stops_first = not updates_start_first(self.snapshot, self.service, slot)
             # Start-first keeps what runs; a task that does not has nothing to bridge.
             kept = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING][-1:]
             for task in (t for t in slot.live if t not in kept):
@@ -304,7 +307,7 @@ class _Pass:
         waiting = {key: why for key, slot in slots.items() if (why := self._why_update_waits(slot))}
         if waiting:
             slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
-        step = decide_update(self.seen, self.service, slots, now=self.now, was_taken_up=self.was_taken_up)
+        step = decide_update(self.snapshot, self.service, slots, now=self.now, was_taken_up=self.has_adopted_version)
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
         status = step.service.update_status
         if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
@@ -321,18 +324,18 @@ class _Pass:
             return ""
         newest = slot.newest
         if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
-            self.moments.append(retry_at)
+            self.recheck_times.append(retry_at)
             return f"the last attempt failed with the node condition {newest.status.node_condition}"
         return self.conditions.why_update_waits(slot)
 
-    def _start_what_may_start(self) -> None:
+    def _start_ready_tasks(self) -> None:
         for slot in self._slots().values():
             waiting = [t for t in slot.live if t.desired_state is TaskState.READY]
             for task in waiting:
                 # Never wait longer than the policy's longest delay.
                 longest = max(self.policy.delay_seconds, self.policy.max_delay_seconds)
-                if passed(task.start_after - longest, now=self.now) + longest > self.now:
-                    self.moments.append(task.start_after)
+                if past_timestamp(task.start_after - longest, now=self.now) + longest > self.now:
+                    self.recheck_times.append(task.start_after)
                 elif task.id not in self.created and self._predecessors_stopped(slot, task):
                     self._desire(task, TaskState.RUNNING)
 
@@ -342,20 +345,20 @@ class _Pass:
             return True
         if has_writable_mount(self.service.spec.task_template):
             return False  # two writers would corrupt the data, however long the first takes to stop
-        patience_ends = task.start_after + STOP_WAIT_SECONDS + max(map(self._may_take_to_stop, stopping))
-        self.moments.append(patience_ends)
-        return patience_ends <= self.now
+        deadline = task.start_after + STOP_WAIT_SECONDS + max(map(self._stop_allowance_seconds, stopping))
+        self.recheck_times.append(deadline)
+        return deadline <= self.now
 
-    def _may_take_to_stop(self, task: Task) -> float:
+    def _stop_allowance_seconds(self, task: Task) -> float:
         """Return how long a task may take to stop: its drain delay plus its stop grace period."""
-        revision = self.seen.revision_of(task)
+        revision = self.snapshot.revision_of(task)
         if revision is None:
             return 0.0
         container = revision.task_template.container_spec
         return container.drain_delay_seconds + container.stop_grace_period_seconds
 
     def _is_stopping(self, task: Task) -> bool:
-        return is_stopping(self.seen, task)
+        return is_stopping(self.snapshot, task)
 
     # -- the changes
 
@@ -394,6 +397,6 @@ class _Pass:
         )
         if start_after > self.now or any(self._is_stopping(t) for t in others):
             task = replace(task, desired_state=TaskState.READY)
-            self.moments.append(start_after)
+            self.recheck_times.append(start_after)
         self.created[task.id] = task
         self.table.put(task)

@@ -18,7 +18,7 @@ from pyswarm.proto.codec.mount_claims import has_exclusive_mount, has_writable_m
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateOrder
 
-MARKED_SECONDS = 300.0
+MOVE_TIMEOUT_SECONDS = 300.0
 """How long a marked task waits for its replacement to run."""
 
 
@@ -28,56 +28,56 @@ class MoveStep(Struct, frozen=True):
     stop: tuple[tuple[Task, str], ...] = ()
     replace: tuple[tuple[Slot, str], ...] = ()
     unmark: tuple[Task, ...] = ()
-    moments: tuple[float, ...] = ()
+    recheck_times: tuple[float, ...] = ()
 
 
-def decide_moves(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float) -> MoveStep:
+def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float) -> MoveStep:
     """Return the next step of all moves of a service."""
     stop: list[tuple[Task, str]] = []
     unmark: list[Task] = []
-    moments: list[float] = []
+    recheck_times: list[float] = []
     waiting: list[tuple[Slot, str]] = []
-    places = {task.node_id for slot in slots.values() for task in slot.live}
-    drained = {id for id in places if (node := seen.node(id)) is not None and is_drained(node)}
+    node_ids = {task.node_id for slot in slots.values() for task in slot.live}
+    drained = {id for id in node_ids if (node := snapshot.node(id)) is not None and is_drained(node)}
     for slot in slots.values():
         if not slot.live or (len(slot.live) == 1 and slot.live[0].move is None and slot.live[0].node_id not in drained):
             continue
-        leaving = {t.id: why for t in slot.live if (why := reason_to_move(seen, t, now=now))}
+        leaving = {t.id: why for t in slot.live if (why := reason_to_move(snapshot, t, now=now))}
         if not leaving:
             stop += [(task, "its slot has another running task") for task in _surplus(slot)]
             continue
         why = next(iter(leaving.values()))
         staying = [t for t in slot.live if t.id not in leaving]
-        late = [t for t in slot.live if _is_late(seen, t, now)]
+        late = [t for t in slot.live if _is_late(snapshot, t, now)]
         if any(t.state is TaskState.RUNNING for t in staying):
             stop += [(t, leaving[t.id]) for t in slot.live if t.id in leaving]
         elif late:
             unmark += late
             stop += [(t, "what it was to replace stays where it is") for t in staying]
         else:
-            moments += [m for t in slot.live if (m := _ends_at(seen, t)) is not None]
+            recheck_times += [m for t in slot.live if (m := _ends_at(snapshot, t)) is not None]
             if not staying and len(slot.live) > 1:
                 # Both tasks of a move have to leave. One of them holds the slot until the next one runs.
                 stop += [(task, leaving[task.id]) for task in slot.live[:-1]]
             # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
             # triggers another pass.
-            elif not staying and not is_being_emptied(seen, slot.tasks):
+            elif not staying and not is_being_emptied(snapshot, slot.tasks):
                 start_after = _may_start_at(service, slot, now)
-                moments += [] if start_after is None else [start_after]
+                recheck_times += [] if start_after is None else [start_after]
                 if start_after is not None and start_after <= now:
                     waiting.append((slot, why))
-    room = budget(service, len(slots)) - disturbed(seen, slots.values(), now=now)
-    begun = waiting[: max(0, room)]
+    free_budget = disruption_budget(service, len(slots)) - disturbed(snapshot, slots.values(), now=now)
+    begun = waiting[: max(0, free_budget)]
     if not starts_first(service):
         stop += [(task, why) for slot, why in begun for task in slot.live]
-    return MoveStep(tuple(stop), tuple(begun), tuple(unmark), tuple(moments))
+    return MoveStep(tuple(stop), tuple(begun), tuple(unmark), tuple(recheck_times))
 
 
-def reason_to_move(seen: Snapshot, task: Task, *, now: float) -> str:
+def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
     """Return why a running task is to be moved, "" when it may stay, or must leave at once."""
     if task.state is not TaskState.RUNNING or not task.is_live:
         return ""
-    node = seen.node(task.node_id)
+    node = snapshot.node(task.node_id)
     if node is None or is_lost(node):
         return ""
     if is_drained(node):
@@ -106,18 +106,18 @@ def starts_first(service: Service) -> bool:
     return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST
 
 
-def budget(service: Service, slots: int) -> int:
+def disruption_budget(service: Service, slots: int) -> int:
     """Return how many slots may be disturbed at once."""
     return service.spec.move_config.parallelism or max(1, -(-slots // 4))
 
 
-def disturbed(seen: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
+def disturbed(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
     """Return how many slots do not run a task, or are in the middle of a move."""
-    return sum(not slot.is_running or _is_moving(seen, slot, now) for slot in slots)
+    return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
 
 
-def _is_moving(seen: Snapshot, slot: Slot, now: float) -> bool:
-    return len(slot.live) > 1 and any(reason_to_move(seen, task, now=now) for task in slot.live)
+def _is_moving(snapshot: Snapshot, slot: Slot, now: float) -> bool:
+    return len(slot.live) > 1 and any(reason_to_move(snapshot, task, now=now) for task in slot.live)
 
 
 def _surplus(slot: Slot) -> list[Task]:
@@ -130,17 +130,17 @@ def _surplus(slot: Slot) -> list[Task]:
     return [] if keep is None else [t for t in alike if t.id != keep.id]
 
 
-def _is_late(seen: Snapshot, task: Task, now: float) -> bool:
-    ends_at = _ends_at(seen, task)
+def _is_late(snapshot: Snapshot, task: Task, now: float) -> bool:
+    ends_at = _ends_at(snapshot, task)
     return task.move is not None and ends_at is not None and ends_at <= now and task.state is TaskState.RUNNING
 
 
-def _ends_at(seen: Snapshot, task: Task) -> float | None:
+def _ends_at(snapshot: Snapshot, task: Task) -> float | None:
     """Return when a move is given up, or for a drained node must be over; None when the task is not to be moved."""
-    node = seen.node(task.node_id)
+    node = snapshot.node(task.node_id)
     if node is not None and is_drained(node):
         return drained_by(node)
-    return None if task.move is None else task.move.since + MARKED_SECONDS
+    return None if task.move is None else task.move.since + MOVE_TIMEOUT_SECONDS
 
 
 def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:

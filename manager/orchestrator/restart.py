@@ -8,7 +8,7 @@ from itertools import takewhile
 
 from msgspec import Struct
 
-from pyswarm.manager.orchestrator.moments import passed
+from pyswarm.manager.orchestrator.moments import past_timestamp
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault, was_withdrawn
 from pyswarm.proto.model.objects import Task
@@ -52,7 +52,7 @@ def after_death(slot: Slot, dead: Task, policy: RestartPolicy, *, now: float) ->
         return RestartDecision(None, f"{ended}; {restarts} restarts were tried, which is the limit")
     delay = delay_of(policy, _quick_ends(slot, dead, policy))
     told = f"{ended}; in a crash loop, so it waits {delay:g} s" if delay > policy.delay_seconds else ended
-    return RestartDecision(max(now, passed(dead.status.timestamp, now=now) + delay), told)
+    return RestartDecision(max(now, past_timestamp(dead.status.timestamp, now=now) + delay), told)
 
 
 def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
@@ -69,7 +69,7 @@ def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
     delay = (
         0.0 if faults < 2 else min(LEAST_BACKOFF_SECONDS * 2.0 ** min(faults - 2, 40), NODE_FAULT_BACKOFF_SECONDS_MAX)
     )
-    return passed(dead.status.timestamp, now=now) + delay
+    return past_timestamp(dead.status.timestamp, now=now) + delay
 
 
 def delay_of(policy: RestartPolicy, quick_ends: int) -> float:

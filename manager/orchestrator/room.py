@@ -10,8 +10,8 @@ from pyswarm.manager.allocator.hosts import no_address_on
 from pyswarm.manager.allocator.users import networks_of
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.slots import Slot
-from pyswarm.manager.scheduler.filters import admits_by_nature, has_room
-from pyswarm.manager.scheduler.home import awaited_homes_of
+from pyswarm.manager.scheduler.filters import has_capacity, passes_fixed_filters
+from pyswarm.manager.scheduler.home import awaited_volume_nodes_of
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations
@@ -20,17 +20,17 @@ from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.states import TaskState
 
 
-class Room:
+class StartFirstCapacity:
     """The capacity that a service's slots would have without their old tasks. Each node is counted only once."""
 
-    def __init__(self, seen: Snapshot, service: Service, conditions: ConditionPolicy) -> None:
+    def __init__(self, snapshot: Snapshot, service: Service, conditions: ConditionPolicy) -> None:
         self._conditions = conditions
-        self._seen = seen
+        self._snapshot = snapshot
         self._service = service
         self._table = NodeTable(Snapshot.of(version=1))
-        self._locations = VolumeLocations(seen)
+        self._locations = VolumeLocations(snapshot)
 
-    def in_the_way(self, slot: Slot) -> tuple[Task, ...]:
+    def blocking_tasks(self, slot: Slot) -> tuple[Task, ...]:
         """Return the outdated task that must stop for the slot's new one to fit; none until the scheduler has rejected
         that.
         """
@@ -45,37 +45,37 @@ class Room:
 
     def _fits_in_its_place(self, waiting: Task, old: Task) -> bool:
         node, revision, before = (
-            self._seen.node(old.node_id),
-            self._seen.revision_of(waiting),
-            self._seen.revision_of(old),
+            self._snapshot.node(old.node_id),
+            self._snapshot.revision_of(waiting),
+            self._snapshot.revision_of(old),
         )
         if node is None or revision is None or before is None:
             return False
-        if not self._leaves_what_is_lacking(waiting, revision, before):
+        if not self._frees_needed_address(waiting, revision, before):
             return False
-        homes = awaited_homes_of(self._seen, waiting, self._locations)
-        if homes and all(home.node_id != node.id for home in homes):
+        volume_nodes = awaited_volume_nodes_of(self._snapshot, waiting, self._locations)
+        if volume_nodes and all(volume_node.node_id != node.id for volume_node in volume_nodes):
             return False  # it waits for its data on another node
         self._table.encrypted.update(
-            n.id for n in networks_of(self._seen, revision.task_template) if n.spec.is_encrypted
+            n.id for n in networks_of(self._snapshot, revision.task_template) if n.spec.is_encrypted
         )
         if node.id not in self._table.infos:
-            self._table.node_changed(node, self._seen)
+            self._table.node_changed(node, self._snapshot)
         info = self._table.infos[node.id]
         info.tolerated = self._conditions.tolerated  # the table here does not hold all nodes
-        if not admits_by_nature(info, revision):
+        if not passes_fixed_filters(info, revision):
             return False
         if not holds_resources(old):
-            return has_room(info, revision)
+            return has_capacity(info, revision)
         self._table.lift(old, before)
-        fits = has_room(info, revision)
+        fits = has_capacity(info, revision)
         self._table.put_back(old, before)
         return fits
 
-    def _leaves_what_is_lacking(self, waiting: Task, revision: Revision, before: Revision) -> bool:
+    def _frees_needed_address(self, waiting: Task, revision: Revision, before: Revision) -> bool:
         """Whether the old task is on the network that has no address for the new one, if there is such a network."""
         if not lacks_address(waiting):
             return True
-        shared = {network.id for network in networks_of(self._seen, before.task_template)}
-        networks = networks_of(self._seen, revision.task_template)
+        shared = {network.id for network in networks_of(self._snapshot, before.task_template)}
+        networks = networks_of(self._snapshot, revision.task_template)
         return any(network.id in shared and waiting.status.err == no_address_on(network) for network in networks)

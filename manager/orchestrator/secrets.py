@@ -28,22 +28,22 @@ def kind_of_payload(spec: SecretSpec | ConfigSpec) -> str:
     return "secret" if isinstance(spec, SecretSpec) else "config"
 
 
-def secret_versions(seen: Snapshot, name: str) -> tuple[Secret, ...]:
+def secret_versions(snapshot: Snapshot, name: str) -> tuple[Secret, ...]:
     """Return all versions of the secret called `name`, the oldest first; a version's own name means it alone."""
-    return tuple(sorted(seen.secrets_called(name), key=version_number))
+    return tuple(sorted(snapshot.secrets_named(name), key=version_number))
 
 
-def config_versions(seen: Snapshot, name: str) -> tuple[Config, ...]:
+def config_versions(snapshot: Snapshot, name: str) -> tuple[Config, ...]:
     """As `secret_versions`, of a config."""
-    return tuple(sorted(seen.configs_called(name), key=version_number))
+    return tuple(sorted(snapshot.configs_named(name), key=version_number))
 
 
-def newest_secret(seen: Snapshot, name: str) -> Secret | None:
-    return next(reversed(secret_versions(seen, name)), None)
+def newest_secret(snapshot: Snapshot, name: str) -> Secret | None:
+    return next(reversed(secret_versions(snapshot, name)), None)
 
 
-def newest_config(seen: Snapshot, name: str) -> Config | None:
-    return next(reversed(config_versions(seen, name)), None)
+def newest_config(snapshot: Snapshot, name: str) -> Config | None:
+    return next(reversed(config_versions(snapshot, name)), None)
 
 
 def version_number(payload: Payload) -> int:
@@ -52,15 +52,15 @@ def version_number(payload: Payload) -> int:
     return 1 if number is None else number
 
 
-def create_payload(seen: Snapshot, spec: SecretSpec | ConfigSpec, *, new_id: NewId) -> Plan:
+def create_payload(snapshot: Snapshot, spec: SecretSpec | ConfigSpec, *, new_id: NewId) -> Plan:
     """Raises AlreadyExists when the name is taken."""
-    if (there := _newest(seen, spec)) is not None:
+    if (existing := _newest(snapshot, spec)) is not None:
         kind = kind_of_payload(spec)
         raise AlreadyExists(
-            f"a {kind} called {there.spec.name} already exists",
+            f"a {kind} called {existing.spec.name} already exists",
             remedy=f"Choose another name, or make a new version: `pyswarm {kind} rotate {spec.name} FILE`.",
         )
-    return Plan((Create(_made(spec, new_id())),), why=f"{kind_of_payload(spec)} {spec.name} was created")
+    return Plan((Create(_new_payload(spec, new_id())),), why=f"{kind_of_payload(spec)} {spec.name} was created")
 
 
 def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, same_data: bytes = b"") -> Plan:
@@ -77,10 +77,10 @@ def relabel_payload(payload: Payload, version: int, labels: dict[str, str], *, s
     return Plan(changes, why=f"{kind} {name} was relabelled")
 
 
-def remove_payload(seen: Snapshot, payload: Payload) -> Plan:
+def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
     """Raises FailedPrecondition while a service names it."""
     kind = kind_of_payload(payload.spec)
-    users = sorted(service.spec.name for service in seen.found_by(Service, "payload", payload.id))
+    users = sorted(service.spec.name for service in snapshot.found_by(Service, "payload", payload.id))
     if users:
         raise FailedPrecondition(
             f"{kind} {payload.spec.name} is in use by the following services: {', '.join(users)}",
@@ -91,7 +91,7 @@ def remove_payload(seen: Snapshot, payload: Payload) -> Plan:
 
 
 def apply_payloads(
-    seen: Snapshot, specs: Sequence[SecretSpec | ConfigSpec], *, new_id: NewId
+    snapshot: Snapshot, specs: Sequence[SecretSpec | ConfigSpec], *, new_id: NewId
 ) -> list[tuple[Change, str, Payload]]:
     """Return (change, action, object) for each of a stack's secrets and configs that is to be written.
 
@@ -99,34 +99,34 @@ def apply_payloads(
     """
     steps: list[tuple[Change, str, Payload]] = []
     for spec in specs:
-        there = _newest(seen, spec)
-        if there is None:
-            made = _made(spec, new_id())
-            steps.append((Create(made), "created", made))
-        elif (there.spec.data, there.spec.template_driver) != (spec.data, spec.template_driver):
+        existing = _newest(snapshot, spec)
+        if existing is None:
+            created = _new_payload(spec, new_id())
+            steps.append((Create(created), "created", created))
+        elif (existing.spec.data, existing.spec.template_driver) != (spec.data, spec.template_driver):
             kind = kind_of_payload(spec)
             raise InvalidArgument(
                 f"{kind} {spec.name} exists with another content, and what a {kind} holds never changes",
                 remedy=f"Make a new version, `pyswarm {kind} rotate {spec.name} FILE`, or give it a new name (`name:` "
                 "in the stack file).",
             )
-        elif (labels := {**spec.labels, **_version_labels(there)}) != there.spec.labels:
-            steps.append((Update(_with_labels(there, labels)), "updated", there))
+        elif (labels := {**spec.labels, **_version_labels(existing)}) != existing.spec.labels:
+            steps.append((Update(_with_labels(existing, labels)), "updated", existing))
     return steps
 
 
-def payloads_of_stack(seen: Snapshot, stack: str, label: str) -> list[Payload]:
-    found: list[Payload] = [*seen.secrets(), *seen.configs()]
-    return [payload for payload in found if payload.spec.labels.get(label) == stack]
+def payloads_of_stack(snapshot: Snapshot, stack: str, label: str) -> list[Payload]:
+    payloads: list[Payload] = [*snapshot.secrets(), *snapshot.configs()]
+    return [payload for payload in payloads if payload.spec.labels.get(label) == stack]
 
 
-def with_references(seen: Snapshot, spec: ServiceSpec) -> ServiceSpec:
+def with_references(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with the ids of the secrets and configs it names. Raises NotFound, InvalidArgument."""
     container = spec.task_template.container_spec
     if not container.secrets and not container.configs:
         return spec
-    secrets = tuple(_resolved_secret(seen, spec.name, reference) for reference in container.secrets)
-    configs = tuple(_resolved_config(seen, spec.name, reference) for reference in container.configs)
+    secrets = tuple(_resolved_secret(snapshot, spec.name, reference) for reference in container.secrets)
+    configs = tuple(_resolved_config(snapshot, spec.name, reference) for reference in container.configs)
     files: list[SecretReference | ConfigReference] = [*secrets, *configs]
     targets = [m.target for m in container.mounts]
     _refuse_shared_paths(spec.name, [r.path for r in files], targets)
@@ -135,45 +135,45 @@ def with_references(seen: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, container_spec=container))
 
 
-def guarded(seen: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
+def with_preconditions(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
     """Return the changes, preceded by preconditions that the objects their services refer to are unchanged."""
     expected: dict[str, Expect] = {}
     for change in changes:
         if isinstance(change, Create | Update) and isinstance(change.object, Service):
             container = change.object.spec.task_template.container_spec
-            for secret in (seen.secret(reference.secret_id) for reference in container.secrets):
+            for secret in (snapshot.secret(reference.secret_id) for reference in container.secrets):
                 if secret is not None:
                     expected[secret.id] = Expect("secret", secret.id, secret.version)
-            for config in (seen.config(reference.config_id) for reference in container.configs):
+            for config in (snapshot.config(reference.config_id) for reference in container.configs):
                 if config is not None:
                     expected[config.id] = Expect("config", config.id, config.version)
-            for network in networks_of(seen, change.object.spec.task_template):
+            for network in networks_of(snapshot, change.object.spec.task_template):
                 expected[network.id] = Expect("network", network.id, network.version)
     return (*(expected[id] for id in sorted(expected)), *changes)
 
 
-def _resolved_secret(seen: Snapshot, service: str, reference: SecretReference) -> SecretReference:
+def _resolved_secret(snapshot: Snapshot, service: str, reference: SecretReference) -> SecretReference:
     # A name resolves to its newest version, an id to exactly that version.
-    by_name = newest_secret(seen, reference.secret_name) if not reference.secret_id else None
-    found = seen.secret(reference.secret_id) if reference.secret_id else by_name
-    if found is None:
+    by_name = newest_secret(snapshot, reference.secret_name) if not reference.secret_id else None
+    secret = snapshot.secret(reference.secret_id) if reference.secret_id else by_name
+    if secret is None:
         raise _unknown(service, "secret", reference.secret_name or reference.secret_id)
-    file = _kept_place(reference.file, reference.secret_name, found) if by_name is not None else reference.file
-    return replace(reference, secret_id=found.id, secret_name=found.spec.name, file=file)
+    file = _stable_target(reference.file, reference.secret_name, secret) if by_name is not None else reference.file
+    return replace(reference, secret_id=secret.id, secret_name=secret.spec.name, file=file)
 
 
-def _resolved_config(seen: Snapshot, service: str, reference: ConfigReference) -> ConfigReference:
-    by_name = newest_config(seen, reference.config_name) if not reference.config_id else None
-    found = seen.config(reference.config_id) if reference.config_id else by_name
-    if found is None:
+def _resolved_config(snapshot: Snapshot, service: str, reference: ConfigReference) -> ConfigReference:
+    by_name = newest_config(snapshot, reference.config_name) if not reference.config_id else None
+    config = snapshot.config(reference.config_id) if reference.config_id else by_name
+    if config is None:
         raise _unknown(service, "config", reference.config_name or reference.config_id)
-    file = _kept_place(reference.file, reference.config_name, found) if by_name is not None else reference.file
-    return replace(reference, config_id=found.id, config_name=found.spec.name, file=file)
+    file = _stable_target(reference.file, reference.config_name, config) if by_name is not None else reference.file
+    return replace(reference, config_id=config.id, config_name=config.spec.name, file=file)
 
 
-def _kept_place(file: FileTarget, name: str, found: Payload) -> FileTarget:
+def _stable_target(file: FileTarget, name: str, payload: Payload) -> FileTarget:
     """Return the file's target in the container, which a new version must not change."""
-    return file if file.name or found.spec.name.casefold() == name.casefold() else replace(file, name=name)
+    return file if file.name or payload.spec.name.casefold() == name.casefold() else replace(file, name=name)
 
 
 def _unknown(service: str, kind: str, name: str) -> NotFound:
@@ -204,14 +204,14 @@ def _refuse_mounts_in_place(
     deeper = [r.path for r in files if posixpath.dirname(r.path) not in directories]
     within = [(path, path) for path in (*deeper, *targets)] + [(d, posixpath.dirname(d)) for d in sorted(directories)]
     for path, place in within:
-        if (directory := next((above for above in _and_above(place) if above in directories), None)) is not None:
+        if (directory := next((above for above in _self_and_parents(place) if above in directories), None)) is not None:
             raise InvalidArgument(
                 f"service {service}: {path} lies in {directory}, where a file is replaced in place",
                 remedy="Give one of them another directory.",
             )
 
 
-def _and_above(path: str) -> Iterator[str]:
+def _self_and_parents(path: str) -> Iterator[str]:
     """Yield a path and the directories that it lies in, but for the root."""
     path = path.rstrip("/")
     while path not in ("/", ""):
@@ -219,17 +219,17 @@ def _and_above(path: str) -> Iterator[str]:
         path = posixpath.dirname(path)
 
 
-def _newest(seen: Snapshot, spec: SecretSpec | ConfigSpec) -> Payload | None:
+def _newest(snapshot: Snapshot, spec: SecretSpec | ConfigSpec) -> Payload | None:
     if isinstance(spec, SecretSpec):
-        return newest_secret(seen, spec.name)
-    return newest_config(seen, spec.name)
+        return newest_secret(snapshot, spec.name)
+    return newest_config(snapshot, spec.name)
 
 
 def _version_labels(payload: Payload) -> dict[str, str]:
     return {key: value for key, value in payload.spec.labels.items() if key in (VERSION_OF_LABEL, VERSION_LABEL)}
 
 
-def _made(spec: SecretSpec | ConfigSpec, id: str) -> Payload:
+def _new_payload(spec: SecretSpec | ConfigSpec, id: str) -> Payload:
     return Secret(id=id, spec=spec) if isinstance(spec, SecretSpec) else Config(id=id, spec=spec)
 
 

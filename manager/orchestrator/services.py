@@ -9,11 +9,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.ports import allocate_ports
-from pyswarm.manager.allocator.virtual import allocate_virtual
-from pyswarm.manager.orchestrator.homes import forget_homes
+from pyswarm.manager.allocator.virtual import allocate_virtual_ips
+from pyswarm.manager.orchestrator.homes import prune_volume_locations
 from pyswarm.manager.orchestrator.jobs import completed_slots
-from pyswarm.manager.orchestrator.network_references import networks_taken_back, with_networks
-from pyswarm.manager.orchestrator.secrets import guarded, with_references
+from pyswarm.manager.orchestrator.network_references import restore_removed_networks, with_networks
+from pyswarm.manager.orchestrator.secrets import with_preconditions, with_references
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.update import revision_for
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
@@ -35,21 +35,21 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Availability, NodeState, UpdateState
 
 
-def create_service(seen: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
+def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
     """Raises AlreadyExists when the name or a port is taken."""
-    spec = with_networks(seen, with_references(seen, spec))
-    there = seen.service_by_name(spec.name)
-    if there is not None:
+    spec = with_networks(snapshot, with_references(snapshot, spec))
+    existing = snapshot.service_by_name(spec.name)
+    if existing is not None:
         raise AlreadyExists(
-            f"a service called {there.spec.name} already exists",
-            remedy=f"Choose another name, or change it with `pyswarm service update {there.spec.name}`.",
+            f"a service called {existing.spec.name} already exists",
+            remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
         )
-    service = replace(new_service(seen, spec, new_id), as_sent=_storable(seen, as_sent))
-    changes = guarded(seen, (Create(service), Create(revision_for(service))))
+    service = replace(new_service(snapshot, spec, new_id), as_sent=_storable(snapshot, as_sent))
+    changes = with_preconditions(snapshot, (Create(service), Create(revision_for(service))))
     return Plan(changes, why=f"service {spec.name} was created")
 
 
-def new_service(seen: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
+def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
     """Return a service of this spec, with its ports and addresses; its revision is the caller's to write."""
     runs_at_once = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_at_once else JobStatus()
@@ -57,16 +57,16 @@ def new_service(seen: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
         id=new_id(),
         spec=spec,
         spec_version=1,
-        ports=allocate_ports(seen, spec, None),
+        ports=allocate_ports(snapshot, spec, None),
         job_status=job_status,
         cron=_cron(spec),
         hold=Hold() if spec.depends_on else None,
-        virtual_addresses=allocate_virtual(seen, spec, None),
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
 
 
 def update_service(
-    seen: Snapshot,
+    snapshot: Snapshot,
     service_id: str,
     version: int,
     spec: ServiceSpec,
@@ -80,7 +80,7 @@ def update_service(
     Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged one keeps its previous
     spec.
     """
-    service = _existing(seen, service_id)
+    service = _existing(snapshot, service_id)
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     if rollback:
@@ -90,22 +90,22 @@ def update_service(
                 remedy="Only the last update of a service can be rolled back, once.",
             )
         spec = service.previous_spec
-    ahead, back = networks_taken_back(seen, service, spec) if rollback else (seen, ())
-    spec = with_networks(ahead, with_references(seen, spec), is_rollback=rollback)
-    check_fixed(service, spec)
+    ahead, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
+    spec = with_networks(ahead, with_references(snapshot, spec), is_rollback=rollback)
+    check_immutable_fields(service, spec)
     if as_sent is not None and spec == service.spec and not rollback:
         return Plan((), why=f"service {spec.name} is as it was sent")
-    changed = changed_service(seen, service, spec, rollback=rollback, as_sent=_storable(seen, as_sent))
-    return Plan(guarded(seen, (*changed, *back)), why=f"service {spec.name} was updated")
+    changed = changed_service(snapshot, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
+    return Plan(with_preconditions(snapshot, (*changed, *restored)), why=f"service {spec.name} was updated")
 
 
-def _storable(seen: Snapshot, as_sent: AsSent | None) -> AsSent | None:
+def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
     """Return `as_sent` if it can be stored. Without it a service is shown with its defaults, which is no reason to
     reject it.
     """
     if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
         return None
-    return None if seen.cluster is not None and seen.cluster.format < SINCE["Service.as_sent"] else as_sent
+    return None if snapshot.cluster is not None and snapshot.cluster.format < SINCE["Service.as_sent"] else as_sent
 
 
 def depends_on_others(spec: ServiceSpec) -> bool:
@@ -119,24 +119,24 @@ def _cron(spec: ServiceSpec) -> CronStatus:
     return CronStatus(forced=spec.task_template.force_update)
 
 
-def hold_update(seen: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
+def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
     Raises FailedPrecondition when there is nothing to pause or resume, OutOfSequence as `update_service`.
     """
-    service = _existing(seen, service_id)
+    service = _existing(snapshot, service_id)
     if version and service.version != version:
         raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
     state = service.update_status.state
-    moves = RESUMES if resume else PAUSES
-    if state not in moves:
-        told = "paused" if resume else "under way"
+    transitions = RESUMES if resume else PAUSES
+    if state not in transitions:
+        expected_state = "paused" if resume else "under way"
         raise FailedPrecondition(
-            f"no update of service {service.spec.name} is {told}",
+            f"no update of service {service.spec.name} is {expected_state}",
             remedy=f"`pyswarm service inspect --pretty {service.spec.name}` shows how its update stands.",
         )
     # Only tasks made since `started_at` are held against an update.
-    status = UpdateStatus(moves[state], now if resume else service.update_status.started_at)
+    status = UpdateStatus(transitions[state], now if resume else service.update_status.started_at)
     status = replace(status, message="resumed by request" if resume else "paused by request")
     return Plan((Update(replace(service, update_status=status)),), why=f"the update of {service.spec.name} was held")
 
@@ -148,7 +148,7 @@ PAUSES = {
 RESUMES = {paused: under_way for under_way, paused in PAUSES.items()}
 
 
-def check_fixed(service: Service, spec: ServiceSpec) -> None:
+def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
     """Raise InvalidArgument if `spec` changes the service's name or mode."""
     if spec.name != service.spec.name:
         raise InvalidArgument("a service cannot be renamed", remedy="Create a new one and remove the old.")
@@ -160,10 +160,10 @@ def check_fixed(service: Service, spec: ServiceSpec) -> None:
 
 
 def changed_service(
-    seen: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
+    snapshot: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
 ) -> tuple[Change, ...]:
     """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
-    ports = allocate_ports(seen, spec, service)
+    ports = allocate_ports(snapshot, spec, service)
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job
     is_other = replace(spec, depends_on=()) != replace(service.spec, depends_on=())
@@ -174,9 +174,9 @@ def changed_service(
         service,
         spec=spec,
         as_sent=as_sent,
-        previous_spec=service.spec if affects_tasks else _way_back(service, spec),
+        previous_spec=service.spec if affects_tasks else _rollback_spec(service, spec),
         ports=ports,
-        virtual_addresses=allocate_virtual(seen, spec, service),
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
         update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,
@@ -194,31 +194,31 @@ def _runs_forced(service: Service) -> int:
     return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
 
 
-UNDER_WAY = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
+IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
 """An update in one of these states has not yet proven its tasks. UNSET is one that is about to begin."""
 
 
-def _way_back(service: Service, spec: ServiceSpec) -> ServiceSpec:
+def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the previous spec of a service whose tasks are not affected by its change to `spec`.
 
     While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
     is scaled meanwhile would be rolled back to the very version that fails.
     """
     before, now = service.previous_spec, service.spec
-    if before is None or service.update_status.state not in UNDER_WAY:
+    if before is None or service.update_status.state not in IN_PROGRESS:
         return now
     if (before.task_template, before.endpoint_spec) == (now.task_template, now.endpoint_spec):
         return now
     return replace(spec, task_template=before.task_template, endpoint_spec=before.endpoint_spec)
 
 
-def remove_service(seen: Snapshot, service_id: str) -> Plan:
+def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
     """Delete a service at once. The reaper then stops its tasks and deletes them.
 
     The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
     """
-    service = _existing(seen, service_id)
-    changes = (removed_service(service), *forget_homes(seen, (service,)))
+    service = _existing(snapshot, service_id)
+    changes = (removed_service(service), *prune_volume_locations(snapshot, (service,)))
     return Plan(changes, why=f"service {service.spec.name} was removed")
 
 
@@ -226,14 +226,14 @@ def removed_service(service: Service) -> Change:
     return Delete("service", service.id, service.version)
 
 
-def _existing(seen: Snapshot, service_id: str) -> Service:
-    service = seen.service(service_id)
+def _existing(snapshot: Snapshot, service_id: str) -> Service:
+    service = snapshot.service(service_id)
     if service is None:
         raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists what there is.")
     return service
 
 
-class Counts(Struct, frozen=True):
+class ReplicaCounts(Struct, frozen=True):
     """What `service ls` shows as REPLICAS; `completed` is of a job's present run."""
 
     running: int
@@ -241,33 +241,33 @@ class Counts(Struct, frozen=True):
     completed: int = 0
 
 
-def service_counts(seen: Snapshot, service: Service) -> Counts:
+def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
     """Count a service's tasks."""
     # A task on a lost node stays RUNNING in the store, because no agent can correct it.
-    running = seen.running_of_service(service.id)
+    running = snapshot.running_of_service(service.id)
     mode = service.spec.mode
     if mode.replicated is not None:
-        return Counts(running, mode.replicated.replicas)
+        return ReplicaCounts(running, mode.replicated.replicas)
     if mode.global_mode is not None:
-        return Counts(running, len(_nodes_to_run_on(seen, service)))
-    tasks = seen.tasks_of_service(service.id)
+        return ReplicaCounts(running, len(_nodes_to_run_on(snapshot, service)))
+    tasks = snapshot.tasks_of_service(service.id)
     live = sum([t.is_live for t in tasks])
     completed = len(completed_slots(service, tasks))
     if service.spec.schedule is not None and not service.job_status.is_active:
-        return Counts(running, 0, completed)
+        return ReplicaCounts(running, 0, completed)
     if mode.replicated_job is not None:
         left = mode.replicated_job.total_completions - completed
-        return Counts(running, min(left, mode.replicated_job.max_concurrent or left), completed)
-    return Counts(running, live, completed)
+        return ReplicaCounts(running, min(left, mode.replicated_job.max_concurrent or left), completed)
+    return ReplicaCounts(running, live, completed)
 
 
-def _nodes_to_run_on(seen: Snapshot, service: Service) -> list[Node]:
+def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
     """Return the nodes that a global service is to run on, whether or not it has its tasks there yet."""
     constraints = service.spec.task_template.placement.constraints
-    held = {task.node_id for task in seen.tasks_of_service(service.id) if task.is_live}
+    held = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
     return [
         node
-        for node in seen.nodes()
+        for node in snapshot.nodes()
         if is_eligible(node, constraints)
         # A paused node keeps what it has, and gets nothing new.
         and (

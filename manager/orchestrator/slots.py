@@ -82,18 +82,18 @@ class SlotTable:
     def slots(self) -> Mapping[SlotKey, Slot]:
         """The kept slots by key, in ascending order: as they are now, whatever is put in later."""
         if self._changed:
-            found = dict(self._slots)
+            slots = dict(self._slots)
             for key in self._changed:
                 slot = slot_of(key, _by_age(self._members[key].values()))
                 if slot.is_kept:
-                    found[key] = slot
+                    slots[key] = slot
                 else:
-                    found.pop(key, None)
+                    slots.pop(key, None)
             self._changed = set()
-            if found.keys() != self._slots.keys():
+            if slots.keys() != self._slots.keys():
                 # All of one kind: numbers, or the ids of nodes.
-                found = {key: found[key] for key in sorted(found)}
-            self._slots = found
+                slots = {key: slots[key] for key in sorted(slots)}
+            self._slots = slots
         return self._slots
 
     def free(self) -> None:

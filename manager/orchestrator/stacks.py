@@ -10,22 +10,22 @@ from collections.abc import Collection, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.homes import forget_homes
+from pyswarm.manager.orchestrator.homes import prune_volume_locations
 from pyswarm.manager.orchestrator.network_references import with_networks
 from pyswarm.manager.orchestrator.networks import NetworkStep
 from pyswarm.manager.orchestrator.secrets import (
     apply_payloads,
-    guarded,
     kind_of_payload,
     payloads_of_stack,
     remove_payload,
+    with_preconditions,
     with_references,
 )
-from pyswarm.manager.orchestrator.services import changed_service, check_fixed, new_service, removed_service
+from pyswarm.manager.orchestrator.services import changed_service, check_immutable_fields, new_service, removed_service
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.stack_networks import (
     apply_networks,
-    check_none_leaves,
+    check_keeps_networks,
     drop_networks,
     networks_of_stack,
 )
@@ -56,7 +56,7 @@ StackDecision = tuple[Plan, tuple[StackChange, ...]]
 
 
 def apply_stack(
-    seen: Snapshot,
+    snapshot: Snapshot,
     name: str,
     specs: Sequence[ServiceSpec],
     *,
@@ -76,28 +76,28 @@ def apply_stack(
     """
     if not name:
         raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
-    if seen.cluster is not None and seen.cluster.format < SINCE["ServiceSpec.depends_on"]:
+    if snapshot.cluster is not None and snapshot.cluster.format < SINCE["ServiceSpec.depends_on"]:
         # Managers of an older version, which are still there, start all at once.
         specs = [replace(spec, depends_on=()) for spec in specs]
     if not leaves_networks:
-        check_none_leaves(seen, name, specs)
+        check_keeps_networks(snapshot, name, specs)
     wanted = {spec.name.casefold() for spec in specs}
-    gone = [s for s in seen.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
-    changes, outcome, ahead = _applied(seen, name, specs, payloads, networks, gone=gone, new_id=new_id)
+    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
+    changes, outcome, ahead = _applied(snapshot, name, specs, payloads, networks, gone=gone, new_id=new_id)
     if prune:
         named = _names_of(networks)
         unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() not in named]
         _add(drop_networks(ahead, unnamed), changes, outcome)
-    changes += _remembered(seen.stack(name), name, tuple(specs), tuple(networks))
-    return Plan(guarded(seen, changes), why=f"stack {name} was deployed"), tuple(outcome)
+    changes += _record_deployment(snapshot.stack(name), name, tuple(specs), tuple(networks))
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
-def rollback_stack(seen: Snapshot, name: str, *, new_id: NewId) -> StackDecision:
+def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDecision:
     """Make the stack what it was before its last deploy; doing it again undoes it.
 
     Raises NotFound for an unknown stack, FailedPrecondition when nothing is known of the time before.
     """
-    stack = seen.stack(name)
+    stack = snapshot.stack(name)
     if stack is None:
         raise NotFound(f"nothing is known of stack {name}", remedy="`pyswarm stack ls` lists what there is.")
     if stack.deploys < 2:
@@ -107,28 +107,28 @@ def rollback_stack(seen: Snapshot, name: str, *, new_id: NewId) -> StackDecision
         )
     kept = {spec.name.casefold() for spec in stack.previous}
     new = {spec.name.casefold() for spec in stack.services} - kept
-    gone = [s for s in seen.services() if s.stack == name and s.spec.name.casefold() in new]
+    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in new]
     changes, outcome, ahead = _applied(
-        seen, name, stack.previous, (), stack.previous_networks, gone=gone, new_id=new_id
+        snapshot, name, stack.previous, (), stack.previous_networks, gone=gone, new_id=new_id
     )
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
     unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() in added]
     _add(drop_networks(ahead, unnamed), changes, outcome)
-    changes += _remembered(stack, name, stack.previous, stack.previous_networks)
-    return Plan(guarded(seen, changes), why=f"stack {name} was rolled back"), tuple(outcome)
+    changes += _record_deployment(stack, name, stack.previous, stack.previous_networks)
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
-def remove_stack(seen: Snapshot, name: str) -> StackDecision:
+def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     """Raises NotFound when nothing belongs to the stack."""
-    services = [service for service in seen.services() if service.stack == name]
-    payloads = payloads_of_stack(seen, name, STACK_LABEL)
-    networks = networks_of_stack(seen, name)
-    stack = seen.stack(name)
+    services = [service for service in snapshot.services() if service.stack == name]
+    payloads = payloads_of_stack(snapshot, name, STACK_LABEL)
+    networks = networks_of_stack(snapshot, name)
+    stack = snapshot.stack(name)
     if not services and not payloads and not networks and stack is None:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists what there is.")
-    changes: list[Change] = [*map(removed_service, services), *forget_homes(seen, services)]
+    changes: list[Change] = [*map(removed_service, services), *prune_volume_locations(snapshot, services)]
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
-    left = seen.with_changes(changes, version=seen.version + 1)
+    left = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:
         changes += remove_payload(left, payload).changes
         outcome.append(StackChange(payload.id, payload.spec.name, "removed", kind_of_payload(payload.spec)))
@@ -139,7 +139,7 @@ def remove_stack(seen: Snapshot, name: str) -> StackDecision:
 
 
 def _applied(
-    seen: Snapshot,
+    snapshot: Snapshot,
     name: str,
     specs: Sequence[ServiceSpec],
     payloads: Sequence[SecretSpec | ConfigSpec],
@@ -152,24 +152,24 @@ def _applied(
     changes: list[Change] = []
     outcome: list[StackChange] = []
     # Each spec is checked against the result of those before it, so that two of them cannot share a port.
-    ahead = seen
+    ahead = snapshot
     for service in gone:
         removed = removed_service(service)
         changes.append(removed)
-        ahead = ahead.with_changes((removed,), version=seen.version + 1)
+        ahead = ahead.with_changes((removed,), version=snapshot.version + 1)
         outcome.append(StackChange(service.id, service.spec.name, "removed"))
     for change, action, payload in apply_payloads(ahead, payloads, new_id=new_id):
         changes.append(change)
-        ahead = ahead.with_changes((change,), version=seen.version + 1)
+        ahead = ahead.with_changes((change,), version=snapshot.version + 1)
         outcome.append(StackChange(payload.id, payload.spec.name, action, kind_of_payload(payload.spec)))
     steps = apply_networks(ahead, name, networks, new_id=new_id)
     _add(steps, changes, outcome)
-    ahead = ahead.with_changes([change for each in steps for change in each.changes], version=seen.version + 1)
-    for wish in specs:
-        step, told = _service_step(ahead, name, wish, new_id)
+    ahead = ahead.with_changes([change for each in steps for change in each.changes], version=snapshot.version + 1)
+    for requested in specs:
+        step, stack_change = _service_step(ahead, name, requested, new_id)
         changes += step
-        outcome.append(told)
-        ahead = ahead.with_changes(step, version=seen.version + 1)
+        outcome.append(stack_change)
+        ahead = ahead.with_changes(step, version=snapshot.version + 1)
     return changes, outcome, ahead
 
 
@@ -184,26 +184,26 @@ def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
 
 
 def _service_step(
-    ahead: Snapshot, name: str, wish: ServiceSpec, new_id: NewId
+    ahead: Snapshot, name: str, requested: ServiceSpec, new_id: NewId
 ) -> tuple[tuple[Change, ...], StackChange]:
-    if wish.labels.get(STACK_LABEL) != name:
-        raise InvalidArgument(f"service {wish.name} does not carry the label of stack {name}")
-    spec = with_networks(ahead, with_references(ahead, wish))
-    there = ahead.service_by_name(spec.name)
-    if there is None:
+    if requested.labels.get(STACK_LABEL) != name:
+        raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}")
+    spec = with_networks(ahead, with_references(ahead, requested))
+    existing = ahead.service_by_name(spec.name)
+    if existing is None:
         created = new_service(ahead, spec, new_id)
         return (Create(created), Create(revision_for(created))), StackChange(created.id, spec.name, "created")
-    if there.stack != name:
-        owner = f"stack {there.stack}" if there.stack else "no stack"
+    if existing.stack != name:
+        owner = f"stack {existing.stack}" if existing.stack else "no stack"
         raise AlreadyExists(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",
         )
-    spec = _as_forced(spec, there.spec.task_template.force_update)
-    if there.spec == spec:
-        return (), StackChange(there.id, spec.name, "unchanged")
-    check_fixed(there, spec)
-    return changed_service(ahead, there, spec, rollback=False), StackChange(there.id, spec.name, "updated")
+    spec = _as_forced(spec, existing.spec.task_template.force_update)
+    if existing.spec == spec:
+        return (), StackChange(existing.id, spec.name, "unchanged")
+    check_immutable_fields(existing, spec)
+    return changed_service(ahead, existing, spec, rollback=False), StackChange(existing.id, spec.name, "updated")
 
 
 def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
@@ -211,7 +211,7 @@ def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, force_update=times))
 
 
-def _remembered(
+def _record_deployment(
     stack: Stack | None, name: str, specs: tuple[ServiceSpec, ...], networks: tuple[NetworkSpec, ...]
 ) -> list[Change]:
     """Store the stack's specs as requested, unresolved: references are resolved again when it is redeployed."""

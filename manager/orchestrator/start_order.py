@@ -21,7 +21,7 @@ from pyswarm.proto.model.objects import Hold, Service, Task, TaskStatus
 from pyswarm.proto.model.spec import Dependency
 from pyswarm.proto.model.states import JobState, StartCondition, TaskState
 
-_IS_THERE: Mapping[StartCondition, str] = {
+_CONDITION_TEXT: Mapping[StartCondition, str] = {
     StartCondition.UNSET: "has started",
     StartCondition.STARTED: "has started",
     StartCondition.HEALTHY: "is healthy",
@@ -29,14 +29,14 @@ _IS_THERE: Mapping[StartCondition, str] = {
 }
 
 
-def in_order(seen: Snapshot, service: Service, plan: Plan, *, now: float) -> Plan:
+def apply_start_order(snapshot: Snapshot, service: Service, plan: Plan, *, now: float) -> Plan:
     """Return a service's plan with its tasks held back or released, depending on its dependencies."""
     if service.hold is None:
         return plan
-    tasks = seen.tasks_of_service(service.id)
+    tasks = snapshot.tasks_of_service(service.id)
     # A partly released service is released entirely, whatever has happened to its dependencies meanwhile.
     has_begun = any(task.state not in (TaskState.NEW, TaskState.ORPHANED) for task in tasks)
-    hold = None if has_begun else hold_of(seen, service)
+    hold = None if has_begun else hold_of(snapshot, service)
     held = TaskStatus(TaskState.NEW, now, "waiting for other services", hold.why if hold is not None else "")
     status = held if hold is not None else TaskStatus(TaskState.PENDING, now, "waiting for a node")
     changes = [_with_status(change, status) for change in plan.changes]
@@ -44,7 +44,7 @@ def in_order(seen: Snapshot, service: Service, plan: Plan, *, now: float) -> Pla
     changes += [
         Update(replace(task, status=status))
         for task in tasks
-        if task.id not in decided and _is_held(task) and not _says_the_same(task.status, status)
+        if task.id not in decided and _is_held(task) and not _is_same_status(task.status, status)
     ]
     if hold is None and any(_is_held(task) for task in tasks):
         return replace(plan, changes=tuple(changes), why="; ".join(filter(None, (plan.why, "it may start"))))
@@ -52,64 +52,64 @@ def in_order(seen: Snapshot, service: Service, plan: Plan, *, now: float) -> Pla
     return replace(plan, changes=_with_hold(service, hold, changes))
 
 
-def hold_of(seen: Snapshot, service: Service) -> Hold | None:
+def hold_of(snapshot: Snapshot, service: Service) -> Hold | None:
     """Return why a service may not start yet; None when all its dependencies are ready."""
-    found = [(each, _missing(seen, each)) for each in service.spec.depends_on]
-    missing = [(each, why) for each, why in found if why is not None and not (each.is_optional and why.trouble)]
+    checked = [(each, _missing(snapshot, each)) for each in service.spec.depends_on]
+    missing = [(each, why) for each, why in checked if why is not None and not (each.is_optional and why.problem)]
     if not missing:
         return None
-    troubles = [why for _, why in missing if why.trouble]
-    told = [f"waits until {order_told(each for each, _ in missing)}", *(why.trouble for why in troubles)]
-    return Hold("; ".join(told), " ".join(dict.fromkeys(why.remedy for why in troubles)))
+    problems = [why for _, why in missing if why.problem]
+    clauses = [f"waits until {describe_dependencies(each for each, _ in missing)}", *(why.problem for why in problems)]
+    return Hold("; ".join(clauses), " ".join(dict.fromkeys(why.remedy for why in problems)))
 
 
-def order_told(dependencies: Iterable[Dependency]) -> str:
+def describe_dependencies(dependencies: Iterable[Dependency]) -> str:
     """Return after what a service starts, "" when it starts at once."""
-    return " and ".join(f"{each.service} {_IS_THERE[each.condition]}" for each in dependencies)
+    return " and ".join(f"{each.service} {_CONDITION_TEXT[each.condition]}" for each in dependencies)
 
 
 class _Missing(Struct, frozen=True):
     """A dependency that is not ready yet. With a `problem`, it will not become ready by itself."""
 
-    trouble: str = ""
+    problem: str = ""
     remedy: str = ""
 
 
-def _missing(seen: Snapshot, wanted: Dependency) -> _Missing | None:
+def _missing(snapshot: Snapshot, wanted: Dependency) -> _Missing | None:
     name = wanted.service
-    other = seen.service_by_name(name)
+    other = snapshot.service_by_name(name)
     if other is None:
         return _Missing(f"there is no service {name}", f"Deploy {name}, or take it out of depends_on.")
     if other.spec.mode.is_job:
-        return _missing_of_job(seen, other, wanted.condition)
-    count = service_counts(seen, other).desired
+        return _missing_of_job(snapshot, other, wanted.condition)
+    count = service_counts(snapshot, other).desired
     if not count and other.spec.mode.replicated is not None:
         return _Missing(f"{name} has 0 replicas", f"Give it some: `pyswarm service scale {name}=1`.")
-    slots = slots_of(other, seen.tasks_of_service(other.id)).values()
-    if count and sum(_is_there(slot, wanted.condition) for slot in slots) >= count:
+    slots = slots_of(other, snapshot.tasks_of_service(other.id)).values()
+    if count and sum(_meets_condition(slot, wanted.condition) for slot in slots) >= count:
         return None
     why = next((why for slot in slots if (why := _given_up(other, slot, wanted.condition))), "")
-    return _Missing(f"{name} was given up: {why}", _begin_anew(name)) if why else _Missing()
+    return _Missing(f"{name} was given up: {why}", _restart_remedy(name)) if why else _Missing()
 
 
-def _missing_of_job(seen: Snapshot, job: Service, condition: StartCondition) -> _Missing | None:
+def _missing_of_job(snapshot: Snapshot, job: Service, condition: StartCondition) -> _Missing | None:
     status = job.job_status
     if status.state is JobState.COMPLETE:
         return None
     if status.state is JobState.FAILED:
-        return _Missing(f"{job.spec.name} failed: {status.message}", _begin_anew(job.spec.name))
+        return _Missing(f"{job.spec.name} failed: {status.message}", _restart_remedy(job.spec.name))
     if condition is not StartCondition.COMPLETED:
-        tasks = [t for t in seen.tasks_of_service(job.id) if t.job_iteration == status.iteration]
+        tasks = [t for t in snapshot.tasks_of_service(job.id) if t.job_iteration == status.iteration]
         if any(_has_reached(task, condition) for task in tasks):
             return None
     return _Missing()
 
 
-def _begin_anew(name: str) -> str:
+def _restart_remedy(name: str) -> str:
     return f"Read `pyswarm service logs {name}`, fix it, and start again: `pyswarm service update --force {name}`."
 
 
-def _is_there(slot: Slot, condition: StartCondition) -> bool:
+def _meets_condition(slot: Slot, condition: StartCondition) -> bool:
     if condition is StartCondition.COMPLETED:
         return any(task.state is TaskState.COMPLETE for task in slot.tasks)
     return any(_has_reached(task, condition) for task in slot.live or (slot.newest,))
@@ -124,7 +124,7 @@ def _has_reached(task: Task, condition: StartCondition) -> bool:
 def _given_up(other: Service, slot: Slot, condition: StartCondition) -> str:
     """Return why a slot that does not meet the condition gets no further task; "" while it may get one."""
     last = slot.newest
-    if slot.live or not last.state.is_terminal or _is_there(slot, condition):
+    if slot.live or not last.state.is_terminal or _meets_condition(slot, condition):
         return ""
     verdict = after_death(slot, last, other.spec.task_template.restart_policy, now=last.status.timestamp)
     return verdict.why if verdict.start_after is None else ""
@@ -134,7 +134,7 @@ def _is_held(task: Task) -> bool:
     return task.state is TaskState.NEW and task.is_live
 
 
-def _says_the_same(old: TaskStatus, new: TaskStatus) -> bool:
+def _is_same_status(old: TaskStatus, new: TaskStatus) -> bool:
     return (old.state, old.err) == (new.state, new.err)
 
 
@@ -144,7 +144,7 @@ def _with_status(change: Change, status: TaskStatus) -> Change:
         return change
     task = change.object
     is_fresh = isinstance(change, Create) or _is_held(task)
-    if not is_fresh or _says_the_same(task.status, status):
+    if not is_fresh or _is_same_status(task.status, status):
         return change
     return replace(change, object=replace(task, status=status))
 
@@ -153,6 +153,6 @@ def _with_hold(service: Service, hold: Hold | None, changes: Sequence[Change]) -
     """Return the changes with the service's hold in the one that is about the service, which comes first."""
     if hold == service.hold:
         return tuple(changes)
-    own = [c.object for c in changes if isinstance(c, Update) and isinstance(c.object, Service)]
+    service_updates = [c.object for c in changes if isinstance(c, Update) and isinstance(c.object, Service)]
     others = [c for c in changes if not (isinstance(c, Update) and isinstance(c.object, Service))]
-    return (Update(replace((own or [service])[0], hold=hold)), *others)
+    return (Update(replace((service_updates or [service])[0], hold=hold)), *others)

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from pyswarm.manager.allocator.ports import allocate_ports
 from pyswarm.manager.allocator.users import networks_of
-from pyswarm.manager.allocator.virtual import allocate_virtual
-from pyswarm.manager.orchestrator.breaches import breaches, how_to_enforce
+from pyswarm.manager.allocator.virtual import allocate_virtual_ips
+from pyswarm.manager.orchestrator.breaches import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.corrected import runs_the_same
-from pyswarm.manager.orchestrator.network_references import networks_taken_back, with_networks
+from pyswarm.manager.orchestrator.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.orchestrator.secrets import with_references
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.update_progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
@@ -37,24 +37,24 @@ class UpdateStep(Struct, frozen=True):
     service: Service
     replace: tuple[Slot, ...] = ()
     extra: tuple[Change, ...] = ()
-    moments: tuple[float, ...] = ()
+    recheck_times: tuple[float, ...] = ()
     why: str = ""
 
 
 def decide_update(
-    seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_taken_up: bool = False
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float, was_taken_up: bool = False
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
     `was_taken_up`: pending tasks have just adopted the current version in place (corrected.py).
     """
     state = service.update_status.state
-    must_be_replaced = _Outdated(seen, service)
+    must_be_replaced = _Outdated(snapshot, service)
     dirty = [slot for slot in slots.values() if _needs_new_task(service, slot, must_be_replaced)]
     if not dirty and state is UpdateState.UNSET and (was_taken_up or _holds_older_tasks(service, slots)):
-        broken = breaches(seen, service)
-        told = "; ".join(("no task had to be replaced", *broken, *([how_to_enforce(service)] if broken else ())))
-        done = _with_status(service, UpdateState.COMPLETED, now, told)
+        broken = placement_violations(snapshot, service)
+        message = "; ".join(("no task had to be replaced", *broken, *([how_to_enforce(service)] if broken else ())))
+        done = _with_status(service, UpdateState.COMPLETED, now, message)
         return UpdateStep(done, why="every task fits the new spec")
     if not dirty and state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
         return UpdateStep(service)
@@ -62,14 +62,14 @@ def decide_update(
         return UpdateStep(service)
     config = update_config(service)
     progress = progress_of(service, slots, dirty, config, now=now)
-    if progress.broken and _is_too_much(progress, config):
-        return _on_failure(seen, service, config, progress.broken, now)
+    if progress.broken and _exceeds_failure_ratio(progress, config):
+        return _on_failure(snapshot, service, config, progress.broken, now)
     if not dirty:
         return _finish(service, progress, now)
-    return _advance(seen, service, slots, dirty, config, progress, now)
+    return _advance(snapshot, service, slots, dirty, config, progress, now)
 
 
-def _is_too_much(progress: UpdateProgress, config: UpdateConfig) -> bool:
+def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bool:
     """Failures count against the slots that the update touches, not against all (swarm mistake 32).
 
     With canary steps they count against the slots taken so far: a failed canary is one failure out of one. An update
@@ -77,8 +77,8 @@ def _is_too_much(progress: UpdateProgress, config: UpdateConfig) -> bool:
     """
     if config.failure_action is FailureAction.CONTINUE:
         return False
-    whole = progress.taken if config.canary else progress.touched
-    return len(progress.broken) / max(1, whole) > config.max_failure_ratio
+    total = progress.taken if config.canary else progress.touched
+    return len(progress.broken) / max(1, total) > config.max_failure_ratio
 
 
 def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated") -> bool:
@@ -101,14 +101,14 @@ def _holds_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
     )
 
 
-def superseded(seen: Snapshot, service: Service, slot: Slot) -> tuple[Task, ...]:
+def superseded(snapshot: Snapshot, service: Service, slot: Slot) -> tuple[Task, ...]:
     """Return the tasks that may be stopped now, because another task of the slot runs the service's current spec."""
     if len(slot.live) < 2:
         return ()
     running = [t for t in slot.live if t.state is TaskState.RUNNING]
     if any(t.spec_version == service.spec_version for t in running):
         return tuple(t for t in slot.live if t.spec_version < service.spec_version)
-    must_be_replaced = _Outdated(seen, service)
+    must_be_replaced = _Outdated(snapshot, service)
     outdated = tuple(t for t in slot.live if must_be_replaced(t))
     return outdated if any(t not in outdated for t in running) else ()
 
@@ -136,8 +136,8 @@ class _Outdated:
     of a file that is replaced in place. Found out once for each earlier spec, and for each node.
     """
 
-    def __init__(self, seen: Snapshot, service: Service) -> None:
-        self._seen = seen
+    def __init__(self, snapshot: Snapshot, service: Service) -> None:
+        self._snapshot = snapshot
         self._service = service
         self._specs: dict[int, bool] = {}
         self._nodes: dict[str, bool] = {}
@@ -157,22 +157,22 @@ class _Outdated:
         return is_unfit
 
     def _is_other_spec(self, task: Task) -> bool:
-        old = self._seen.revision_of(task)
+        old = self._snapshot.revision_of(task)
         return old is None or not runs_the_same(old, self._service)
 
     def _is_unfit(self, node_id: str) -> bool:
-        node = self._seen.node(node_id)
+        node = self._snapshot.node(node_id)
         return node is not None and not satisfies(node, self._service.spec.task_template.placement.constraints)
 
 
-def _index(seen: Snapshot, service: Service) -> str:
+def _index(snapshot: Snapshot, service: Service) -> str:
     """Return where in the store's history the service got its present spec."""
-    revision = seen.revision(revision_id(service.id, service.spec_version))
+    revision = snapshot.revision(revision_id(service.id, service.spec_version))
     return "" if revision is None else f" (index {revision.version})"
 
 
 def _advance(
-    seen: Snapshot,
+    snapshot: Snapshot,
     service: Service,
     slots: Mapping[SlotKey, Slot],
     dirty: Sequence[Slot],
@@ -181,15 +181,15 @@ def _advance(
     now: float,
 ) -> UpdateStep:
     parallelism = config.parallelism or len(slots)
-    room = min(parallelism - progress.unsettled, allowed_by_canary(progress, config) - progress.taken)
+    free_slots = min(parallelism - progress.unsettled, allowed_by_canary(progress, config) - progress.taken)
     running = sum(slot.is_running for slot in slots.values())
     floor = len(slots) - parallelism - progress.idle
     chosen: list[Slot] = []
     # What does not run has nothing to lose, so it comes first.
     for slot in sorted(dirty, key=lambda slot: slot.is_running):
-        if len(chosen) >= room:
+        if len(chosen) >= free_slots:
             break
-        if slot.is_running and not updates_start_first(seen, service, slot):
+        if slot.is_running and not updates_start_first(snapshot, service, slot):
             if running <= floor:
                 break
             running -= 1
@@ -197,8 +197,8 @@ def _advance(
     return UpdateStep(
         service if service.update_status.started_at else _begun(service, now),
         replace=tuple(chosen),
-        moments=progress.moments,
-        why=f"updating to spec version {service.spec_version}{_index(seen, service)}" if chosen else "",
+        recheck_times=progress.recheck_times,
+        why=f"updating to spec version {service.spec_version}{_index(snapshot, service)}" if chosen else "",
     )
 
 
@@ -212,7 +212,7 @@ def _begun(service: Service, now: float) -> Service:
 def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateStep:
     """Every slot has a new task: the update is complete once all have run for the monitoring time."""
     if not progress.is_over:
-        return UpdateStep(service, moments=progress.moments)
+        return UpdateStep(service, recheck_times=progress.recheck_times)
     rolled_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
     state = UpdateState.ROLLBACK_COMPLETED if rolled_back else UpdateState.COMPLETED
     text = "rollback completed" if rolled_back else "update completed"
@@ -222,13 +222,13 @@ def _finish(service: Service, progress: UpdateProgress, now: float) -> UpdateSte
 
 
 def _on_failure(
-    seen: Snapshot, service: Service, config: UpdateConfig, broken: Sequence[Task], now: float
+    snapshot: Snapshot, service: Service, config: UpdateConfig, broken: Sequence[Task], now: float
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
     text = f"{len(broken)} of the update's tasks failed; task {broken[0].id}: {_cause(service, broken[0], config, now)}"
     if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
         try:
-            return start_rollback(seen, service, now=now, why=text)
+            return start_rollback(snapshot, service, now=now, why=text)
         except SwarmError as error:
             text = f"{text}; it cannot be rolled back: {error.message}"
     # A failing rollback pauses and stays paused (swarm mistake 33).
@@ -237,31 +237,31 @@ def _on_failure(
 
 
 def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> str:
-    told = task.status.err or task.status.message
+    message = task.status.err or task.status.message
     if is_overdue(service, task, config, now):
-        return f"did not run within {config.progress_deadline_seconds:g} s: {told or task.state.name.lower()}"
-    return told
+        return f"did not run within {config.progress_deadline_seconds:g} s: {message or task.state.name.lower()}"
+    return message
 
 
-def start_rollback(seen: Snapshot, service: Service, *, now: float, why: str) -> UpdateStep:
+def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str) -> UpdateStep:
     """Return the service with its previous spec as a new revision; automatic rollback happens once.
 
     Raises what giving the service its previous ports, secrets, configs and networks raises: they may be taken or gone.
     """
     assert service.previous_spec is not None
-    ahead, back = networks_taken_back(seen, service, service.previous_spec)
-    spec = with_networks(ahead, with_references(seen, service.previous_spec), is_rollback=True)
+    ahead, restored = restore_removed_networks(snapshot, service, service.previous_spec)
+    spec = with_networks(ahead, with_references(snapshot, service.previous_spec), is_rollback=True)
     rolled = replace(
         service,
         spec=spec,
         previous_spec=None,
-        ports=allocate_ports(seen, spec, service),
-        virtual_addresses=allocate_virtual(seen, spec, service),
+        ports=allocate_ports(snapshot, spec, service),
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
         spec_version=service.spec_version + 1,
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
-    expected = [Expect("network", network.id, network.version) for network in networks_of(seen, spec.task_template)]
-    return UpdateStep(rolled, extra=(Create(revision_for(rolled)), *back, *expected), why=f"rolling back: {why}")
+    expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
+    return UpdateStep(rolled, extra=(Create(revision_for(rolled)), *restored, *expected), why=f"rolling back: {why}")
 
 
 def revision_for(service: Service) -> Revision:

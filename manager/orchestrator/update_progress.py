@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.manager.orchestrator.moments import passed
+from pyswarm.manager.orchestrator.moments import past_timestamp
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.proto.codec.task_waits import progress_due_at
@@ -35,7 +35,7 @@ class UpdateProgress(Struct, frozen=True):
     """Settled slots that lost their new task, with its node, before it had shown anything: they prove nothing."""
     proven: int
     broken: tuple[Task, ...]
-    moments: tuple[float, ...]
+    recheck_times: tuple[float, ...]
 
     @property
     def unsettled(self) -> int:
@@ -56,14 +56,14 @@ def progress_of(
     stalled = _stalled_slots(service, taken, config, now)
     taken = [slot for slot in taken if slot.key not in waiting]
     broken = [task for key, task in stalled.items() if key in waiting]
-    moments: list[float] = []
+    recheck_times: list[float] = []
     settled = proven = idle = lapsed = 0
     proven_at = 0.0
     for slot in taken:
         culprit = _broken_task(service, slot, config, now) or stalled.get(slot.key)
         fresh = [t for t in slot.live if t.spec_version == service.spec_version]
         running_at = max(
-            (passed(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
+            (past_timestamp(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
         )
         if culprit is not None:
             broken.append(culprit)
@@ -72,7 +72,7 @@ def progress_of(
         elif running_at is not None:
             settled += running_at + config.delay_seconds <= now
             proven += running_at + config.monitor_seconds <= now
-            moments.append(running_at + config.delay_seconds)
+            recheck_times.append(running_at + config.delay_seconds)
             # Only the latest: an update is complete, and a canary step over, when all slots are proven. A recheck for
             # each of thousands would mean rechecking constantly.
             proven_at = max(proven_at, running_at + config.monitor_seconds)
@@ -88,8 +88,8 @@ def progress_of(
             proven += has_ended
             lapsed += not has_ended
         if culprit is None and config.progress_deadline_seconds:
-            moments += [_due_at(service, t, config) for t in fresh if t.state < TaskState.RUNNING]
-    later = tuple(moment for moment in (*moments, proven_at) if moment > now)
+            recheck_times += [_due_at(service, t, config) for t in fresh if t.state < TaskState.RUNNING]
+    later = tuple(at for at in (*recheck_times, proven_at) if at > now)
     return UpdateProgress(len(taken) + len(dirty), len(taken), settled, idle, lapsed, proven, tuple(broken), later)
 
 

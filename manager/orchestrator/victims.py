@@ -11,41 +11,41 @@ from heapq import heapify, heappop, heappush
 
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 
-_Place = tuple[bool, str]
+_Group = tuple[bool, str]
 """Whether its slots run, and a node's id; "" for slots without a node."""
 
 _Worth = tuple[bool, int, int, str]
 
 
-def victims(slots: Mapping[SlotKey, Slot], count: int) -> list[Slot]:
+def slots_to_remove(slots: Mapping[SlotKey, Slot], count: int) -> list[Slot]:
     """Return `count` of a replicated service's slots, which are in ascending order, to give up."""
     load = Counter(task.node_id for slot in slots.values() for task in slot.live)
-    left: dict[_Place, list[Slot]] = {}
+    left: dict[_Group, list[Slot]] = {}
     for slot in slots.values():
         # In the middle of an update a slot is on two nodes, and counts as being on the fuller one.
         for node_id in dict.fromkeys(task.node_id for task in slot.live) or ("",):
             left.setdefault((slot.is_running, node_id), []).append(slot)
 
-    def worth(place: _Place) -> _Worth:
-        is_running, node_id = place
-        return (is_running, -load[node_id], -int(left[place][-1].key), node_id)
+    def worth(group: _Group) -> _Worth:
+        is_running, node_id = group
+        return (is_running, -load[node_id], -int(left[group][-1].key), node_id)
 
-    queue = [worth(place) for place in left]
+    queue = [worth(group) for group in left]
     heapify(queue)
     chosen: dict[SlotKey, Slot] = {}
     while len(chosen) < count:
         known = heappop(queue)
-        place = (known[0], known[-1])
-        there = left[place]
-        while there and there[-1].key in chosen:
-            there.pop()
-        if not there:
+        group = (known[0], known[-1])
+        remaining = left[group]
+        while remaining and remaining[-1].key in chosen:
+            remaining.pop()
+        if not remaining:
             continue
         # Nodes only get emptier, so their slots are only ever worth more than when the entry was made.
-        if worth(place) == known:
-            slot = there.pop()
+        if worth(group) == known:
+            slot = remaining.pop()
             chosen[slot.key] = slot
             load.subtract(task.node_id for task in slot.live)
-        if there:
-            heappush(queue, worth(place))
+        if remaining:
+            heappush(queue, worth(group))
     return list(chosen.values())

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from pyswarm.manager.raft.disk.state import Members
 from pyswarm.manager.raft.guard.core import FAIL_REASON, Callback
-from pyswarm.manager.raft.leadership import Board
+from pyswarm.manager.raft.leadership import Watchable
 from pyswarm.manager.raft.port import Member
 from pyswarm.proto.log import get_logger
 
@@ -39,52 +39,52 @@ class AddressBook:
         self._links = links
         self._submit = submit
         self._logged = members.present()
-        self._told: dict[str, Member] = {}
+        self._advertised: dict[str, Member] = {}
         """Advertised addresses that are not in the log yet."""
-        self._is_moving = False
-        self.board: Board[tuple[Member, ...]] = Board(self._sorted())
-        self.told(own)
+        self._is_proposing = False
+        self.board: Watchable[tuple[Member, ...]] = Watchable(self._sorted())
+        self.record_advertised(own)
 
     def find(self, raft_id: str) -> Member | None:
         """Return the member, with its most recently known address."""
-        return self._told.get(raft_id) or self._members.known(raft_id)
+        return self._advertised.get(raft_id) or self._members.known(raft_id)
 
-    def told(self, member: Member) -> None:
+    def record_advertised(self, member: Member) -> None:
         """Record the address that an authenticated member has advertised."""
         logged = self._logged.get(member.raft_id)
         if logged is None or logged == member:
-            self._told.pop(member.raft_id, None)
-        elif self._told.get(member.raft_id) != member:
+            self._advertised.pop(member.raft_id, None)
+        elif self._advertised.get(member.raft_id) != member:
             log.info("member has moved", node=member.node_id, addr=member.raft_addr, before=logged.raft_addr)
-            self._told[member.raft_id] = member
+            self._advertised[member.raft_id] = member
 
     def log_changed(self) -> None:
         """Reload the members from the log, which may have changed."""
         before, self._logged = self._logged, self._members.present()
         for raft_id, member in self._logged.items():
-            if self._told.get(raft_id) == member:
-                del self._told[raft_id]
-            if before.get(raft_id, member) != member and raft_id not in self._told:
+            if self._advertised.get(raft_id) == member:
+                del self._advertised[raft_id]
+            if before.get(raft_id, member) != member and raft_id not in self._advertised:
                 self._links.move_peer(member)
-        for raft_id in self._told.keys() - self._logged.keys():
-            del self._told[raft_id]
-        self.board.post(self._sorted())
+        for raft_id in self._advertised.keys() - self._logged.keys():
+            del self._advertised[raft_id]
+        self.board.publish(self._sorted())
 
-    def announce(self) -> None:
+    def propose_pending(self) -> None:
         """Propose one pending address change, if there is any. Called on a ready leader."""
-        if self._is_moving or not self._told:
+        if self._is_proposing or not self._advertised:
             return
-        member = next(iter(self._told.values()))
-        self._is_moving = True
-        self._submit(member, partial(self._announced, member))
+        member = next(iter(self._advertised.values()))
+        self._is_proposing = True
+        self._submit(member, partial(self._on_proposal_done, member))
 
     def leadership_changed(self) -> None:
         """Forget the in-flight change: its callback may never run, because a snapshot can replace its entry."""
-        self._is_moving = False
+        self._is_proposing = False
 
-    def _announced(self, member: Member, _result: Any, why: int) -> None:
-        self._is_moving = False
-        if why == FAIL_REASON.SUCCESS:
+    def _on_proposal_done(self, member: Member, _result: Any, reason: int) -> None:
+        self._is_proposing = False
+        if reason == FAIL_REASON.SUCCESS:
             log.info("member's address changed", node=member.node_id, addr=member.raft_addr)
 
     def _sorted(self) -> tuple[Member, ...]:

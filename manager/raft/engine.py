@@ -25,15 +25,15 @@ from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotWriter
 from pyswarm.manager.raft.disk.state import DiskState, has_journal, has_state, open_state
 from pyswarm.manager.raft.disk.thread import DiskThread, disk_thread
-from pyswarm.manager.raft.guard.core import NOBODY, Core, RaftNode, core_configuration
+from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, Core, RaftNode, core_configuration
 from pyswarm.manager.raft.guard.guard import Guard
-from pyswarm.manager.raft.office import LeaderOffice
-from pyswarm.manager.raft.outlook import Outlook
+from pyswarm.manager.raft.office import LeaderOperations
+from pyswarm.manager.raft.outlook import GroupView
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.manager.raft.records.codec import BadMessage, Message
-from pyswarm.manager.raft.records.rules import broken
+from pyswarm.manager.raft.records.rules import disabled_rules
 from pyswarm.manager.raft.records.settings import RaftSettings, TlsProvider
-from pyswarm.manager.raft.roster import Roster
+from pyswarm.manager.raft.roster import ConfChanger
 from pyswarm.manager.raft.snapshotting import Snapshotting
 from pyswarm.manager.raft.standing import Participation
 from pyswarm.manager.raft.status import MemberReport
@@ -108,7 +108,7 @@ class RaftEngine:
             JournalDamaged, RaftSnapshotDamaged, SealBroken: the data on disk is corrupt; includes a remedy.
             Unavailable: the port is in use.
         """
-        if off := broken(settings.rules):
+        if off := disabled_rules(settings.rules):
             raise InvalidArgument(f"a manager cannot run without the rules {', '.join(off)}")
         disk = disk_thread()
         try:
@@ -156,14 +156,14 @@ class RaftEngine:
         self._clock = clock
         self._entropy = entropy
         self._loop = asyncio.get_running_loop()
-        self._standing = Participation(state.removed_by)
+        self._participation = Participation(state.removed_by)
         self._step = EngineStep(
             own=member, state=state, machine=state_machine, disk=disk, settings=settings, clock=clock,
-            standing=self._standing, fail=self._fail,
+            participation=self._participation, fail=self._fail,
         )  # fmt: skip
         self._snapshots = Snapshotting(
             state=state, machine=state_machine, disk=disk, settings=settings, clock=clock,
-            standing=self._standing, wake=self._step.wake, fail=self._fail,
+            participation=self._participation, wake=self._step.wake, fail=self._fail,
         )  # fmt: skip
         self._stopped: asyncio.Future[None] | None = None
         self._is_stopped = False
@@ -172,14 +172,14 @@ class RaftEngine:
         self._guard: Guard
         self._core: Core
         self._addresses: AddressBook
-        self._outlook: Outlook
-        self._office: LeaderOffice
-        self._roster: Roster
+        self._group_view: GroupView
+        self._leader_operations: LeaderOperations
+        self._conf_changer: ConfChanger
 
     def _assemble(self, transport: TlsTransport) -> None:
         member, state, settings, snapshots = self._self, self._state, self._settings, self._snapshots
         others = [RaftNode(m) for m in state.members.present().values() if m.raft_id != member.raft_id]
-        nodes = others or ([] if self.is_voter() else [NOBODY])
+        nodes = others or ([] if self.is_voter() else [PLACEHOLDER_NODE])
         self._transport = transport
         self._guard = guard = Guard(
             own_id=member.raft_id, nodes=nodes, journal=self._journal, network=transport, host=self,
@@ -196,29 +196,29 @@ class RaftEngine:
         )
         self._core = core = Core(member, nodes, configuration=configuration, transport=guard, apply=self._step.apply)
         self._addresses = AddressBook(own=member, members=state.members, links=transport, submit=core.submit_move)
-        self._outlook = Outlook(
+        self._group_view = GroupView(
             member, state=state, guard=guard, core=core, addresses=self._addresses, settings=settings, clock=self._clock
         )
         snapshots.attach(core, guard)
         self._step.attach(
-            core=core, guard=guard, transport=transport, addresses=self._addresses, outlook=self._outlook,
+            core=core, guard=guard, transport=transport, addresses=self._addresses, group_view=self._group_view,
             snapshots=snapshots,
         )  # fmt: skip
-        self._office = LeaderOffice(
-            step=self._step, core=core, journal=self._journal, outlook=self._outlook, snapshots=snapshots,
-            settings=settings, standing=self._standing,
+        self._leader_operations = LeaderOperations(
+            step=self._step, core=core, journal=self._journal, group_view=self._group_view, snapshots=snapshots,
+            settings=settings, participation=self._participation,
         )  # fmt: skip
-        self._roster = Roster(
-            self._office, own_id=member.raft_id, members=state.members, guard=guard, core=core, transport=transport,
+        self._conf_changer = ConfChanger(
+            self._leader_operations, own_id=member.raft_id, members=state.members, guard=guard, core=core, transport=transport,
             rules=settings.rules,
         )  # fmt: skip
-        guard.attach(core, is_virgin=state.header is None)
+        guard.attach(core, needs_first_snapshot=state.header is None)
         for node in others:
             transport.add_peer(node.member)
 
     def _on_state_changed(self, _old: int, new: int) -> None:
         self._guard.state_changed(new)
-        self._roster.leadership_changed()
+        self._conf_changer.leadership_changed()
         self._addresses.leadership_changed()
         self._step.state_changed(new)
 
@@ -227,13 +227,13 @@ class RaftEngine:
     async def run(self) -> None:
         """Participate until `close`, owning every task. Raises the error if this member has to stop."""
         self._stopped = self._loop.create_future()
-        if self._standing.is_closed:
+        if self._participation.is_closed:
             return
         failure: BaseException | None = None
         try:
             async with asyncio.TaskGroup() as group:
-                if self._standing.removal is not None:
-                    log.error("this manager takes no part in consensus", reason=str(self._standing.removal))
+                if self._participation.removal is not None:
+                    log.error("this manager takes no part in consensus", reason=str(self._participation.removal))
                     self._transport.close()
                     await self._stopped
                     return
@@ -250,9 +250,9 @@ class RaftEngine:
 
     async def close(self) -> None:
         """Stop participating, then flush and close the journal. Idempotent."""
-        if self._standing.is_closed:
+        if self._participation.is_closed:
             return
-        self._standing.close()
+        self._participation.close()
         if self._stopped is not None and not self._stopped.done():
             self._stopped.set_result(None)
         await self._stop()
@@ -265,10 +265,10 @@ class RaftEngine:
                 await self._stop_once()
 
     async def _stop_once(self) -> None:
-        self._standing.close()
+        self._participation.close()
         self._step.end()
         self._transport.close()
-        self._give_up(Unavailable("this manager is shutting down"))
+        self._fail_pending(Unavailable("this manager is shutting down"))
         self._step.board.close()
         self._addresses.board.close()
         await self._snapshots.until_installed()
@@ -276,7 +276,7 @@ class RaftEngine:
         await self._disk.drain()
         self._guard.destroy()
         await self._snapshots.settle()
-        if self._standing.fault is None and self._journal.is_staged:
+        if self._participation.fault is None and self._journal.is_staged:
             last = self._journal.take()
             await self._loop.run_in_executor(self._disk, self._state.wal.append, last.content, last.mark)
         await self._loop.run_in_executor(self._disk, self._state.wal.close)
@@ -285,25 +285,25 @@ class RaftEngine:
 
     def _fail(self, error: BaseException) -> None:
         """Stop at once, without sending any further message."""
-        if self._standing.fault is not None:
+        if self._participation.fault is not None:
             return
-        self._standing.fail(error)
+        self._participation.fail(error)
         log.error("consensus has failed on this manager; it stops", reason=str(error))
         self._transport.close()
-        self._give_up(OutcomeUnknown(f"consensus has failed on this manager: {error}"))
+        self._fail_pending(OutcomeUnknown(f"consensus has failed on this manager: {error}"))
         if self._stopped is not None and not self._stopped.done():
             failure = error if isinstance(error, SwarmError) else Internal(f"consensus has failed: {error!r}")
             failure.__cause__ = error if failure is not error else error.__cause__
             self._stopped.set_exception(failure)
 
-    def _give_up(self, why: SwarmError) -> None:
-        self._step.give_up(why)
-        self._roster.leadership_changed()
+    def _fail_pending(self, error: SwarmError) -> None:
+        self._step.fail_pending(error)
+        self._conf_changer.leadership_changed()
 
     @property
     def removal(self) -> NodeRemoved | None:
         """The error to report, once this member has learned that its node was removed."""
-        return self._standing.removal
+        return self._participation.removal
 
     # -- guard.Host
 
@@ -313,7 +313,7 @@ class RaftEngine:
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
         self._snapshots.install(header, writer)
 
-    def beside(self, work: Callable[[], None]) -> None:
+    def run_in_thread(self, work: Callable[[], None]) -> None:
         self._snapshots.read(work)
 
     def replace_snapshot(self, why: Exception) -> None:
@@ -330,16 +330,16 @@ class RaftEngine:
             return f"the raft id {member.raft_id} belongs to node {known.node_id}, not {member.node_id}"
         if self._state.members.was_removed(member.raft_id):
             return f"node {member.node_id} was removed from the managers"
-        self._addresses.told(member)
+        self._addresses.record_advertised(member)
         self._step.wake()
         return ""
 
     def received(self, member: Member, message: Message) -> None:
-        if self._standing.is_down:
+        if self._participation.is_down:
             return
         try:
             is_due = self._guard.receive(member, message, self._clock.monotonic())
-            self._roster.heard(member.raft_id)
+            self._conf_changer.on_contact(member.raft_id)
             # Flush before the step: a follower acknowledges first, and applies earlier entries while the leader
             # proceeds.
             self._step.flush()
@@ -352,22 +352,22 @@ class RaftEngine:
 
     def link_up(self, raft_id: str) -> None:
         self._guard.link_up(raft_id)
-        self._roster.heard(raft_id)
+        self._conf_changer.on_contact(raft_id)
         self._step.wake()
 
     def link_down(self, raft_id: str) -> None:
         self._guard.link_down(raft_id, self._clock.monotonic())
         self._step.wake()
 
-    def told_removed(self, by: Member) -> None:
-        if self._standing.is_down:
+    def on_removed(self, by: Member) -> None:
+        if self._participation.is_down:
             return
-        self._standing.remove(by.node_id)
-        log.error("this manager takes no part in consensus any more", reason=str(self._standing.removal))
+        self._participation.remove(by.node_id)
+        log.error("this manager takes no part in consensus any more", reason=str(self._participation.removal))
         self._transport.close()
         self._step.end()
-        self._give_up(self._standing.why_down())
-        self._step.board.post(NO_LEADER)
+        self._fail_pending(self._participation.down_error())
+        self._step.board.publish(NO_LEADER)
         # Persist it: at the next start, there may be no peer to repeat the notice.
         self._state.note_removal(by.node_id)
 
@@ -379,26 +379,26 @@ class RaftEngine:
 
     @property
     def leadership(self) -> Leadership:
-        return self._step.board.present
+        return self._step.board.current
 
     @property
     def applied_index(self) -> int:
         return self._snapshots.applied_index
 
     def members(self) -> tuple[Member, ...]:
-        return self._outlook.members()
+        return self._group_view.members()
 
     def reachable(self) -> frozenset[str]:
-        return self._outlook.reachable()
+        return self._group_view.reachable()
 
     def report(self) -> MemberReport:
         """Return this member's report for `pyswarm raft status`. Needs no disk or network I/O.
 
         Raises NodeRemoved if the node was removed.
         """
-        if self._standing.removal is not None:
-            raise self._standing.removal
-        return self._outlook.report(self.applied_index)
+        if self._participation.removal is not None:
+            raise self._participation.removal
+        return self._group_view.report(self.applied_index)
 
     def watch_members(self) -> AsyncIterator[tuple[Member, ...]]:
         """Yield the present voters, sorted by raft id, at once and after each change of them or their addresses."""
@@ -417,31 +417,31 @@ class RaftEngine:
                 remedy="Split it into several writes.",
             )
         step = self._step
-        if self._standing.is_down or not self._core.is_leader:
-            self._office.must_lead()
+        if self._participation.is_down or not self._core.is_leader:
+            self._leader_operations.require_leader()
         if len(step.proposals.waiting) >= self._settings.proposals_max:
             raise Unavailable("too many writes are waiting", remedy="The managers are overloaded: try again later.")
-        return await step.proposed(payload, timeout_seconds)
+        return await step.enqueue_proposal(payload, timeout_seconds)
 
     async def read_barrier(self, *, timeout_seconds: float = 5.0) -> int:
-        return await self._office.read_barrier(timeout_seconds)
+        return await self._leader_operations.read_barrier(timeout_seconds)
 
     async def transfer_leadership(self, to: Member | None = None) -> None:
-        """As in the port, or `to` a given member. Raises as `LeaderOffice.hand_over`."""
-        await self._office.hand_over(to)
+        """As in the port, or `to` a given member. Raises as `LeaderOperations.hand_over`."""
+        await self._leader_operations.hand_over(to)
 
     def yield_elections(self, should_yield: bool) -> None:
         """If `should_yield`, delay this member's campaigns so that the others get elected first."""
         self._guard.yield_elections(should_yield)
 
     async def bring_up_to_date(self, member: Member) -> None:
-        await self._roster.bring_up_to_date(member)
+        await self._conf_changer.bring_up_to_date(member)
 
     async def add_member(self, member: Member) -> None:
-        await self._roster.add(member)
+        await self._conf_changer.add(member)
 
     async def remove_member(self, raft_id: str) -> None:
-        await self._roster.remove(raft_id)
+        await self._conf_changer.remove(raft_id)
 
     async def rotate_key(self) -> int:
         """Encrypt this member's journal and snapshots with a new data key from now on.
@@ -453,8 +453,8 @@ class RaftEngine:
             ResourceExhausted: the key could not be written; nothing has changed.
             Unavailable: this member has stopped, or stops now because its disk failed while writing the key.
         """
-        if self._standing.is_down:
-            raise self._standing.why_down()
+        if self._participation.is_down:
+            raise self._participation.down_error()
         try:
             await self._loop.run_in_executor(self._disk, self._state.rotate_key)
         except KeysUnchanged as error:
@@ -464,8 +464,8 @@ class RaftEngine:
             self._fail(
                 Internal(f"the data key cannot be written: {error}", remedy="Check the disk and its free space.")
             )
-            raise self._standing.why_down() from error
-        self._snapshots.want()
+            raise self._participation.down_error() from error
+        self._snapshots.request()
         self._step.wake()
         log.info("data key rotated", older=self._state.older_keys)
         return self._state.older_keys

@@ -7,7 +7,7 @@ and to acknowledge at once. Tests control it with `lose_leadership`, `lead_again
 import asyncio
 from collections.abc import AsyncIterator
 
-from pyswarm.manager.raft.leadership import LeadershipBoard
+from pyswarm.manager.raft.leadership import WatchableLeadership
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, NotLeader, Unavailable
 
@@ -24,7 +24,7 @@ class SingleNodeConsensus:
         self._index = 0
         self._has_quorum = True
         self._is_closed = False
-        self._board = LeadershipBoard(Leadership(term=1, leader=member, is_leader=True, is_ready=True))
+        self._board = WatchableLeadership(Leadership(term=1, leader=member, is_leader=True, is_ready=True))
 
     @property
     def self_member(self) -> Member:
@@ -32,7 +32,7 @@ class SingleNodeConsensus:
 
     @property
     def leadership(self) -> Leadership:
-        return self._board.present
+        return self._board.current
 
     @property
     def applied_index(self) -> int:
@@ -48,19 +48,19 @@ class SingleNodeConsensus:
         return self._board.watch()
 
     async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:  # noqa: ARG002
-        await self._must_lead()
+        await self._require_leader()
         self._index += 1
         return self._index, self._machine.apply(self._index, payload)
 
     async def read_barrier(self, *, timeout_seconds: float = 5.0) -> int:  # noqa: ARG002
-        await self._must_lead()
+        await self._require_leader()
         return self._index
 
     async def bring_up_to_date(self, member: Member) -> None:  # noqa: ARG002
-        await self._must_lead()
+        await self._require_leader()
 
     async def add_member(self, member: Member) -> None:
-        await self._must_lead()
+        await self._require_leader()
         known = self._members.get(member.raft_id)
         if known == member:
             return
@@ -70,7 +70,7 @@ class SingleNodeConsensus:
         self._members[member.raft_id] = member
 
     async def remove_member(self, raft_id: str) -> None:
-        await self._must_lead()
+        await self._require_leader()
         if raft_id not in self._members:
             raise NotFound(f"no member has the raft id {raft_id}")
         if raft_id == self._self.raft_id:
@@ -81,7 +81,7 @@ class SingleNodeConsensus:
         del self._members[raft_id]
 
     async def transfer_leadership(self) -> None:
-        await self._must_lead()
+        await self._require_leader()
         others = [m for m in self.members() if m != self._self]
         if not others:
             raise FailedPrecondition(
@@ -98,11 +98,11 @@ class SingleNodeConsensus:
 
     def lose_leadership(self, leader: Member | None = None) -> None:
         """Make `leader` the leader, or leave the leader unknown."""
-        self._board.post(Leadership(self.leadership.term + 1, leader, is_leader=False, is_ready=False))
+        self._board.publish(Leadership(self.leadership.term + 1, leader, is_leader=False, is_ready=False))
 
     def lead_again(self) -> None:
         """Be elected, in a new term."""
-        self._board.post(Leadership(self.leadership.term + 1, self._self, is_leader=True, is_ready=True))
+        self._board.publish(Leadership(self.leadership.term + 1, self._self, is_leader=True, is_ready=True))
 
     def lose_quorum(self) -> None:
         """Refuse writes and reads until `regain_quorum`."""
@@ -111,7 +111,7 @@ class SingleNodeConsensus:
     def regain_quorum(self) -> None:
         self._has_quorum = True
 
-    async def _must_lead(self) -> None:
+    async def _require_leader(self) -> None:
         # A real proposal yields to other tasks, so callers must not rely on the fake not doing so.
         await asyncio.sleep(0)
         if self._is_closed:

@@ -13,23 +13,23 @@ from pyswarm.manager.raft.port import Leadership
 T = TypeVar("T")
 
 
-class Board(Generic[T]):
+class Watchable(Generic[T]):
     """One value, many watchers, nothing queued. Used from one event loop."""
 
-    def __init__(self, present: T) -> None:
-        self._present = present
+    def __init__(self, initial: T) -> None:
+        self._current = initial
         self._is_closed = False
         self._changed = asyncio.Event()
 
     @property
-    def present(self) -> T:
-        return self._present
+    def current(self) -> T:
+        return self._current
 
-    def post(self, value: T) -> bool:
+    def publish(self, value: T) -> bool:
         """Set the current value; return whether it changed."""
-        if value == self._present:
+        if value == self._current:
             return False
-        self._present = value
+        self._current = value
         self._wake()
         return True
 
@@ -41,11 +41,11 @@ class Board(Generic[T]):
     async def watch(self) -> AsyncIterator[T]:
         """Yield the current value at once, then each change, until `close`."""
         while True:
-            shown, changed = self._present, self._changed
+            yielded, changed = self._current, self._changed
             if self._is_closed:
                 return
-            yield shown
-            while self._present == shown and not self._is_closed:
+            yield yielded
+            while self._current == yielded and not self._is_closed:
                 await changed.wait()
                 changed = self._changed
 
@@ -55,5 +55,5 @@ class Board(Generic[T]):
         self._changed = asyncio.Event()
 
 
-class LeadershipBoard(Board[Leadership]):
+class WatchableLeadership(Watchable[Leadership]):
     """The current leadership."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.guard.core import Core, RaftNode
-from pyswarm.manager.raft.outlook import Outlook
+from pyswarm.manager.raft.outlook import GroupView
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.raft.snapshotting import Snapshotting
@@ -17,7 +17,7 @@ from pyswarm.manager.raft.step import EngineStep
 from pyswarm.proto.errors import FailedPrecondition, NotLeader, Unavailable
 
 
-class LeaderOffice:
+class LeaderOperations:
     """Implements `conf_changes.LeaderChecks`."""
 
     def __init__(
@@ -26,36 +26,36 @@ class LeaderOffice:
         step: EngineStep,
         core: Core,
         journal: Journal,
-        outlook: Outlook,
+        group_view: GroupView,
         snapshots: Snapshotting,
         settings: RaftSettings,
-        standing: Participation,
+        participation: Participation,
     ) -> None:
         self._step = step
         self._core = core
         self._journal = journal
-        self._outlook = outlook
+        self._group_view = group_view
         self._snapshots = snapshots
         self._settings = settings
-        self._standing = standing
+        self._participation = participation
 
     # -- preconditions
 
     @property
     def is_down(self) -> bool:
-        return self._standing.is_down
+        return self._participation.is_down
 
-    def must_lead(self) -> None:
+    def require_leader(self) -> None:
         """Raise NotLeader, or the reason why this member has stopped participating."""
-        if self._standing.is_down:
-            raise self._standing.why_down()
+        if self._participation.is_down:
+            raise self._participation.down_error()
         if not self._core.is_leader:
             raise self.not_leader()
 
     def must_have_quorum(self, *, of_all: bool = True) -> None:
-        self.must_lead()
-        self._step.look_at_the_clock()
-        if of_all and not self._outlook.hears_majority():
+        self.require_leader()
+        self._step.check_for_stall()
+        if of_all and not self._group_view.hears_majority():
             raise Unavailable(
                 "no majority of the managers is in reach",
                 remedy="Bring managers back; what runs goes on running meanwhile.",
@@ -65,7 +65,7 @@ class LeaderOffice:
         return self._step.not_leader()
 
     def reachable(self) -> frozenset[str]:
-        return self._outlook.reachable()
+        return self._group_view.reachable()
 
     def wake(self) -> None:
         self._step.wake()
@@ -74,7 +74,7 @@ class LeaderOffice:
 
     async def read_barrier(self, timeout_seconds: float) -> int:
         """As in the port."""
-        self.must_lead()
+        self.require_leader()
         reads = self._step.reads
         read = reads.add()
         self.wake()
@@ -82,7 +82,7 @@ class LeaderOffice:
             async with asyncio.timeout(timeout_seconds):
                 if self._settings.rules.ready_before_reads:
                     await self.until_ready()
-                reads.ask(read, int(self._core.raftCommitIndex))
+                reads.set_index(read, int(self._core.raftCommitIndex))
                 self.wake()
                 return await read.outcome
         except TimeoutError as error:
@@ -91,15 +91,15 @@ class LeaderOffice:
             reads.drop(read)
 
     async def until_ready(self) -> None:
-        if self._step.board.present.is_ready:
+        if self._step.board.current.is_ready:
             # Fast path: a watch costs as much as the rest of a read.
             return
         async for leadership in self._step.board.watch():
             if leadership.is_ready:
                 return
             if not leadership.is_leader:
-                raise self._standing.why_down() if self._standing.is_down else self.not_leader()
-        raise self._standing.why_down()
+                raise self._participation.down_error() if self._participation.is_down else self.not_leader()
+        raise self._participation.down_error()
 
     # -- leadership transfer
 
@@ -112,13 +112,13 @@ class LeaderOffice:
             Unavailable: no member took over in time; this manager remains leader.
             NodeRemoved: this manager was removed.
         """
-        self.must_lead()
-        if len(self._outlook.members()) < 2:
+        self.require_leader()
+        if len(self._group_view.members()) < 2:
             raise FailedPrecondition(
                 "there is no other manager to lead", remedy="Add a manager first: `pyswarm node promote NODE`."
             )
         _, high = self._settings.election_seconds
-        self._step.is_handing_over = True
+        self._step.is_transferring_leadership = True
         try:
             async with asyncio.timeout(high * 5):
                 while self._core.is_leader:
@@ -132,7 +132,7 @@ class LeaderOffice:
         except TimeoutError as error:
             raise Unavailable("no other manager took over", remedy="Bring other managers back first.") from error
         finally:
-            self._step.is_handing_over = False
+            self._step.is_transferring_leadership = False
             self.wake()
 
     async def _until_deposed(self) -> None:

@@ -17,7 +17,7 @@ from pyswarm.proto.clock import Clock
 _ROLES = {FOLLOWER: RaftRole.FOLLOWER, CANDIDATE: RaftRole.CANDIDATE, LEADER: RaftRole.LEADER}
 
 
-class Outlook:
+class GroupView:
     def __init__(
         self,
         own: Member,
@@ -34,7 +34,7 @@ class Outlook:
         self._guard = guard
         self._core = core
         self._addresses = addresses
-        _, self._patience_seconds = settings.election_seconds
+        _, self._election_timeout_seconds = settings.election_seconds
         self._clock = clock
 
     def members(self) -> tuple[Member, ...]:
@@ -44,18 +44,18 @@ class Outlook:
         return self._state.header is not None and self._own.raft_id in self._state.members.present()
 
     def hears_majority(self) -> bool:
-        return self._guard.hears_majority(self._patience_seconds, self._clock.monotonic())
+        return self._guard.hears_majority(self._election_timeout_seconds, self._clock.monotonic())
 
     def reachable(self) -> frozenset[str]:
         present = set(self._state.members.present())
         if self._core.is_leader:
-            return self._guard.heard_within(self._patience_seconds, self._clock.monotonic()) & present
+            return self._guard.heard_within(self._election_timeout_seconds, self._clock.monotonic()) & present
         return (self._guard.linked() & present) | {self._own.raft_id}
 
     def leader(self) -> Member | None:
-        return self._own if self._core.is_leader else self.leader_elsewhere()
+        return self._own if self._core.is_leader else self.remote_leader()
 
-    def leader_elsewhere(self) -> Member | None:
+    def remote_leader(self) -> Member | None:
         heard = self._guard.heard_leader(self._clock.monotonic())
         return heard and (self._addresses.find(heard.raft_id) or heard)
 
@@ -63,9 +63,11 @@ class Outlook:
         """Return this member's report for `pyswarm raft status`."""
         now = self._clock.monotonic()
         role = _ROLES[self._core.state] if self.is_voter() else RaftRole.JOINING
-        leader = self._own if role is RaftRole.LEADER else self.leader_elsewhere()
+        leader = self._own if role is RaftRole.LEADER else self.remote_leader()
         in_reach = (
-            self._guard.heard_within(self._patience_seconds, now) if role is RaftRole.LEADER else self.reachable()
+            self._guard.heard_within(self._election_timeout_seconds, now)
+            if role is RaftRole.LEADER
+            else self.reachable()
         )
         return MemberReport(
             member=self._own,

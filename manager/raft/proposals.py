@@ -14,7 +14,7 @@ from msgspec import Struct
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, SwarmError, Unavailable
 
-ENTRIES_UNDER_WAY = 2
+INFLIGHT_ENTRIES_MAX = 2
 
 Result = tuple[int, bytes]
 
@@ -34,19 +34,19 @@ class Proposals:
     entry_proposals_max: int
     rules: Rules = ALL_RULES
     waiting: deque[Proposal] = field(default_factory=deque)
-    _under_way: list[list[Proposal]] = field(default_factory=list)
+    _in_flight: list[list[Proposal]] = field(default_factory=list)
 
     @property
     def is_idle(self) -> bool:
-        return not self._under_way
+        return not self._in_flight
 
     def next_batches(self) -> Sequence[list[Proposal]]:
         """Take the proposals of the entries that may be submitted now."""
         batches = []
-        while self.waiting and len(self._under_way) < ENTRIES_UNDER_WAY:
+        while self.waiting and len(self._in_flight) < INFLIGHT_ENTRIES_MAX:
             batch = self._next_batch()
             if batch:
-                self._under_way.append(batch)
+                self._in_flight.append(batch)
                 batches.append(batch)
         return batches
 
@@ -83,32 +83,32 @@ class Proposals:
             if not outcome.done():
                 outcome.set_result((index, result))
 
-    def not_proposed(self, batch: list[Proposal], why: Callable[[], SwarmError]) -> None:
+    def not_proposed(self, batch: list[Proposal], make_error: Callable[[], SwarmError]) -> None:
         """The core did not take the entry, or another one was committed in its place."""
         self._forget(batch)
         for proposal in batch:
-            _fail(proposal, why)
+            _fail(proposal, make_error)
 
     def leadership_lost(self, leader: str) -> None:
         """Fail all proposals: queued ones were not proposed, and the outcome of in-flight ones is unknown."""
-        for batch in self._under_way:
+        for batch in self._in_flight:
             for proposal in batch:
                 if self.rules.unknown_when_deposed:
                     _fail(proposal, lambda: OutcomeUnknown("leadership was lost while the write was under way"))
                 else:
                     _fail(proposal, lambda: NotLeader(leader=leader))
-        self._under_way.clear()
-        self.refuse_waiting(lambda: NotLeader(leader=leader))
+        self._in_flight.clear()
+        self.reject_waiting(lambda: NotLeader(leader=leader))
 
-    def refuse_waiting(self, why: Callable[[], SwarmError]) -> None:
+    def reject_waiting(self, make_error: Callable[[], SwarmError]) -> None:
         while self.waiting:
-            _fail(self.waiting.popleft(), why)
+            _fail(self.waiting.popleft(), make_error)
 
     def expire(self, now: float) -> None:
         """Fail proposals whose deadline has passed. Call this several times per shortest useful deadline; a timer per
         proposal would add half to the cost of each.
         """
-        for batch in self._under_way:
+        for batch in self._in_flight:
             for proposal in batch:
                 if proposal.deadline <= now:
                     _fail(proposal, lambda: OutcomeUnknown("the write was not committed before its deadline"))
@@ -119,9 +119,9 @@ class Proposals:
             self.waiting = deque(proposal for proposal in self.waiting if not proposal.outcome.done())
 
     def _forget(self, batch: list[Proposal]) -> None:
-        self._under_way = [other for other in self._under_way if other is not batch]
+        self._in_flight = [other for other in self._in_flight if other is not batch]
 
 
-def _fail(proposal: Proposal, why: Callable[[], SwarmError]) -> None:
+def _fail(proposal: Proposal, make_error: Callable[[], SwarmError]) -> None:
     if not proposal.outcome.done():
-        proposal.outcome.set_exception(why())
+        proposal.outcome.set_exception(make_error())

@@ -24,7 +24,7 @@ class Rounds(Protocol):
 class Read:
     outcome: "asyncio.Future[int]"
     index: int = 0
-    is_asked: bool = False
+    has_index: bool = False
     round: int = 0
     """0 until a round was begun for it."""
 
@@ -32,47 +32,47 @@ class Read:
 @dataclass
 class Reads:
     rules: Rules = ALL_RULES
-    _open: dict[Read, None] = field(default_factory=dict)
+    _pending: dict[Read, None] = field(default_factory=dict)
     """In the order of their arrival."""
 
     @property
     def are_waiting(self) -> bool:
-        return bool(self._open)
+        return bool(self._pending)
 
     def add(self) -> Read:
         """Raises Unavailable."""
-        if len(self._open) >= READS_MAX:
+        if len(self._pending) >= READS_MAX:
             raise Unavailable("too many reads are waiting", remedy="The managers are overloaded: try again later.")
         read = Read(asyncio.get_running_loop().create_future())
-        self._open[read] = None
+        self._pending[read] = None
         return read
 
-    def ask(self, read: Read, index: int) -> None:
+    def set_index(self, read: Read, index: int) -> None:
         """Set the read index, which is returned once leadership is confirmed."""
         read.index = index
-        read.is_asked = True
+        read.has_index = True
 
     def begin(self, rounds: Rounds) -> None:
         """Begin one round for all reads that have none."""
-        fresh = [read for read in self._open if read.is_asked and not read.round]
+        fresh = [read for read in self._pending if read.has_index and not read.round]
         if fresh:
             number = rounds.begin_round()
             for read in fresh:
                 read.round = number
 
     def settle(self, *, confirmed: int, applied: int) -> None:
-        for read in self._open:
+        for read in self._pending:
             is_confirmed = read.round <= confirmed or not self.rules.confirm_reads
             if read.round and is_confirmed and read.index <= applied and not read.outcome.done():
                 read.outcome.set_result(read.index)
 
     def refuse(self, why: SwarmError) -> None:
         """Fail all pending reads, because this member is no longer the leader."""
-        for read in self._open:
+        for read in self._pending:
             if not read.outcome.done():
                 read.outcome.set_exception(why)
 
     def drop(self, read: Read) -> None:
         """Remove a read whose caller has stopped waiting."""
         read.outcome.cancel()
-        self._open.pop(read, None)
+        self._pending.pop(read, None)

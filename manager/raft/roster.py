@@ -46,7 +46,7 @@ Writes that later need its vote then wait no longer than this either.
 CHANGE_SECONDS = 10.0
 
 
-class Office(Protocol):
+class LeaderChecks(Protocol):
     """What a configuration change needs from the engine."""
 
     @property
@@ -65,10 +65,10 @@ class Office(Protocol):
     def wake(self) -> None: ...
 
 
-class Roster:
+class ConfChanger:
     def __init__(
         self,
-        office: Office,
+        leader: LeaderChecks,
         *,
         own_id: str,
         members: Members,
@@ -77,32 +77,32 @@ class Roster:
         transport: TlsTransport,
         rules: Rules,
     ) -> None:
-        self._office = office
+        self._leader = leader
         self._own_id = own_id
         self._members = members
         self._guard = guard
         self._core = core
         self._transport = transport
         self._rules = rules
-        self._change = asyncio.Lock()
+        self._change_lock = asyncio.Lock()
         self._changed = asyncio.Event()
-        self._heard: dict[str, asyncio.Event] = {}
+        self._learner_events: dict[str, asyncio.Event] = {}
         """Set on contact with each learner. Catching up may take minutes, so it blocks no other learner or change."""
 
-    def heard(self, raft_id: str) -> None:
+    def on_contact(self, raft_id: str) -> None:
         """Note that a link to `raft_id` came up, or that it sent a message."""
-        if raft_id in self._heard:
-            self._heard[raft_id].set()
+        if raft_id in self._learner_events:
+            self._learner_events[raft_id].set()
 
     def leadership_changed(self) -> None:
         """Wake all waiters to recheck: this member may have lost leadership, or be stopping."""
         self._changed.set()
-        for heard in self._heard.values():
-            heard.set()
+        for event in self._learner_events.values():
+            event.set()
 
     async def bring_up_to_date(self, member: Member) -> None:
         """As in the port. Raises as `add`."""
-        async with self._up_to_date(member):
+        async with self._as_learner(member):
             pass
 
     async def add(self, member: Member) -> None:
@@ -112,10 +112,10 @@ class Roster:
             FailedPrecondition: it is unreachable, does not catch up, or its node is a member under another raft id.
             NotLeader, Unavailable, OutcomeUnknown: as `propose`.
         """
-        async with self._up_to_date(member), self._change:
+        async with self._as_learner(member), self._change_lock:
             if self._is_present(member):
                 return
-            self._office.must_have_quorum()
+            self._leader.must_have_quorum()
             await self._commit(MemberChange("add", member))
             log.info("member added", node=member.node_id, raft_id=member.raft_id)
 
@@ -127,53 +127,53 @@ class Roster:
         return known == member
 
     @asynccontextmanager
-    async def _up_to_date(self, member: Member) -> AsyncIterator[None]:
+    async def _as_learner(self, member: Member) -> AsyncIterator[None]:
         """Within this context, `member` is a caught-up learner: it follows this leader, but does not vote
         until added.
         """
-        self._office.must_have_quorum()
+        self._leader.must_have_quorum()
         if self._is_present(member):
             yield
             return
-        if member.raft_id in self._heard:
+        if member.raft_id in self._learner_events:
             raise Unavailable(f"node {member.node_id} is being added already", remedy="Try again in a moment.")
-        self._heard[member.raft_id] = asyncio.Event()
+        self._learner_events[member.raft_id] = asyncio.Event()
         try:
-            await self._reach(member)
-            self._office.must_have_quorum()
+            await self._connect(member)
+            self._leader.must_have_quorum()
             # An abandoned in-flight change may have taken effect while the member was being dialled.
             if not self._is_present(member):
-                self._guard.teach(member)
-                await self._learn(member)
+                self._guard.add_learner(member)
+                await self._wait_for_catch_up(member)
             yield
         finally:
-            del self._heard[member.raft_id]
+            del self._learner_events[member.raft_id]
             self._guard.forget_learner(member.raft_id)
             # If its change is still in flight, applying that change adds the peer again.
             if member.raft_id not in self._members.present():
                 self._transport.drop_peer(member.raft_id)
 
-    async def _reach(self, member: Member) -> None:
+    async def _connect(self, member: Member) -> None:
         """Connect to the member before adding it: an unreachable voter could cost the group its quorum."""
         self._transport.add_peer(member)
         try:
             async with asyncio.timeout(LINK_SECONDS):
                 while member.raft_id not in self._guard.linked():
-                    await self._sign(member)
+                    await self._wait_for_contact(member)
         except TimeoutError as error:
             raise FailedPrecondition(
                 f"the leader cannot reach node {member.node_id} at {member.raft_addr}",
                 remedy="Start the manager there first, and let the other managers reach its raft port.",
             ) from error
 
-    async def _learn(self, member: Member) -> None:
+    async def _wait_for_catch_up(self, member: Member) -> None:
         """Wait in rounds, each until `member` has what was committed at the round's start. Stop after a short round."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         round_began, goal = began, self._guard.committed
         while True:
             match = self._guard.match(member.raft_id)
-            if match is None or self._office.is_down:
+            if match is None or self._leader.is_down:
                 raise Unavailable(f"leadership was lost while node {member.node_id} was brought up to date")
             now = loop.time()
             if match >= goal:
@@ -183,7 +183,7 @@ class Roster:
                 continue
             try:
                 async with asyncio.timeout_at(min(now + LINK_SECONDS, began + LEARN_SECONDS)):
-                    await self._sign(member)
+                    await self._wait_for_contact(member)
             except TimeoutError as error:
                 raise FailedPrecondition(
                     f"node {member.node_id} holds the managers' state up to entry {match} of {goal} after "
@@ -191,15 +191,15 @@ class Roster:
                     remedy="See the log of the manager there; it is tried again as long as that one runs.",
                 ) from error
 
-    async def _sign(self, member: Member) -> None:
+    async def _wait_for_contact(self, member: Member) -> None:
         """Wait until the learner responds, or leadership changes."""
-        heard = self._heard[member.raft_id]
-        heard.clear()
-        await heard.wait()
+        event = self._learner_events[member.raft_id]
+        event.clear()
+        await event.wait()
 
     async def remove(self, raft_id: str) -> None:
-        async with self._change:
-            self._office.must_have_quorum(of_all=False)
+        async with self._change_lock:
+            self._leader.must_have_quorum(of_all=False)
             present = self._members.present()
             if raft_id not in present:
                 raise NotFound(f"no member has the raft id {raft_id}")
@@ -208,7 +208,7 @@ class Roster:
                     "the leader cannot remove itself", remedy="Hand leadership over first, then ask the new leader."
                 )
             rest = set(present) - {raft_id}
-            reached = len(rest & self._office.reachable())
+            reached = len(rest & self._leader.reachable())
             if reached < majority(len(rest)):
                 raise FailedPrecondition(
                     f"of the {len(rest)} managers that would remain only {reached} can be reached: no majority",
@@ -229,12 +229,12 @@ class Roster:
             elif why == FAIL_REASON.REQUEST_DENIED:
                 outcome.set_exception(Unavailable("the core refused the change of members"))
             else:
-                outcome.set_exception(self._office.not_leader())
+                outcome.set_exception(self._leader.not_leader())
 
         is_submitted = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS):
-                await self._office.until_ready()
+                await self._leader.until_ready()
                 is_changing = self._members.last_change_index() > self._guard.committed
                 if is_changing and self._rules.one_change_at_a_time:
                     raise FailedPrecondition(
@@ -242,7 +242,7 @@ class Roster:
                     )
                 self._core.submit_change(change, done)
                 is_submitted = True
-                self._office.wake()
+                self._leader.wake()
                 await self._settled_or_deposed(outcome)
         except TimeoutError as error:
             if is_submitted:
@@ -257,7 +257,7 @@ class Roster:
         outcome.add_done_callback(lambda _: self._changed.set())
         self._changed.clear()
         while not outcome.done():
-            if self._office.is_down or not self._core.is_leader or self._guard.term != term:
+            if self._leader.is_down or not self._core.is_leader or self._guard.term != term:
                 raise OutcomeUnknown("leadership was lost while the members were being changed")
             await self._changed.wait()
             self._changed.clear()

@@ -37,7 +37,7 @@ class Snapshotting:
         disk: DiskThread,
         settings: RaftSettings,
         clock: Clock,
-        standing: Participation,
+        participation: Participation,
         wake: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
@@ -45,18 +45,18 @@ class Snapshotting:
         self._disk = disk
         self._settings = settings
         self._clock = clock
-        self._standing = standing
+        self._participation = participation
         self._wake = wake
         self._fail = fail
         self._loop = asyncio.get_running_loop()
-        self._beside = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
         # Reads have a separate thread: writing a snapshot is slow, and a follower is waiting for the read.
         self._readers = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot-reader")
         self._reading: asyncio.Future[None] | None = None
         self.job = SnapshotJob(
             store=state.snapshots,
-            executor=self._beside,
-            pieces=machine.snapshot,
+            executor=self._executor,
+            chunks=machine.snapshot,
             members_at=lambda index: by_raft_id(state.members.at(index)),
             removed_at=state.members.removed_at,
             members_now=lambda: by_raft_id(state.members.present()),
@@ -65,7 +65,7 @@ class Snapshotting:
         self.job.restored = state.header
         self._installing: asyncio.Future[None] | None = None
         self._retry_index = 0
-        self._wanted_beyond = -1
+        self._requested_beyond = -1
         self._guard: Guard
         self._core: Core
 
@@ -80,16 +80,16 @@ class Snapshotting:
 
     # -- writing
 
-    def want(self) -> None:
+    def request(self) -> None:
         """Take a snapshot as soon as there is a new applied entry."""
-        self._wanted_beyond = self.applied_index
+        self._requested_beyond = self.applied_index
 
     def replace(self, why: Exception) -> None:
         """Take another snapshot because the newest is unreadable, and a restart from it would fail."""
         header = self._state.header
-        if header is not None and header.index > self._wanted_beyond:
+        if header is not None and header.index > self._requested_beyond:
             log.error("raft snapshot cannot be read; another one is written", index=header.index, reason=str(why))
-            self.want()
+            self.request()
 
     def begin_if_due(self) -> None:
         header = self._state.header
@@ -104,7 +104,7 @@ class Snapshotting:
         applied = self.applied_index
         is_long = applied - header.index >= self._settings.snapshot_entries
         is_large = grown_by >= self._settings.snapshot_bytes
-        is_wanted = header.index <= self._wanted_beyond
+        is_wanted = header.index <= self._requested_beyond
         if (is_long or is_large or is_wanted) and applied >= max(header.index + 1, self._retry_index):
             # A failed attempt is repeated after some more entries, not at every tick.
             self._retry_index = applied + max(1, self._settings.snapshot_entries // 10)
@@ -116,10 +116,10 @@ class Snapshotting:
         self._loop.call_soon(self._remove_segments)
 
     def _remove_segments(self) -> None:
-        if not self._standing.is_down:
+        if not self._participation.is_down:
             self._state.bytes_at_snapshot = self._state.journal.bytes
             self._retry_index = 0
-            self._loop.run_in_executor(self._beside, free, self._state.journal.take_covered())
+            self._loop.run_in_executor(self._executor, free, self._state.journal.take_covered())
             first_index = self._state.journal.first_index
             removal = self._loop.run_in_executor(self._disk, self._state.remove_covered, first_index)
             removal.add_done_callback(self._removed)
@@ -141,14 +141,14 @@ class Snapshotting:
         """Persist a received snapshot and restore the state machine from it, then notify the guard."""
         # The install queues behind any local snapshot in progress, and this member accepts no entries meanwhile.
         self.job.hurry()
-        self._installing = self._loop.run_in_executor(self._beside, self._state.restore_received, header, writer)
+        self._installing = self._loop.run_in_executor(self._executor, self._state.restore_received, header, writer)
         self._installing.add_done_callback(lambda done: self._installed(done, header))
 
     def _installed(self, done: "asyncio.Future[None]", header: SnapshotHeader) -> None:
         self._installing = None
         if done.cancelled():
             return
-        if self._standing.is_down:
+        if self._participation.is_down:
             if (error := done.exception()) is not None:
                 log.warning("snapshot not installed", reason=str(error))
             return
@@ -179,5 +179,5 @@ class Snapshotting:
             await asyncio.wait({self._reading})
 
     def close(self) -> None:
-        self._beside.shutdown(wait=False)
+        self._executor.shutdown(wait=False)
         self._readers.shutdown(wait=False)

@@ -23,7 +23,7 @@ class Participation:
         self.removal = _removal(by_node_id)
         self.is_down = True
 
-    def why_down(self) -> SwarmError:
+    def down_error(self) -> SwarmError:
         """Return the error for callers while this member is down."""
         if self.removal is not None:
             return self.removal

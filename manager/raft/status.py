@@ -97,8 +97,8 @@ def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, 
     by_id = {report.member.raft_id: report for report in reports}
     leaders = [r for r in by_id.values() if r.role is RaftRole.LEADER and r.has_quorum]
     leader = max(leaders, key=lambda r: r.term, default=None)
-    witness = leader or by_id.get(asked.raft_id)
-    seen = {peer.raft_id: peer for peer in witness.peers} if witness is not None else {}
+    observer = leader or by_id.get(asked.raft_id)
+    peers = {peer.raft_id: peer for peer in observer.peers} if observer is not None else {}
     ids = {member.raft_id for member in members}
     needed = majority(len(ids))
     reached = len(ids & set(leader.in_reach if leader is not None else by_id))
@@ -115,8 +115,8 @@ def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, 
             GroupStanding(
                 member=member,
                 report=by_id.get(member.raft_id),
-                lag=_lag(member, leader, seen, by_id.get(member.raft_id), longest),
-                contact_seconds=seen[member.raft_id].contact_seconds if member.raft_id in seen else None,
+                lag=_lag(member, leader, peers, by_id.get(member.raft_id), longest),
+                contact_seconds=peers[member.raft_id].contact_seconds if member.raft_id in peers else None,
             )
             for member in sorted(members, key=lambda m: m.raft_id)
         ),
@@ -132,7 +132,7 @@ def _quorum(leader: MemberReport | None, *, reached: int, needed: int) -> Quorum
 def _lag(
     member: Member,
     leader: MemberReport | None,
-    seen: Mapping[str, PeerReport],
+    peers: Mapping[str, PeerReport],
     report: MemberReport | None,
     longest: int,
 ) -> int | None:
@@ -141,7 +141,7 @@ def _lag(
     if member.raft_id == leader.member.raft_id:
         return 0
     # Take both from the leader's report: reports of two managers would differ by the writes made in between.
-    peer = seen.get(member.raft_id)
+    peer = peers.get(member.raft_id)
     if peer is None or peer.match_index is None:
         return None
     return max(0, leader.last_index - peer.match_index)

@@ -17,9 +17,9 @@ from pyswarm.manager.raft.disk.state import DiskState
 from pyswarm.manager.raft.disk.thread import DiskThread
 from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, Core
 from pyswarm.manager.raft.guard.guard import Guard
-from pyswarm.manager.raft.guard.progress import COMMIT_NEWS_SECONDS
-from pyswarm.manager.raft.leadership import LeadershipBoard
-from pyswarm.manager.raft.outlook import Outlook
+from pyswarm.manager.raft.guard.progress import COMMIT_UPDATE_SECONDS
+from pyswarm.manager.raft.leadership import WatchableLeadership
+from pyswarm.manager.raft.outlook import GroupView
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.manager.raft.proposals import Proposal, Proposals
 from pyswarm.manager.raft.reads import Reads
@@ -47,7 +47,7 @@ class EngineStep:
         disk: DiskThread,
         settings: RaftSettings,
         clock: Clock,
-        standing: Participation,
+        participation: Participation,
         fail: Callable[[BaseException], None],
     ) -> None:
         self._own = own
@@ -57,13 +57,13 @@ class EngineStep:
         self._disk = disk
         self._settings = settings
         self._clock = clock
-        self._standing = standing
+        self._participation = participation
         self._fail = fail
         self._loop = asyncio.get_running_loop()
         self.proposals = Proposals(settings.entry_bytes_max, settings.entry_proposals_max, settings.rules)
         self.reads = Reads(settings.rules)
-        self.board = LeadershipBoard(NO_LEADER)
-        self.is_handing_over = False
+        self.board = WatchableLeadership(NO_LEADER)
+        self.is_transferring_leadership = False
         """While leadership is being transferred, nothing is appended to the log."""
         self._barrier_index = 0
         self._must_tick = True
@@ -76,12 +76,12 @@ class EngineStep:
         """The heartbeat round that this leader began after a stall, during which another leader may have
         been elected.
         """
-        self._news: asyncio.TimerHandle | None = None
+        self._commit_timer: asyncio.TimerHandle | None = None
         self._core: Core
         self._guard: Guard
         self._transport: TlsTransport
         self._addresses: AddressBook
-        self._outlook: Outlook
+        self._group_view: GroupView
         self._snapshots: Snapshotting
 
     def attach(
@@ -91,41 +91,41 @@ class EngineStep:
         guard: Guard,
         transport: TlsTransport,
         addresses: AddressBook,
-        outlook: Outlook,
+        group_view: GroupView,
         snapshots: Snapshotting,
     ) -> None:
         self._core, self._guard, self._transport = core, guard, transport
-        self._addresses, self._outlook, self._snapshots = addresses, outlook, snapshots
+        self._addresses, self._group_view, self._snapshots = addresses, group_view, snapshots
 
     # -- scheduling
 
     def begin(self) -> None:
         """Take the first step, and one every half heartbeat from then on."""
-        self.take()
-        self._keep_time()
+        self.run_once()
+        self._on_timer()
 
     def wake(self) -> None:
         """Schedule a full step after the current callbacks. Multiple calls result in one step."""
         self._must_tick = True
-        self.plan()
+        self.schedule()
 
-    def plan(self) -> None:
+    def schedule(self) -> None:
         """Like `wake`, but without a tick: the step only appends and sends queued proposals."""
-        if self._next is None and not self._standing.is_down:
-            self._next = self._loop.call_soon(self.take)
+        if self._next is None and not self._participation.is_down:
+            self._next = self._loop.call_soon(self.run_once)
 
-    def _keep_time(self) -> None:
-        if self._standing.is_down:
+    def _on_timer(self) -> None:
+        if self._participation.is_down:
             return
-        now = self.look_at_the_clock()
+        now = self.check_for_stall()
         pause = self._settings.heartbeat_seconds / 2
-        self._timer, self._due_at = self._loop.call_later(pause, self._keep_time), now + pause
+        self._timer, self._due_at = self._loop.call_later(pause, self._on_timer), now + pause
         self.proposals.expire(now)
-        if not self._knows_that_it_leads():
+        if not self._is_leadership_confirmed():
             self._guard.begin_round()  # the previous round may have been lost with its stream
         self.wake()
 
-    def look_at_the_clock(self) -> float:
+    def check_for_stall(self) -> float:
         """Return the current time, and notify the guard if this member was stalled.
 
         The process may have been descheduled, or the event loop blocked. Messages from that period are still unread, or
@@ -135,22 +135,22 @@ class EngineStep:
         late = now - self._due_at
         if late > self._settings.heartbeat_seconds:
             self._due_at = now
-            self._guard.stood_still(late, now)
+            self._guard.discount_stall(late, now)
             if self._core.is_leader:
                 self._round_to_confirm = self._guard.begin_round()
         return now
 
     def end(self) -> None:
         """Take no further step."""
-        for handle in (self._next, self._timer, self._news):
+        for handle in (self._next, self._timer, self._commit_timer):
             if handle is not None:
                 handle.cancel()
 
     # -- the step
 
-    def take(self) -> None:
+    def run_once(self) -> None:
         self._next = None
-        if self._standing.is_down:
+        if self._participation.is_down:
             return
         try:
             if self._must_tick:
@@ -164,10 +164,10 @@ class EngineStep:
             self._fail(error)
 
     def _tick(self) -> None:
-        self._guard.tick(self.look_at_the_clock())
+        self._guard.tick(self.check_for_stall())
         if self._may_tick:
-            if self.board.present.is_ready and self._core.is_leader:
-                self._addresses.announce()
+            if self.board.current.is_ready and self._core.is_leader:
+                self._addresses.propose_pending()
             self._core.doTick(0.0)
         self._submit_waiting()
         if self.reads.are_waiting:
@@ -176,8 +176,8 @@ class EngineStep:
         self.flush()
         self._transport.flush()
         self._snapshots.begin_if_due()
-        self._tell()
-        self._plan_news()
+        self._notify()
+        self._schedule_commit_update()
 
     @property
     def _may_tick(self) -> bool:
@@ -192,7 +192,7 @@ class EngineStep:
     def _check_members(self) -> None:
         """Stop this member if the core and the log disagree about the membership."""
         members = self._state.members
-        if not members.has_changed() or self._guard.is_virgin:
+        if not members.has_changed() or self._guard.needs_first_snapshot:
             return
         ours = set(members.present()) - {self._own.raft_id}
         core = {node.id for node in self._core.otherNodes}
@@ -202,7 +202,7 @@ class EngineStep:
 
     # -- proposals in, outcomes out
 
-    def proposed(self, payload: bytes, timeout_seconds: float) -> "asyncio.Future[tuple[int, bytes]]":
+    def enqueue_proposal(self, payload: bytes, timeout_seconds: float) -> "asyncio.Future[tuple[int, bytes]]":
         """Queue `payload` and return a future for its outcome. The caller has checked that this member may propose.
 
         If the caller cancels the future before submission, the payload is never submitted.
@@ -210,11 +210,11 @@ class EngineStep:
         outcome: asyncio.Future[tuple[int, bytes]] = self._loop.create_future()
         self.proposals.waiting.append(Proposal(payload, outcome, self._clock.monotonic() + timeout_seconds))
         if self._next is None:
-            self.plan()
+            self.schedule()
         return outcome
 
     def _submit_waiting(self) -> None:
-        if not self._core.is_leader or self.is_handing_over or not self._may_tick:
+        if not self._core.is_leader or self.is_transferring_leadership or not self._may_tick:
             return
         if self.proposals.waiting and self._has_majority():
             for batch in self.proposals.next_batches():
@@ -226,9 +226,9 @@ class EngineStep:
 
         If not, proposals wait until the followers respond again, or until this member steps down and rejects them.
         """
-        return self._knows_that_it_leads() and self._outlook.hears_majority()
+        return self._is_leadership_confirmed() and self._group_view.hears_majority()
 
-    def _knows_that_it_leads(self) -> bool:
+    def _is_leadership_confirmed(self) -> bool:
         if self._round_to_confirm and self._guard.confirmed_round >= self._round_to_confirm:
             self._round_to_confirm = 0
         return not self._round_to_confirm
@@ -238,8 +238,8 @@ class EngineStep:
         apply = self._machine.apply
         return index, [apply(index, payload) for payload in decode_batch(command)]
 
-    def _entry_done(self, batch: list[Proposal], result: Any, why: int) -> None:
-        if why == FAIL_REASON.SUCCESS:
+    def _entry_done(self, batch: list[Proposal], result: Any, reason: int) -> None:
+        if reason == FAIL_REASON.SUCCESS:
             index, results = result
             self.proposals.committed(batch, index, results)
         else:
@@ -260,13 +260,13 @@ class EngineStep:
 
     def _flushed(self, staged: Staged, error: BaseException | None) -> None:
         self._is_flushing = False
-        if self._standing.fault is not None:
+        if self._participation.fault is not None:
             return
         if error is not None:
             self._fail(Internal(f"the journal cannot be written: {error}", remedy="Check the disk and its free space."))
             return
         self._journal.mark_durable(staged)
-        if self._standing.is_closed:
+        if self._participation.is_closed:
             return
         try:
             self._guard.durable(self._clock.monotonic())
@@ -294,23 +294,23 @@ class EngineStep:
             self.reads.refuse(refusal)
 
     def not_leader(self) -> NotLeader:
-        leader = self._outlook.leader_elsewhere()
+        leader = self._group_view.remote_leader()
         return NotLeader(leader=leader.node_id if leader is not None else "")
 
-    def give_up(self, why: SwarmError) -> None:
+    def fail_pending(self, error: SwarmError) -> None:
         """Fail all pending proposals and reads."""
         self.proposals.leadership_lost("")
-        self.reads.refuse(why)
+        self.reads.refuse(error)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         """Publish leadership changes, and complete confirmed reads."""
         is_leader = self._core.is_leader
-        told = self.board.present
+        published = self.board.current
         # A leader that is ready stays so for its term.
-        if not (is_leader and told.is_ready and told.term == self._journal.term):
-            leader = self._outlook.leader()
+        if not (is_leader and published.is_ready and published.term == self._journal.term):
+            leader = self._group_view.leader()
             is_ready = is_leader and self._core.raftLastApplied >= self._barrier_index
-            if self.board.post(Leadership(self._journal.term, leader, is_leader, is_ready)):
+            if self.board.publish(Leadership(self._journal.term, leader, is_leader, is_ready)):
                 log.info("leadership", term=self._journal.term, leader=leader.node_id if leader else "", ready=is_ready)
         if self.reads.are_waiting:
             confirmed = self._guard.confirmed_round if is_leader else 0
@@ -318,16 +318,16 @@ class EngineStep:
 
     # -- sending the commit index when no new entry carries it
 
-    def _plan_news(self) -> None:
-        if self._news is None and self._guard.has_news:
-            self._news = self._loop.call_later(COMMIT_NEWS_SECONDS * 1.1, self._tell_news)
+    def _schedule_commit_update(self) -> None:
+        if self._commit_timer is None and self._guard.has_commit_update:
+            self._commit_timer = self._loop.call_later(COMMIT_UPDATE_SECONDS * 1.1, self._send_commit_update)
 
-    def _tell_news(self) -> None:
-        self._news = None
-        if self._standing.is_down:
+    def _send_commit_update(self) -> None:
+        self._commit_timer = None
+        if self._participation.is_down:
             return
         try:
-            self._guard.tell_news(self._clock.monotonic())
-            self._plan_news()
+            self._guard.send_commit_update(self._clock.monotonic())
+            self._schedule_commit_update()
         except Exception as error:  # noqa: BLE001 - any error must stop this member
             self._fail(error)

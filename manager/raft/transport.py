@@ -49,14 +49,14 @@ RECEIVE_BYTES = 4096
 
 HANDSHAKE_SECONDS = 5.0
 CONNECT_SECONDS = 3.0
-SILENT_SECONDS = 3
+UNACKED_TIMEOUT_SECONDS = 3
 """A link whose data is not acknowledged for this long is considered dead, even if TCP would keep retrying."""
 
-STRANGERS_MAX = 16
-ACCEPT_AGAIN_SECONDS = 0.5
+UNKNOWN_PEERS_MAX = 16
+ACCEPT_RETRY_SECONDS = 0.5
 """Pause after accept() fails, which usually means that file descriptors are exhausted."""
 
-WAITING_MAX = 100
+LISTEN_BACKLOG = 100
 """Connections that the kernel keeps until they are accepted."""
 
 REDIAL = Backoff(first_seconds=0.05, cap_seconds=0.5)
@@ -85,7 +85,7 @@ class LinkHandler(Protocol):
 
     def link_down(self, raft_id: str) -> None: ...
 
-    def told_removed(self, by: Member) -> None:
+    def on_removed(self, by: Member) -> None:
         """A manager of our cluster refuses us, because our node was removed."""
 
 
@@ -128,7 +128,7 @@ class TlsTransport:
         """Peers with frames queued in this loop iteration."""
         self._encoded: tuple[Message | ClockSample | None, bytes] = (None, b"")
         """The last message sent in this step, and its frame: a leader often sends all followers the same message."""
-        self._strangers: set[str] = set()
+        self._unknown_peers: set[str] = set()
         self._accepted: set[_Incoming] = set()
         self._listener: socket.socket | None = None
         self._accepting: asyncio.Task[None] | None = None
@@ -141,10 +141,10 @@ class TlsTransport:
         """Bind the port; nothing is accepted before `run`. Raises Unavailable if that fails."""
         host, port = self._listen
         try:
-            found = await asyncio.get_running_loop().getaddrinfo(
+            addresses = await asyncio.get_running_loop().getaddrinfo(
                 host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
             )
-            family, kind, protocol, _, address = found[0]
+            family, kind, protocol, _, address = addresses[0]
             listener = socket.socket(family, kind, protocol)
         except OSError as error:
             raise self._unusable(error) from error
@@ -173,7 +173,7 @@ class TlsTransport:
                 self._group = group
                 for peer in list(self._peers.values()):
                     peer.start(group)
-                listener.listen(WAITING_MAX)
+                listener.listen(LISTEN_BACKLOG)
                 self._accepting = group.create_task(self._accept(listener, group), name="raft-accept")
                 if self._clocks is not None:
                     group.create_task(self._send_clock_samples(self._clocks), name="raft-clock-samples")
@@ -236,7 +236,7 @@ class TlsTransport:
 
     def add_peer(self, member: Member) -> None:
         """Keep a link to `member` from now on."""
-        self._strangers.discard(member.raft_id)
+        self._unknown_peers.discard(member.raft_id)
         self._add(member)
 
     def move_peer(self, member: Member) -> None:
@@ -248,7 +248,7 @@ class TlsTransport:
             self._add(member)
 
     def drop_peer(self, raft_id: str) -> None:
-        self._strangers.discard(raft_id)
+        self._unknown_peers.discard(raft_id)
         self._remove(raft_id)
         for incoming in [i for i in self._accepted if i.sender is not None and i.sender.raft_id == raft_id]:
             incoming.abort()
@@ -275,16 +275,16 @@ class TlsTransport:
                     connection, _ = await loop.sock_accept(listener)
                 except OSError as error:
                     log.warning("no connection between managers can be accepted", reason=_reason(error))
-                    await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
+                    await asyncio.sleep(ACCEPT_RETRY_SECONDS)
                 else:
-                    group.create_task(self._secure(connection), name="raft-handshake")
+                    group.create_task(self._handshake(connection), name="raft-handshake")
 
-    async def _secure(self, connection: socket.socket) -> None:
+    async def _handshake(self, connection: socket.socket) -> None:
         """Perform the server side of the TLS handshake; `accepted` is called when it completes."""
         incoming = _Incoming(self, connection)
         try:
             try:
-                _keep_lively(connection)
+                _enable_keepalive(connection)
                 context, _ = self._tls()
             except BaseException:
                 connection.close()
@@ -316,7 +316,7 @@ class TlsTransport:
         self._accepted.add(incoming)
         return identity
 
-    def greeted(self, hello: Hello, identity: NodeIdentity, source: str) -> None:
+    def handle_hello(self, hello: Hello, identity: NodeIdentity, source: str) -> None:
         """Check the first frame, which came from `source`, against the certificate. Raises PermissionDenied."""
         sender = hello.sender
         if hello.protocol != PROTOCOL:
@@ -332,13 +332,13 @@ class TlsTransport:
         if refusal:
             raise PermissionDenied(refusal)
         if sender.raft_id not in self._peers:
-            if len(self._strangers) >= STRANGERS_MAX:
+            if len(self._unknown_peers) >= UNKNOWN_PEERS_MAX:
                 raise PermissionDenied(f"{sender.node_id} is one unknown manager too many")
-            self._strangers.add(sender.raft_id)
+            self._unknown_peers.add(sender.raft_id)
             self._add(sender)
         else:
             self.move_peer(sender)
-            self._peers[sender.raft_id].has_shown_itself()
+            self._peers[sender.raft_id].note_incoming()
         if hello.clock is not None and self._clocks is not None:
             self._clocks.received(sender, hello.clock)
 
@@ -372,11 +372,11 @@ class TlsTransport:
     def closed(self, incoming: "_Incoming") -> None:
         self._accepted.discard(incoming)
         sender = incoming.sender
-        if sender is None or sender.raft_id not in self._strangers:
+        if sender is None or sender.raft_id not in self._unknown_peers:
             return
         # Keep the peer if it has reconnected: its old stream may be reported closed after the new one opens.
         if all(other.sender is None or other.sender.raft_id != sender.raft_id for other in self._accepted):
-            self._strangers.discard(sender.raft_id)
+            self._unknown_peers.discard(sender.raft_id)
             self._remove(sender.raft_id)
 
     async def dial(self, peer: "_Peer") -> None:
@@ -384,7 +384,7 @@ class TlsTransport:
         loop = asyncio.get_running_loop()
         member = peer.member
         attempt = 0
-        told = ""
+        logged_reason = ""
         while True:
             try:
                 host, _, port = member.raft_addr.rpartition(":")
@@ -395,16 +395,16 @@ class TlsTransport:
                     )
                 try:
                     self._check_dialled(member, transport)
-                    _keep_lively(transport.get_extra_info("socket"))
+                    _enable_keepalive(transport.get_extra_info("socket"))
                     clock = self._clocks.sample() if self._clocks is not None else None
                     transport.write(encode_frame(Hello(PROTOCOL, self._self, member.raft_id, clock)))
                     began = loop.time()
                     peer.linked(transport)
                     await outgoing.lost
-                    if outgoing.answer == Removed(self._self.node_id):
-                        self._handler.told_removed(member)
+                    if outgoing.reply == Removed(self._self.node_id):
+                        self._handler.on_removed(member)
                     attempt = 0 if loop.time() - began > 1.0 else attempt + 1
-                    told = ""
+                    logged_reason = ""
                 finally:
                     peer.unlinked()
                     if not peer.is_stopped:
@@ -412,11 +412,11 @@ class TlsTransport:
             except (OSError, SwarmError, ValueError, OverflowError) as error:
                 # TimeoutError and ssl.SSLError are OSError; an address advertised by a member may be malformed. Each
                 # reason is logged once, not on every attempt.
-                if _reason(error) != told:
-                    told = _reason(error)
-                    log.warning("manager not reached", node=member.node_id, addr=member.raft_addr, reason=told)
+                if _reason(error) != logged_reason:
+                    logged_reason = _reason(error)
+                    log.warning("manager not reached", node=member.node_id, addr=member.raft_addr, reason=logged_reason)
                 attempt += 1
-            await peer.rest(REDIAL.delay_seconds(attempt, self._entropy.uniform(0, 1)))
+            await peer.wait_to_redial(REDIAL.delay_seconds(attempt, self._entropy.uniform(0, 1)))
 
     def _check_dialled(self, member: Member, transport: asyncio.Transport) -> None:
         identity, certificate = self._identity(transport)
@@ -457,18 +457,18 @@ class _Peer:
         self._transport: asyncio.Transport | None = None
         self._frames: list[bytes] = []
         self._task: asyncio.Task[None] | None = None
-        self._is_there = asyncio.Event()
+        self._has_dialled_in = asyncio.Event()
         self.is_stopped = False
 
-    async def rest(self, seconds: float) -> None:
+    async def wait_to_redial(self, seconds: float) -> None:
         """Wait before redialling, but stop early if the peer dials in, which shows that it is up."""
-        self._is_there.clear()
+        self._has_dialled_in.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._is_there.wait()
+                await self._has_dialled_in.wait()
 
-    def has_shown_itself(self) -> None:
-        self._is_there.set()
+    def note_incoming(self) -> None:
+        self._has_dialled_in.set()
 
     def start(self, group: asyncio.TaskGroup) -> None:
         self._task = group.create_task(self._owner.dial(self), name=f"raft-dial-{self.member.node_id}")
@@ -517,7 +517,7 @@ class _Outgoing(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.answer: Frame | None = None
+        self.reply: Frame | None = None
         self._transport: asyncio.BaseTransport | None = None
         self._frames = FrameReader()
 
@@ -528,7 +528,7 @@ class _Outgoing(asyncio.Protocol):
         assert self._transport is not None
         try:
             frames = self._frames.feed(data)
-            self.answer = decode(frames[0]) if frames else None
+            self.reply = decode(frames[0]) if frames else None
         except BadMessage as error:
             log.warning("connection between managers refused", reason=error.message)
         self._transport.abort()  # type: ignore[attr-defined]
@@ -552,18 +552,18 @@ class _Incoming(asyncio.BufferedProtocol):
         self.takes_clock_samples = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = made = cast("asyncio.Transport", transport)
-        match self._owner.accepted(self, made):
+        self._transport = stream = cast("asyncio.Transport", transport)
+        match self._owner.accepted(self, stream):
             case NodeIdentity() as identity:
                 self._identity = identity
             case Removed() as last_word:
-                made.write(encode_frame(last_word))
-                made.close()
+                stream.write(encode_frame(last_word))
+                stream.close()
             case None:
-                made.abort()
+                stream.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._frames.room(max(sizehint, RECEIVE_BYTES))
+        return self._frames.writable_buffer(max(sizehint, RECEIVE_BYTES))
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._identity is None:
@@ -572,7 +572,7 @@ class _Incoming(asyncio.BufferedProtocol):
         try:
             for frame in self._frames.received(nbytes):
                 if self.sender is None:
-                    self._greet(frame)
+                    self._handle_hello(frame)
                 else:
                     self._owner.receive(self.sender, frame)
         except (BadMessage, PermissionDenied) as error:
@@ -584,12 +584,12 @@ class _Incoming(asyncio.BufferedProtocol):
             )
             self.abort()
 
-    def _greet(self, frame: memoryview) -> None:
+    def _handle_hello(self, frame: memoryview) -> None:
         assert self._identity is not None
         hello = decode(frame)
         if not isinstance(hello, Hello):
             raise BadMessage("a stream does not begin with a greeting")
-        self._owner.greeted(hello, self._identity, self.source)
+        self._owner.handle_hello(hello, self._identity, self.source)
         self.sender, self.takes_clock_samples = hello.sender, hello.clock is not None
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
@@ -600,14 +600,14 @@ class _Incoming(asyncio.BufferedProtocol):
             self._transport.abort()
 
 
-def _keep_lively(connection: socket.socket) -> None:
+def _enable_keepalive(connection: socket.socket) -> None:
     """Enable TCP keepalives, to detect a peer that vanishes without closing, such as on power loss."""
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, SILENT_SECONDS)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_SECONDS * 1000)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, UNACKED_TIMEOUT_SECONDS)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKED_TIMEOUT_SECONDS * 1000)
 
 
 def _remote(connection: socket.socket) -> str:

@@ -17,12 +17,12 @@ from pyswarm.proto.codec.affinity import Affinity, parse_affinity
 from pyswarm.proto.model.objects import Revision
 
 
-class Company:
+class RevisionAffinityFilter:
     """The affinities that apply to the tasks of one revision. Call `record_placement` for each task that is placed."""
 
     def __init__(
         self,
-        seen: Snapshot,
+        snapshot: Snapshot,
         revision: Revision,
         table: NodeTable,
         refused: Mapping[str, Collection[str]],
@@ -30,7 +30,7 @@ class Company:
     ) -> None:
         self.exclusive = exclusive
         affinities = [parse_affinity(text) for text in revision.task_template.placement.affinities]
-        self._own = [_Rule(affinity, table.meant.by(affinity, seen), table) for affinity in affinities]
+        self._rules = [_Rule(affinity, table.selector.select(affinity, snapshot), table) for affinity in affinities]
         self._service_id = revision.service_id
         self._refused_nodes = refused.get("", ())
         self._refused_values = [(key, values) for key, values in refused.items() if key]
@@ -47,48 +47,48 @@ class Company:
             return False
         if any(label_value(info.node, key) in values for key, values in self._refused_values):
             return False
-        return all(rule.admits(info, self._service_id) for rule in self._own)
+        return all(rule.admits(info, self._service_id) for rule in self._rules)
 
-    def meant(self) -> Collection[str] | None:
+    def candidate_nodes(self) -> Collection[str] | None:
         """Return the ids of the only nodes that may be admitted, or None if the affinities do not narrow them down.
 
         For a service with an affinity for itself, they are narrowed down once its first task is placed.
         """
-        found = [ids for rule in self._own if (ids := rule.meant()) is not None]
-        return min(found, key=len, default=None)
+        candidates = [ids for rule in self._rules if (ids := rule.candidate_nodes()) is not None]
+        return min(candidates, key=len, default=None)
 
-    def took(self, info: NodeInfo) -> None:
+    def record_placement(self, info: NodeInfo) -> None:
         """A task of the revision was placed there."""
-        for rule in self._own:
-            rule.took(info, self._service_id)
+        for rule in self._rules:
+            rule.record_placement(info, self._service_id)
 
 
 class _Rule:
     def __init__(self, affinity: Affinity, services: frozenset[str], table: NodeTable) -> None:
         self._affinity = affinity
         self._services = services
-        self._places = [nodes for service in services if (nodes := table.nodes_of_service.get(service))]
-        self._is_anywhere = bool(self._places)
+        self._node_sets = [nodes for service in services if (nodes := table.nodes_of_service.get(service))]
+        self._has_any_task = bool(self._node_sets)
         self._taken: set[str] = set()
         self._values = (
-            {label_value(table.infos[id].node, affinity.domain) for nodes in self._places for id in nodes}
+            {label_value(table.infos[id].node, affinity.domain) for nodes in self._node_sets for id in nodes}
             if affinity.domain
             else set()
         )
 
     def admits(self, info: NodeInfo, service_id: str) -> bool:
-        if self._affinity.is_near and not self._is_anywhere:
+        if self._affinity.is_near and not self._has_any_task:
             return service_id in self._services
         return self._is_near(info) is self._affinity.is_near
 
-    def meant(self) -> Collection[str] | None:
-        if not self._affinity.is_near or self._affinity.domain or not self._is_anywhere:
+    def candidate_nodes(self) -> Collection[str] | None:
+        if not self._affinity.is_near or self._affinity.domain or not self._has_any_task:
             return None
-        return self._taken.union(*self._places)
+        return self._taken.union(*self._node_sets)
 
-    def took(self, info: NodeInfo, service_id: str) -> None:
+    def record_placement(self, info: NodeInfo, service_id: str) -> None:
         if service_id in self._services:
-            self._is_anywhere = True
+            self._has_any_task = True
             self._taken.add(info.node.id)
             if self._affinity.domain:
                 self._values.add(label_value(info.node, self._affinity.domain))
@@ -100,12 +100,12 @@ class _Rule:
         return bool(value) and value in self._values
 
 
-def company_for(seen: Snapshot, revision: Revision, table: NodeTable) -> Company | None:
+def affinity_filter_for(snapshot: Snapshot, revision: Revision, table: NodeTable) -> RevisionAffinityFilter | None:
     """Return the filter for the affinities and exclusive mounts that apply to a revision, None if there are none."""
     refused: Mapping[str, Mapping[str, int]] = {}
-    if table.keepers_away and (service := seen.service(revision.service_id)) is not None:
-        refused = table.keepers_away.refused_to(service)
+    if table.anti_affinities and (service := snapshot.service(revision.service_id)) is not None:
+        refused = table.anti_affinities.refused_to(service)
     exclusive = table.writers.filter_for(revision) if revision.task_template.container_spec.mounts else None
     if not revision.task_template.placement.affinities and not refused and exclusive is None:
         return None
-    return Company(seen, revision, table, refused, exclusive)
+    return RevisionAffinityFilter(snapshot, revision, table, refused, exclusive)

@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.company import Company
-from pyswarm.manager.scheduler.filters import admits_by_nature, has_room
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter
+from pyswarm.manager.scheduler.filters import has_capacity, passes_fixed_filters
 from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.pool import Pool
@@ -35,10 +35,10 @@ FEW_NODES: Final = 50
 FEW_TASKS: Final = 50
 """For so few tasks it does not pay to build a pool of the nodes that meet their constraints, if most do."""
 
-_NO_WISHES: Final = Placement()
+_DEFAULT_PLACEMENT: Final = Placement()
 
 
-def place_plainly(task: Task, revision: Revision, table: NodeTable, now: float) -> str:
+def place_fast_path(task: Task, revision: Revision, table: NodeTable, now: float) -> str:
     """Book the first task of a service without placement requirements on the least loaded node; return that node's id.
 
     "" leaves the task to the general path, which would choose the same node. With thousands of single-task services,
@@ -47,70 +47,77 @@ def place_plainly(task: Task, revision: Revision, table: NodeTable, now: float) 
     template = revision.task_template
     if (
         task.node_id
-        or template.placement != _NO_WISHES
+        or template.placement != _DEFAULT_PLACEMENT
         or template.networks
         or template.container_spec.mounts
         or template.resources.reservations.generic
-        or table.keepers_away
-        or table.apart(revision, now)
+        or table.anti_affinities
+        or table.distinct_nodes(revision, now)
     ):
         return ""
     info = _pool(1, revision, table, None, "")[0].emptiest()
-    if info is None or not has_room(info, revision, None):
+    if info is None or not has_capacity(info, revision, None):
         return ""
     table.book(task, info, revision)
     return info.node.id
 
 
-def place_emptiest(
+def place_least_loaded(
     tasks: Sequence[Task],
     revision: Revision,
     table: NodeTable,
     now: float,
     refusals: Refusals,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
     wide_nodes: int | None = None,
 ) -> list[Placed]:
     """Return what becomes of each task, and book each decision."""
     service_id = revision.service_id
-    meant = _meant(revision, table, company)
-    is_few = meant is not None and len(meant) <= FEW_NODES
-    holding = len(table.nodes_of_service.get(service_id, ()))
-    is_wide = not is_few and holding >= (WIDE_NODES if wide_nodes is None else wide_nodes)
-    pool, unlike = (None, ()) if is_few else _pool(len(tasks), revision, table, meant, service_id if is_wide else "")
-    if meant is not None and is_few:
-        apart = set(meant)
+    candidates = _candidate_nodes(revision, table, affinity_filter)
+    is_few = candidates is not None and len(candidates) <= FEW_NODES
+    node_count = len(table.nodes_of_service.get(service_id, ()))
+    is_wide = not is_few and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
+    pool, unchecked = (
+        (None, ()) if is_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
+    )
+    if candidates is not None and is_few:
+        apart = set(candidates)
     else:
-        apart = set(table.failing_nodes(revision.id, now)) if is_wide else table.apart(revision, now)
+        apart = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
     known = known_nodes(apart, revision, table, now) if apart else []
-    aside: list[int] = []
+    skipped: list[int] = []
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
-        info = best_node(pool, known, apart, aside, revision, table, now, company, unlike)
+        info = best_node(pool, known, apart, skipped, revision, table, now, affinity_filter, unchecked)
         if info is None:
-            why_not = refusals.note(revision, company)
+            why_not = refusals.note(revision, affinity_filter)
             placed += [(left, "", why_not) for left in tasks[number:]]
             break
         table.book(task, info, revision)
-        if company is not None:
-            company.took(info)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
         placed.append((task, info.node.id, ""))
         if number + 1 < len(tasks) and (not is_wide or info.node.id in apart):
             apart.add(info.node.id)
             heapq.heappush(known, info.rank(service_id, revision.id, now))
-            if number == 0 and pool is not None and company is not None and company.meant() == {info.node.id}:
+            if (
+                number == 0
+                and pool is not None
+                and affinity_filter is not None
+                and affinity_filter.candidate_nodes() == {info.node.id}
+            ):
                 # The remaining tasks must go to the same node or nowhere.
-                pool.put_back(aside)
+                pool.put_back(skipped)
                 pool = None
-    if pool is not None and aside:
-        pool.put_back(aside)
+    if pool is not None and skipped:
+        pool.put_back(skipped)
     return placed
 
 
 def known_nodes(apart: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
     """Return a heap, by rank, of the nodes that differ from all others for this service."""
     infos = (info for id in apart if (info := table.infos.get(id)) is not None)
-    ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if admits_by_nature(i, revision)]
+    ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]
     heapq.heapify(ranks)
     return ranks
 
@@ -119,12 +126,12 @@ def best_node(
     pool: Pool | None,
     known: list[Rank],
     apart: Collection[str],
-    aside: list[int],
+    skipped: list[int],
     revision: Revision,
     table: NodeTable,
     now: float,
-    company: Company | None,
-    unlike: tuple[str, ...] = (),
+    affinity_filter: RevisionAffinityFilter | None,
+    unchecked: tuple[str, ...] = (),
 ) -> NodeInfo | None:
     """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
 
@@ -133,32 +140,34 @@ def best_node(
     while pool is not None and (emptiest := pool.emptiest()) is not None:
         if (
             emptiest.node.id not in apart
-            and has_room(emptiest, revision, company)
-            and (not unlike or satisfies(emptiest.node, unlike))
+            and has_capacity(emptiest, revision, affinity_filter)
+            and (not unchecked or satisfies(emptiest.node, unchecked))
         ):
             return emptiest
-        aside.append(pool.set_aside())
+        skipped.append(pool.skip())
     while known:
         rank = heapq.heappop(known)
         info = table.infos[rank[3]]
         fresh = info.rank(revision.service_id, revision.id, now)
         if fresh != rank:
             heapq.heappush(known, fresh)
-        elif has_room(info, revision, company):
+        elif has_capacity(info, revision, affinity_filter):
             return info
     return None
 
 
-def _meant(revision: Revision, table: NodeTable, company: Company | None) -> Collection[str] | None:
+def _candidate_nodes(
+    revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
+) -> Collection[str] | None:
     """Return the ids of the nodes that constraints or affinities select, None if they do not narrow them down."""
     constraints = revision.task_template.placement.constraints
-    meant = table.facts.meant(constraints) if constraints else None
-    near = company.meant() if company is not None else None
-    return meant if near is None or (meant is not None and len(meant) <= len(near)) else near
+    candidates = table.index.candidates(constraints) if constraints else None
+    near = affinity_filter.candidate_nodes() if affinity_filter is not None else None
+    return candidates if near is None or (candidates is not None and len(candidates) <= len(near)) else near
 
 
 def _pool(
-    tasks: int, revision: Revision, table: NodeTable, meant: Collection[str] | None, service_id: str
+    tasks: int, revision: Revision, table: NodeTable, candidates: Collection[str] | None, service_id: str
 ) -> tuple[Pool, tuple[str, ...]]:
     """Return the pool of nodes to choose from, and the constraints that must still be checked."""
     placement = revision.task_template.placement
@@ -168,13 +177,15 @@ def _pool(
         and tasks <= FEW_TASKS
         and not service_id
         and not table.has_pool(key)
-        and (unlike := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))
-        and table.facts.excluded(unlike) * 2 <= len(table.infos)
+        and (unchecked := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))
+        and table.index.excluded(unchecked) * 2 <= len(table.infos)
         # Which conditions are tolerated depends on all constraints.
         and not (table.impaired and table.tolerated(revision))
     ):
-        alike = tuple([text for text in placement.constraints if text not in unlike])
-        placement = replace(placement, constraints=alike)
+        pooled = tuple([text for text in placement.constraints if text not in unchecked])
+        placement = replace(placement, constraints=pooled)
         revision = replace(revision, task_template=replace(revision.task_template, placement=placement))
-        return table.pool((alike, *key[1:]), lambda info: admits_by_nature(info, revision), among=meant), unlike
-    return table.pool(key, lambda info: admits_by_nature(info, revision), service_id, among=meant), ()
+        return table.pool(
+            (pooled, *key[1:]), lambda info: passes_fixed_filters(info, revision), among=candidates
+        ), unchecked
+    return table.pool(key, lambda info: passes_fixed_filters(info, revision), service_id, among=candidates), ()

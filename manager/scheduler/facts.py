@@ -24,7 +24,7 @@ _PLAIN: Final[Mapping[str, Callable[[Node], str]]] = {
 _Ids = dict[tuple[str, str], list[str]]
 
 
-class Facts:
+class NodeIndex:
     """Built lazily, since most clusters have few constraints. Valid as long as no node changes."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
@@ -36,30 +36,30 @@ class Facts:
         """Return the ids of the nodes of which `key==value` is true, None when that cannot be looked up."""
         key, value = constraint.key, constraint.value
         if key.startswith(LABEL_PREFIXES):
-            found = self._ids.get("labels")
-            if found is None:
-                found = self._ids["labels"] = self._by_label()
+            index = self._ids.get("labels")
+            if index is None:
+                index = self._ids["labels"] = self._by_label()
         elif key in _PLAIN:
-            found = self._ids.get(key)
-            if found is None:
-                found = self._ids[key] = self._by(key)
+            index = self._ids.get(key)
+            if index is None:
+                index = self._ids[key] = self._by(key)
             value = normal_architecture(value) if key == "node.platform.arch" else value
         else:
             return None
-        return found.get((key, value.casefold()), ())
+        return index.get((key, value.casefold()), ())
 
-    def meant(self, constraints: Iterable[str]) -> Collection[str] | None:
+    def candidates(self, constraints: Iterable[str]) -> Collection[str] | None:
         """Return the ids of the only nodes that may meet all `constraints`, None if these do not narrow them down."""
-        least: Collection[str] | None = None
+        smallest: Collection[str] | None = None
         for constraint in map(parse_constraint, constraints):
-            if constraint.is_equal and (found := self.having(constraint)) is not None:
-                least = found if least is None or len(found) < len(least) else least
-        return least
+            if constraint.is_equal and (ids := self.having(constraint)) is not None:
+                smallest = ids if smallest is None or len(ids) < len(smallest) else smallest
+        return smallest
 
     def excluded(self, constraints: Iterable[str]) -> int:
         """Return an upper bound on the number of nodes that fail constraints of the form `key!=value`."""
-        found = [self.having(parse_constraint(text)) for text in constraints]
-        return sum(len(self._nodes) if ids is None else len(ids) for ids in found)
+        id_sets = [self.having(parse_constraint(text)) for text in constraints]
+        return sum(len(self._nodes) if ids is None else len(ids) for ids in id_sets)
 
     def _by_label(self) -> _Ids:
         ids: defaultdict[tuple[str, str], list[str]] = defaultdict(list)

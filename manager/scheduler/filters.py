@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
-from pyswarm.manager.tasks.carrying import need_of, why_not_carried
+from pyswarm.manager.tasks.carrying import need_of, why_unsupported
 from pyswarm.manager.tasks.conditions import severity_of, worst_condition
 from pyswarm.manager.tasks.placement import is_lost, normal_architecture, satisfies
-from pyswarm.proto.codec.powers import powers_of, refused, why_not
+from pyswarm.proto.codec.powers import denial_reason, denied_privileges, privileges_of
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
@@ -54,9 +54,9 @@ def lacking(info: NodeInfo, wanted: Resources) -> tuple[str, ...]:
         # A node that reports no process limit is assumed to have enough.
         ("processes", has_pids and wanted.pids > max(0, free.pids)),
     ]
-    found = [name for name, is_short in short if is_short]
-    pieces = info.pieces
-    return (*found, *(need.kind for need in wanted.generic if pieces is None or pieces.left(need.kind) < need.count))
+    names = [name for name, is_short in short if is_short]
+    generic = info.generic
+    return (*names, *(need.kind for need in wanted.generic if generic is None or generic.left(need.kind) < need.count))
 
 
 def _constraints(info: NodeInfo, revision: Revision) -> bool:
@@ -79,17 +79,17 @@ def _networks(info: NodeInfo, revision: Revision) -> bool:
 
 def network_refusal(info: NodeInfo, revision: Revision) -> str:
     """Return why a node cannot put a task on the networks of this revision, "" when it can."""
-    return why_not_carried(info.node, need_of(revision.task_template.networks, info.encrypted))
+    return why_unsupported(info.node, need_of(revision.task_template.networks, info.encrypted))
 
 
-def _powers(info: NodeInfo, revision: Revision) -> bool:
-    powers = powers_of(revision.task_template.container_spec)
-    return not powers or not refused(powers, info.node.description)
+def _privileges(info: NodeInfo, revision: Revision) -> bool:
+    privileges = privileges_of(revision.task_template.container_spec)
+    return not privileges or not denied_privileges(privileges, info.node.description)
 
 
-def powers_refusal(info: NodeInfo, revision: Revision) -> str:
+def privileges_refusal(info: NodeInfo, revision: Revision) -> str:
     """Return what a node does not allow a task of this revision, "" when it allows all."""
-    return why_not(powers_of(revision.task_template.container_spec), info.node.description)
+    return denial_reason(privileges_of(revision.task_template.container_spec), info.node.description)
 
 
 def _conditions(info: NodeInfo, revision: Revision) -> bool:
@@ -137,7 +137,7 @@ RESOURCES = ("insufficient resources", _resources)
 CONSTRAINTS = ("scheduling constraints not satisfied", _constraints)
 PLATFORM = ("unsupported platform", _platform)
 NETWORKS = ("networks not available", _networks)
-POWERS = ("not allowed by the node", _powers)
+PRIVILEGES = ("not allowed by the node", _privileges)
 CONDITIONS = ("node condition", _conditions)
 HOST_PORT = ("host-mode port already in use", _host_port)
 MAX_REPLICAS = ("max replicas per node limit exceed", _max_replicas)
@@ -152,41 +152,43 @@ ALL: tuple[tuple[str, Filter], ...] = (
     CONSTRAINTS,
     PLATFORM,
     NETWORKS,
-    POWERS,
+    PRIVILEGES,
     HOST_PORT,
     MAX_REPLICAS,
     CONDITIONS,
 )
 """In evaluation order. Affinity comes last, as it also depends on other nodes."""
 
-_ELIGIBILITY = (CONSTRAINTS, PLATFORM, NETWORKS, POWERS)
+_ELIGIBILITY = (CONSTRAINTS, PLATFORM, NETWORKS, PRIVILEGES)
 
 FIXED = (READY, *_ELIGIBILITY, CONDITIONS)
 
 
-def refusal(info: NodeInfo, revision: Revision, company: AffinityFilter | None = None, *, is_tied: bool = False) -> str:
+def refusal(
+    info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None, *, is_tied: bool = False
+) -> str:
     """Return why a node cannot take a task of this revision, or "" when it can.
 
     `is_tied`: the task can run on no other node, so a node that is merely degraded takes it.
     """
-    found = next((reason for reason, admits in ALL if not admits(info, revision)), "")
-    if found == CONDITIONS[0]:
+    first_reason = next((reason for reason, admits in ALL if not admits(info, revision)), "")
+    if first_reason == CONDITIONS[0]:
         if not is_tied or severity_of(info.node, revision.task_template.networks) > Severity.DEGRADED:
-            return f"{found} {condition_type(info, revision)}"
-        found = ""
-    if not found and company is not None and not company.admits(info):
-        return company.mount_refusal(info) or AFFINITY
-    if found == POWERS[0]:
-        return powers_refusal(info, revision)
-    return network_refusal(info, revision) if found == NETWORKS[0] else found
+            return f"{first_reason} {condition_type(info, revision)}"
+        first_reason = ""
+    if not first_reason and affinity_filter is not None and not affinity_filter.admits(info):
+        return affinity_filter.mount_refusal(info) or AFFINITY
+    if first_reason == PRIVILEGES[0]:
+        return privileges_refusal(info, revision)
+    return network_refusal(info, revision) if first_reason == NETWORKS[0] else first_reason
 
 
-def admits_by_nature(info: NodeInfo, revision: Revision) -> bool:
+def passes_fixed_filters(info: NodeInfo, revision: Revision) -> bool:
     """Whether a node can take such a task, provided that it has capacity."""
     return all(admits(info, revision) for _, admits in FIXED)
 
 
-def has_room(info: NodeInfo, revision: Revision, company: AffinityFilter | None = None) -> bool:
+def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFilter | None = None) -> bool:
     """Whether a node that passes the fixed filters has capacity for another such task: the filters that are not
     `FIXED`.
     """
@@ -196,7 +198,7 @@ def has_room(info: NodeInfo, revision: Revision, company: AffinityFilter | None 
         (wanted == NO_RESOURCES or not lacking(info, wanted))
         and (not revision.ports or _host_port(info, revision))
         and (not template.placement.max_replicas or _max_replicas(info, revision))
-        and (company is None or company.admits(info))
+        and (affinity_filter is None or affinity_filter.admits(info))
     )
 
 
@@ -209,7 +211,7 @@ def explain(refusals: Counter[str]) -> str:
     return f"{_NOWHERE}{'; '.join(parts)})"
 
 
-def means_the_same(one: str, other: str) -> bool:
+def has_same_reasons(one: str, other: str) -> bool:
     """Whether two such messages name the same reasons. The node counts are ignored, because they change all
     the time.
     """

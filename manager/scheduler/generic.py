@@ -13,18 +13,18 @@ from pyswarm.proto.model.resources import GenericResource
 Wanted = tuple[GenericResource, ...]
 
 
-class Pieces:
+class GenericResourcePool:
     """The generic resources of a node that no task holds."""
 
     def __init__(self, inventory: Wanted) -> None:
         self._inventory = frozenset(inventory)
-        self._counted = Counter({piece.kind: piece.count for piece in inventory if not piece.name})
+        self._counted = Counter({unit.kind: unit.count for unit in inventory if not unit.name})
         self._named: defaultdict[str, set[str]] = defaultdict(set)
         self._in_order: defaultdict[str, list[str]] = defaultdict(list)
         """Heaps of names, including some that have been taken since."""
-        for piece in inventory:
-            if piece.name:
-                self._put(piece)
+        for unit in inventory:
+            if unit.name:
+                self._put(unit)
 
     def suffice(self, wanted: Wanted) -> bool:
         return all(self.left(need.kind) >= need.count for need in wanted)
@@ -43,48 +43,48 @@ class Pieces:
                 chosen.append(need)
         return tuple(chosen)
 
-    def hold(self, pieces: Collection[GenericResource]) -> bool:
+    def are_free(self, units: Collection[GenericResource]) -> bool:
         """Whether exactly these units exist and are free."""
-        counts = Counter({piece.kind: piece.count for piece in pieces if not piece.name})
-        are_named = all(piece.name in self._named.get(piece.kind, ()) for piece in pieces if piece.name)
+        counts = Counter({unit.kind: unit.count for unit in units if not unit.name})
+        are_named = all(unit.name in self._named.get(unit.kind, ()) for unit in units if unit.name)
         return are_named and all(self._counted[kind] >= count for kind, count in counts.items())
 
-    def take(self, pieces: Iterable[GenericResource]) -> None:
-        for piece in pieces:
-            if piece.name:
-                self._named[piece.kind].discard(piece.name)
+    def take(self, units: Iterable[GenericResource]) -> None:
+        for unit in units:
+            if unit.name:
+                self._named[unit.kind].discard(unit.name)
             else:
-                self._counted[piece.kind] -= piece.count
+                self._counted[unit.kind] -= unit.count
 
-    def give_back(self, pieces: Iterable[GenericResource]) -> None:
-        for piece in pieces:
-            if not piece.name:
-                self._counted[piece.kind] += piece.count
-            elif piece in self._inventory:
-                self._put(piece)
+    def give_back(self, units: Iterable[GenericResource]) -> None:
+        for unit in units:
+            if not unit.name:
+                self._counted[unit.kind] += unit.count
+            elif unit in self._inventory:
+                self._put(unit)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Pieces) and self._free() == other._free()
+        return isinstance(other, GenericResourcePool) and self._free() == other._free()
 
     __hash__ = None  # type: ignore[assignment]
 
     def _free(self) -> object:
         return {kind: names for kind, names in self._named.items() if names}, +self._counted
 
-    def _put(self, piece: GenericResource) -> None:
-        if piece.name not in self._named[piece.kind]:
-            self._named[piece.kind].add(piece.name)
-            heapq.heappush(self._in_order[piece.kind], piece.name)
+    def _put(self, unit: GenericResource) -> None:
+        if unit.name not in self._named[unit.kind]:
+            self._named[unit.kind].add(unit.name)
+            heapq.heappush(self._in_order[unit.kind], unit.name)
 
     def _first(self, kind: str, count: int) -> list[str]:
         """Return the first names that are free, at most so many."""
         names, free = self._in_order[kind], self._named[kind]
-        found: list[str] = []
-        while names and len(found) < count:
+        first: list[str] = []
+        while names and len(first) < count:
             name = heapq.heappop(names)
             # One that was taken and given back is in there twice.
-            if name in free and (not found or found[-1] != name):
-                found.append(name)
-        for name in found:
+            if name in free and (not first or first[-1] != name):
+                first.append(name)
+        for name in first:
             heapq.heappush(names, name)
-        return found
+        return first

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from heapq import nsmallest
 from typing import NamedTuple
 
-from pyswarm.manager.scheduler.company import Company
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.scheduler.node_info import NodeInfo, holds_resources
 from pyswarm.manager.scheduler.nodes import NodeTable
@@ -31,18 +31,18 @@ from pyswarm.proto.codec.mount_claims import (
     has_writable_mount,
     slot_values,
 )
-from pyswarm.proto.codec.volume_options import stays_on_its_node
+from pyswarm.proto.codec.volume_options import is_node_local_volume
 from pyswarm.proto.model.objects import Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import Availability, TaskState, VolumePolicy
 
-WAY_OUT = "with --volume-policy empty it starts without them"
+EMPTY_POLICY_HINT = "with --volume-policy empty it starts without them"
 
 NAMES_MAX = 3
 """Nodes that a message lists by name."""
 
 
-class Home(NamedTuple):
+class VolumeNode(NamedTuple):
     """Where a slot's data is; `last` is the task that had it, while it is known."""
 
     node_id: str
@@ -56,7 +56,7 @@ class Destination(NamedTuple):
     Unless `is_required`, they are only preferred. `split` has the nodes of each volume if no node has them all.
     """
 
-    homes: tuple[Home, ...] = ()
+    volume_nodes: tuple[VolumeNode, ...] = ()
     is_required: bool = True
     split: Mapping[str, Mapping[str, str]] | None = None
 
@@ -64,39 +64,39 @@ class Destination(NamedTuple):
 def keeps_data(template: TaskSpec) -> bool:
     """Whether tasks leave data on their node for those after them: a volume without a name goes with its container."""
     mounts = template.container_spec.mounts  # most have none, and the scheduler asks for each group of tasks
-    return bool(mounts) and any(map(stays_on_its_node, mounts))
+    return bool(mounts) and any(map(is_node_local_volume, mounts))
 
 
 def volumes_of(template: TaskSpec) -> frozenset[str]:
     """Return the names of the volumes in which tasks leave data."""
-    return frozenset([mount.source for mount in template.container_spec.mounts if stays_on_its_node(mount)])
+    return frozenset([mount.source for mount in template.container_spec.mounts if is_node_local_volume(mount)])
 
 
-def _waits(seen: Snapshot, service: Service | None) -> bool:
+def _waits(snapshot: Snapshot, service: Service | None) -> bool:
     """Whether tasks of a service with volumes wait for their data. They do so only once all managers support volume
     policies.
     """
-    is_known = seen.cluster is None or seen.cluster.format >= SINCE["ServiceSpec.volume_policy"]
+    is_known = snapshot.cluster is None or snapshot.cluster.format >= SINCE["ServiceSpec.volume_policy"]
     return is_known and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
 
 
-def stays_with_its_data(seen: Snapshot, service: Service | None) -> bool:
+def stays_with_its_data(snapshot: Snapshot, service: Service | None) -> bool:
     """Whether tasks of a service wait for the node that has their volumes. Those of a global one have no other."""
     return (
         service is not None
-        and _waits(seen, service)
+        and _waits(snapshot, service)
         and not service.spec.mode.is_per_node
         and keeps_data(service.spec.task_template)
     )
 
 
-def scheduling_turn(seen: Snapshot, revision: Revision, task: Task) -> int:
+def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
     """Return when tasks with mounts are placed among those of equal priority: lower numbers first.
 
     A slot gets its exclusive volume back before another task can take it, and a service that writes a volume is placed
     before the jobs and readers that follow it.
     """
-    template, service = revision.task_template, seen.service(revision.service_id)
+    template, service = revision.task_template, snapshot.service(revision.service_id)
     if task.attempt and has_exclusive_mount(template):
         return -2
     if not keeps_data(template):
@@ -105,39 +105,44 @@ def scheduling_turn(seen: Snapshot, revision: Revision, task: Task) -> int:
     return -1 if is_owner else 0
 
 
-def home_id(service_name: str, slot: int) -> str:
+def volume_location_id(service_name: str, slot: int) -> str:
     """Return the id of a slot's volume location record, which a service of the same name finds again."""
     return f"{service_name}.{slot}"
 
 
-def ran_last(seen: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
+def ran_last(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
     """Return each slot's newest task that ran with one of the volumes. A task that never ran has left no data."""
-    had: dict[str, bool] = {}
-    found: dict[int, Task] = {}
-    for task in seen.tasks_of_service(service_id):
+    has_volumes: dict[str, bool] = {}
+    by_slot: dict[int, Task] = {}
+    for task in snapshot.tasks_of_service(service_id):
         if not has_run(task):
             continue
-        if (with_them := had.get(task.revision_id)) is None:
-            revision = seen.revision_of(task)
+        if (with_them := has_volumes.get(task.revision_id)) is None:
+            revision = snapshot.revision_of(task)
             with_them = revision is None or not volumes.isdisjoint(volumes_of(revision.task_template))
-            had[task.revision_id] = with_them
+            has_volumes[task.revision_id] = with_them
         if with_them:
-            found[task.slot] = task
-    return found
+            by_slot[task.slot] = task
+    return by_slot
 
 
-def settled_by_mounts(
-    seen: Snapshot, tasks: Sequence[Task], revision: Revision, table: NodeTable, company: Company | None, now: float
+def place_by_mounts(
+    snapshot: Snapshot,
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+    now: float,
 ) -> Iterator[tuple[Task, str, str]]:
     """Yield each task that goes to its data with that node, and each that must wait with "" and the reason.
 
     All others may go to any node. The decisions are booked.
     """
-    template, service = revision.task_template, seen.service(revision.service_id)
-    locations = table.writers.locations(seen)
+    template, service = revision.task_template, snapshot.service(revision.service_id)
+    locations = table.writers.locations(snapshot)
     has_data = keeps_data(template) and not tasks[0].node_id
-    before = ran_last(seen, revision.service_id, volumes_of(template)) if has_data else {}
-    is_exclusive = company is not None and company.exclusive is not None
+    before = ran_last(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
+    is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
     is_single = service is not None and follows_other_services(service.spec)
     common = () if is_single else claims_of(template.container_spec.mounts, slot_values(revision.service_name))
     shared_keys = {claim.key for claim in common}
@@ -145,14 +150,14 @@ def settled_by_mounts(
     for task in tasks:
         placed: tuple[Task, str, str] | None = None
         slot = task.slot or task.node_id
-        if (blocker := table.writers.blocker(seen, task, revision, shared_keys)) is not None:
-            placed = task, "", _waits_for_writer(seen, *blocker)
+        if (blocker := table.writers.blocker(snapshot, task, revision, shared_keys)) is not None:
+            placed = task, "", _waits_for_writer(snapshot, *blocker)
         elif is_exclusive and slot in open_slots:
             # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
             placed = task, "", "waits for the earlier task of its slot, which has the same exclusive mount"
         elif has_data:
             destination = destination_of(locations, service, revision, task.slot, before.get(task.slot))
-            placed = _place_with_data(seen, task, revision, destination, table, company, now)
+            placed = _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
         if placed is None:
             open_slots.add(slot)
         else:
@@ -161,14 +166,14 @@ def settled_by_mounts(
             table.writers.wait(task, revision)
 
 
-def awaited_homes_of(seen: Snapshot, task: Task, locations: VolumeLocations) -> tuple[Home, ...]:
+def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLocations) -> tuple[VolumeNode, ...]:
     """Return where the data is for which a task without a node waits; nothing when it may go anywhere."""
-    revision, service = seen.revision_of(task), seen.service(task.service_id)
-    if revision is None or task.node_id or not stays_with_its_data(seen, service):
+    revision, service = snapshot.revision_of(task), snapshot.service(task.service_id)
+    if revision is None or task.node_id or not stays_with_its_data(snapshot, service):
         return ()
-    last = ran_last(seen, task.service_id, volumes_of(revision.task_template)).get(task.slot)
+    last = ran_last(snapshot, task.service_id, volumes_of(revision.task_template)).get(task.slot)
     destination = destination_of(locations, service, revision, task.slot, last)
-    return destination.homes if destination.is_required else ()
+    return destination.volume_nodes if destination.is_required else ()
 
 
 def destination_of(
@@ -176,33 +181,35 @@ def destination_of(
 ) -> Destination:
     """Return where a slot's next task finds its data; `last` is the slot's task from `ran_last`."""
     snapshot, template = locations.snapshot, revision.task_template
-    own = _home_of(snapshot, revision, slot, last)
-    at_home = Destination((own,) if own is not None else ())
+    own = _volume_node_of(snapshot, revision, slot, last)
+    own_destination = Destination((own,) if own is not None else ())
     volumes = local_volumes(template, revision.service_name, slot)
     if service is None or not follows_other_services(service.spec):
-        return at_home
+        return own_destination
     is_job = service.spec.mode.is_job
     if own is not None and not is_job and any(volumes.values()):
-        return at_home
+        return own_destination
     known = {volume: location for volume in volumes if (location := locations.of(volume)) is not None}
     written = {volume: each for volume, each in known.items() if each.evidence > Evidence.READER}
     if not known or (not written and own is not None):
-        return at_home
+        return own_destination
     node_names = [location.node_names for location in (written or known).values()]
     common = {id: name for id, name in node_names[0].items() if all(id in names for names in node_names[1:])}
     if own is not None and own.node_id in common:
-        return at_home
+        return own_destination
     candidates = common or {id: name for names in node_names for id, name in names.items()}
-    homes = [Home(id, name) for id, name in sorted(candidates.items())]
+    volume_nodes = [VolumeNode(id, name) for id, name in sorted(candidates.items())]
     if not common and is_job and written:
-        return Destination(tuple(homes), split={volume: each.node_names for volume, each in written.items()})
-    nodes = {home: node for home in homes if (node := snapshot.node(home.node_id)) is not None}
-    allowed = [home for home, node in nodes.items() if satisfies(node, template.placement.constraints)]
+        return Destination(tuple(volume_nodes), split={volume: each.node_names for volume, each in written.items()})
+    nodes = {
+        volume_node: node for volume_node in volume_nodes if (node := snapshot.node(volume_node.node_id)) is not None
+    }
+    allowed = [volume_node for volume_node, node in nodes.items() if satisfies(node, template.placement.constraints)]
     if allowed or (not nodes and (is_job or own is None)):
-        return Destination(tuple(allowed or homes), is_required=bool(written))
+        return Destination(tuple(allowed or volume_nodes), is_required=bool(written))
     # The constraints exclude every node with data. A service was put elsewhere on purpose, as two databases with one
     # volume name are; so was a job that has run elsewhere before. A new job must not succeed on an empty volume.
-    return Destination(tuple(nodes)) if is_job and own is None and written else at_home
+    return Destination(tuple(nodes)) if is_job and own is None and written else own_destination
 
 
 def follows_other_services(spec: ServiceSpec) -> bool:
@@ -221,41 +228,53 @@ def name_list(names: Collection[str]) -> str:
 
 
 def _place_with_data(
-    seen: Snapshot,
+    snapshot: Snapshot,
     task: Task,
     revision: Revision,
     destination: Destination,
     table: NodeTable,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
     now: float,
 ) -> tuple[Task, str, str] | None:
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
-    waits = destination.is_required and _waits(seen, seen.service(revision.service_id))
-    homes = destination.homes
-    if not homes or (not waits and homes[0].last is not None and homes[0].last.move is not None):
+    waits = destination.is_required and _waits(snapshot, snapshot.service(revision.service_id))
+    volume_nodes = destination.volume_nodes
+    if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
         return None
     if destination.split and waits:
-        return task, "", f"no node has all of its volumes ({locations_text(destination.split)}); {WAY_OUT}"
-    reasons = [_why_not(seen, task, home, table.infos.get(home.node_id), revision, table, company) for home in homes]
-    usable = [table.infos[home.node_id] for home, why_not in zip(homes, reasons, strict=True) if not why_not]
+        return task, "", f"no node has all of its volumes ({locations_text(destination.split)}); {EMPTY_POLICY_HINT}"
+    reasons = [
+        _why_not(snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter)
+        for volume_node in volume_nodes
+    ]
+    usable = [
+        table.infos[volume_node.node_id]
+        for volume_node, why_not in zip(volume_nodes, reasons, strict=True)
+        if not why_not
+    ]
     if usable:
         info = min(
             usable, key=lambda each: (each.node.id in table.impaired, each.rank(revision.service_id, revision.id, now))
         )
         table.book(task, info, revision)
-        if company is not None:
-            company.took(info)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
         return task, info.node.id, ""
     if not waits:
         return None
-    name, first = homes[0].name or homes[0].node_id, table.infos.get(homes[0].node_id)
-    if first is not None and is_ready(first) and company is not None and (refused := company.mount_refusal(first)):
+    name, first = volume_nodes[0].name or volume_nodes[0].node_id, table.infos.get(volume_nodes[0].node_id)
+    if (
+        first is not None
+        and is_ready(first)
+        and affinity_filter is not None
+        and (refused := affinity_filter.mount_refusal(first))
+    ):
         return task, "", f"waits for node {name}, which has its volumes: {refused}"
-    return task, "", f"waits for node {name}, which has its volumes and {reasons[0]}; {WAY_OUT}"
+    return task, "", f"waits for node {name}, which has its volumes and {reasons[0]}; {EMPTY_POLICY_HINT}"
 
 
-def _waits_for_writer(seen: Snapshot, holder: Writer, claim: Claim) -> str:
-    node = seen.node(holder.node_id)
+def _waits_for_writer(snapshot: Snapshot, holder: Writer, claim: Claim) -> str:
+    node = snapshot.node(holder.node_id)
     name = holder.node_id if node is None else node.spec.name or node.description.hostname or node.id
     storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
     if is_lost(node):
@@ -267,40 +286,42 @@ def _waits_for_writer(seen: Snapshot, holder: Writer, claim: Claim) -> str:
     return f"waits for {storage}: a task of service {holder.service} on node {name} {doing}"
 
 
-def _home_of(seen: Snapshot, revision: Revision, slot: int, last: Task | None) -> Home | None:
-    remembered = seen.find(VolumeHome, home_id(revision.service_name, slot))
+def _volume_node_of(snapshot: Snapshot, revision: Revision, slot: int, last: Task | None) -> VolumeNode | None:
+    remembered = snapshot.find(VolumeHome, volume_location_id(revision.service_name, slot))
     if last is not None:
         node_id = last.node_id
     elif remembered is not None and not volumes_of(revision.task_template).isdisjoint(remembered.volumes):
         node_id = remembered.node_id
     else:
         return None
-    if (node := data_node(seen, node_id)) is not None:
-        return Home(node.id, node.spec.name or node.description.hostname, last if node.id == node_id else None)
-    return Home(node_id, remembered.hostname if remembered is not None and remembered.node_id == node_id else "", last)
+    if (node := data_node(snapshot, node_id)) is not None:
+        return VolumeNode(node.id, node.spec.name or node.description.hostname, last if node.id == node_id else None)
+    return VolumeNode(
+        node_id, remembered.hostname if remembered is not None and remembered.node_id == node_id else "", last
+    )
 
 
 def _why_not(
-    seen: Snapshot,
+    snapshot: Snapshot,
     task: Task,
-    home: Home,
+    volume_node: VolumeNode,
     info: NodeInfo | None,
     revision: Revision,
     table: NodeTable,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
 ) -> str:
     """Return why a task cannot be where its data is, "" when it can."""
     if info is None:
         return "was removed from the cluster"
-    last = home.last
+    last = volume_node.last
     leaving = last is not None and holds_resources(last) and not last.is_wanted
-    old = seen.revision_of(last) if last is not None and leaving else None
+    old = snapshot.revision_of(last) if last is not None and leaving else None
     if last is None or old is None:
-        why_not = refusal(info, revision, company, is_tied=True)
+        why_not = refusal(info, revision, affinity_filter, is_tied=True)
     else:
         # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
         table.lift(last, old)
-        why_not = refusal(info, revision, company, is_tied=True)
+        why_not = refusal(info, revision, affinity_filter, is_tied=True)
         table.put_back(last, old)
     if not why_not and leaving and task.desired_state >= TaskState.RUNNING:
         # It was given up with its node, and may run on there: never two at once with the same data.

@@ -17,11 +17,11 @@ def label_value(node: Node, key: str) -> str:
     return node.spec.labels.get(key.removeprefix("node.labels."), "")
 
 
-class Keepers:
+class AntiAffinityIndex:
     """Counts each pair of node and anti-affinity once, however many tasks on the node have it."""
 
     def __init__(self) -> None:
-        self._kept: defaultdict[tuple[str, str], defaultdict[str, Counter[str]]] = defaultdict(
+        self._counts: defaultdict[tuple[str, str], defaultdict[str, Counter[str]]] = defaultdict(
             lambda: defaultdict(Counter)
         )
         """By service label ("" for the name) and its value, then by the topology label ("" for the node itself): the
@@ -38,31 +38,31 @@ class Keepers:
         """Return the topology values that other tasks' anti-affinities forbid to a service, by label (""
         for the node).
         """
-        found: dict[str, Mapping[str, int]] = {}
+        refused: dict[str, Mapping[str, int]] = {}
         for label, value in (("", service.spec.name), *service.spec.labels.items()):
-            for domain, values in self._kept.get((label, value.casefold()), {}).items():
-                found[domain] = values if domain not in found else {**found[domain], **values}
-        return found
+            for domain, values in self._counts.get((label, value.casefold()), {}).items():
+                refused[domain] = values if domain not in refused else {**refused[domain], **values}
+        return refused
 
     def __bool__(self) -> bool:
-        return bool(self._kept)
+        return bool(self._counts)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Keepers) and self._kept == other._kept
+        return isinstance(other, AntiAffinityIndex) and self._counts == other._counts
 
     __hash__ = None  # type: ignore[assignment]
 
-    def _count(self, node: Node, text: str, more: int) -> None:
+    def _count(self, node: Node, text: str, delta: int) -> None:
         affinity = parse_affinity(text)
         value = label_value(node, affinity.domain) if affinity.domain else node.id
         if not value:
             return  # a node without the label shares nothing
         key = (affinity.label, affinity.value.casefold())
-        domains = self._kept[key]
-        domains[affinity.domain][value] += more
+        domains = self._counts[key]
+        domains[affinity.domain][value] += delta
         if not domains[affinity.domain][value]:
             del domains[affinity.domain][value]
             if not domains[affinity.domain]:
                 del domains[affinity.domain]
         if not domains:
-            del self._kept[key]
+            del self._counts[key]

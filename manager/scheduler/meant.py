@@ -9,14 +9,14 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.affinity import Affinity
 
 
-class Meant:
+class ServiceSelector:
     """Scans the services once for each label that affinities name, and again when the snapshot changes."""
 
     def __init__(self) -> None:
         self._version = -1
         self._labelled: dict[str, dict[str, frozenset[str]]] = {}
 
-    def by(self, affinity: Affinity, seen: Snapshot) -> frozenset[str]:
+    def select(self, affinity: Affinity, seen: Snapshot) -> frozenset[str]:
         """Return the ids of the services."""
         if not affinity.label:
             service = seen.service_by_name(affinity.value)
@@ -28,9 +28,9 @@ class Meant:
         return self._labelled[affinity.label].get(affinity.value.casefold(), frozenset())
 
 
-def _by_value(label: str, seen: Snapshot) -> dict[str, frozenset[str]]:
+def _by_value(label: str, snapshot: Snapshot) -> dict[str, frozenset[str]]:
     ids: defaultdict[str, set[str]] = defaultdict(set)
-    for service in seen.services():
+    for service in snapshot.services():
         if value := service.spec.labels.get(label, ""):
             ids[value.casefold()].add(service.id)
-    return {value: frozenset(found) for value, found in ids.items()}
+    return {value: frozenset(service_ids) for value, service_ids in ids.items()}

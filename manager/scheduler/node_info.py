@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.generic import Pieces
+from pyswarm.manager.scheduler.generic import GenericResourcePool
 from pyswarm.manager.scheduler.penalties import Penalties
 from pyswarm.proto.codec.affinity import parse_affinity
 from pyswarm.proto.model.conditions import Severity
@@ -38,9 +38,9 @@ class NodeInfo:
     failed_at: dict[str, list[float]] = field(default_factory=dict)
     """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
     host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
-    pieces: Pieces | None = None
+    generic: GenericResourcePool | None = None
     """Its generic resources; None when it has none."""
-    keeps_away: Counter[str] = field(default_factory=Counter)
+    anti_affinities: Counter[str] = field(default_factory=Counter)
     """The anti-affinities of its tasks, which new tasks must also respect."""
     encrypted: Container[str] = ()
     """Ids of the networks that are encrypted: one set for all nodes."""
@@ -50,7 +50,7 @@ class NodeInfo:
     """One object for all nodes."""
 
     def take(
-        self, service_id: str, revision: Revision, pieces: tuple[GenericResource, ...] = (), *, is_active: bool = True
+        self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
     ) -> None:
         template = revision.task_template
         if (wanted := template.resources.reservations) != NO_RESOURCES:
@@ -62,19 +62,19 @@ class NodeInfo:
             self.leaving_of_service[service_id] = self.leaving_of_service.get(service_id, 0) + 1
         if revision.ports:
             self.host_ports.update(host_ports(revision.ports))
-        if pieces and self.pieces is not None:
-            self.pieces.take(pieces)
+        if units and self.generic is not None:
+            self.generic.take(units)
         if template.placement.affinities:
-            self.keeps_away.update(kept_away_by(revision))
+            self.anti_affinities.update(anti_affinities_of(revision))
 
     def give_back(
-        self, service_id: str, revision: Revision, pieces: tuple[GenericResource, ...] = (), *, is_active: bool = True
+        self, service_id: str, revision: Revision, units: tuple[GenericResource, ...] = (), *, is_active: bool = True
     ) -> None:
-        if pieces and self.pieces is not None:
-            self.pieces.give_back(pieces)
+        if units and self.generic is not None:
+            self.generic.give_back(units)
         if revision.task_template.placement.affinities:
-            self.keeps_away.subtract(kept_away_by(revision))
-            self.keeps_away = +self.keeps_away
+            self.anti_affinities.subtract(anti_affinities_of(revision))
+            self.anti_affinities = +self.anti_affinities
         self.free += revision.task_template.resources.reservations
         _count_down(self.tasks_of_service, service_id)
         if is_active:
@@ -87,8 +87,12 @@ class NodeInfo:
     def is_failing(self, revision_id: str, now: float) -> bool:
         if self.penalties.revisions and self.penalties.ranks_last(self.node.id, revision_id, now):
             return True
-        moments = self.failed_at.get(revision_id)
-        return moments is not None and len(moments) >= FAILURES_MAX and moments[0] > now - FAILURE_WINDOW_SECONDS
+        failure_times = self.failed_at.get(revision_id)
+        return (
+            failure_times is not None
+            and len(failure_times) >= FAILURES_MAX
+            and failure_times[0] > now - FAILURE_WINDOW_SECONDS
+        )
 
     def has_failed_start(self, revision_id: str, now: float) -> bool:
         return revision_id in self.penalties.revisions and self.penalties.has_failed(self.node.id, revision_id, now)
@@ -134,7 +138,7 @@ def host_ports(ports: tuple[PortConfig, ...]) -> set[tuple[int, str]]:
     return {(p.published_port, p.protocol) for p in ports if p.publish_mode is PublishMode.HOST and p.published_port}
 
 
-def kept_away_by(revision: Revision) -> set[str]:
+def anti_affinities_of(revision: Revision) -> set[str]:
     return {text for text in revision.task_template.placement.affinities if not parse_affinity(text).is_near}
 
 

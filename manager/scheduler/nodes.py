@@ -15,12 +15,12 @@ from operator import attrgetter
 from msgspec import Struct
 
 from pyswarm.manager.allocator.addresses import AddressTable
-from pyswarm.manager.scheduler.facts import Facts
+from pyswarm.manager.scheduler.facts import NodeIndex
 from pyswarm.manager.scheduler.filters import lowest_severity
-from pyswarm.manager.scheduler.generic import Pieces
-from pyswarm.manager.scheduler.keepers import Keepers
-from pyswarm.manager.scheduler.meant import Meant
-from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, capacity_of, holds_resources, kept_away_by
+from pyswarm.manager.scheduler.generic import GenericResourcePool
+from pyswarm.manager.scheduler.keepers import AntiAffinityIndex
+from pyswarm.manager.scheduler.meant import ServiceSelector
+from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, anti_affinities_of, capacity_of, holds_resources
 from pyswarm.manager.scheduler.penalties import Penalties
 from pyswarm.manager.scheduler.pool import Branches, Pool
 from pyswarm.manager.scheduler.writers import WriterTable
@@ -29,21 +29,21 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.tasks.carrying import need_of
 from pyswarm.manager.tasks.conditions import blocking_types
-from pyswarm.proto.codec.powers import powers_of
+from pyswarm.proto.codec.powers import privileges_of
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Network, Node, Revision, Task
 from pyswarm.proto.model.resources import GenericResource
 
 _ACTIVE_TOTAL = attrgetter("active_total")
 
-POOLS_KEPT = 32
+POOL_CACHE_SIZE = 32
 """How many pools are cached across task changes. Each must be updated whenever a node's load drops."""
 
 
 class Booking(Struct, frozen=True, gc=False):
     node_id: str
     revision: Revision
-    pieces: tuple[GenericResource, ...]
+    units: tuple[GenericResource, ...]
 
 
 Packed = tuple[float, int, str]
@@ -53,7 +53,7 @@ Packed = tuple[float, int, str]
 class NodeTable:
     """Every node's `NodeInfo`, where each service runs, and which addresses tasks get next."""
 
-    def __init__(self, seen: Snapshot) -> None:
+    def __init__(self, snapshot: Snapshot) -> None:
         self.infos: dict[str, NodeInfo] = {}
         self.nodes_of_service: defaultdict[str, set[str]] = defaultdict(set)
         """The nodes that hold tasks of each service. To that service, all other nodes differ only in their load."""
@@ -63,16 +63,16 @@ class NodeTable:
         self.impaired: set[str] = set()
         """Ids of the nodes with a condition that keeps tasks away."""
         self._tolerated: dict[object, Severity] = {}
-        self.keepers_away = Keepers()
+        self.anti_affinities = AntiAffinityIndex()
         """The anti-affinities of the tasks on all nodes."""
-        self.meant = Meant()
+        self.selector = ServiceSelector()
         self.addresses = AddressTable()
         self.writers = WriterTable()
-        self.encrypted = set(seen.ids_by(Network, "encrypted", YES))
+        self.encrypted = set(snapshot.ids_by(Network, "encrypted", YES))
         """Ids of the encrypted networks."""
         self.filled: list[str] = []
         """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
-        self._facts: Facts | None = None
+        self._index: NodeIndex | None = None
         self._booked: dict[str, Booking] = {}
         """What was decided and has not come back from the store, by task id."""
         self._pools: dict[object, Pool] = {}
@@ -80,19 +80,19 @@ class NodeTable:
         self._packed: dict[object, list[Packed]] = {}
         self._admits: dict[object, Callable[[NodeInfo], bool]] = {}
         """Which nodes belong into the heap of a condition."""
-        self.penalties.replay(seen, [task for node in seen.nodes() for task in self._read_node(node, seen)])
+        self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
 
     @property
-    def facts(self) -> Facts:
+    def index(self) -> NodeIndex:
         """The index of nodes by the attributes that constraints test."""
-        if self._facts is None:
-            self._facts = Facts(info.node for info in self.infos.values())
-        return self._facts
+        if self._index is None:
+            self._index = NodeIndex(info.node for info in self.infos.values())
+        return self._index
 
     def need_of(self, revision: Revision) -> Hashable:
         """Return what a revision's networks and privileges require of a node. It is part of every pool's key."""
         template = revision.task_template
-        return template.networks and need_of(template.networks, self.encrypted), powers_of(template.container_spec)
+        return template.networks and need_of(template.networks, self.encrypted), privileges_of(template.container_spec)
 
     def tolerated(self, revision: Revision) -> Severity:
         """Return the severity of node conditions that tasks of a revision must put up with."""
@@ -100,7 +100,7 @@ class NodeTable:
         key = (placement.constraints, placement.platforms, self.need_of(revision))
         severity = self._tolerated.get(key)
         if severity is None:
-            node_ids = self.facts.meant(placement.constraints) if placement.constraints else None
+            node_ids = self.index.candidates(placement.constraints) if placement.constraints else None
             infos = self.infos.values() if node_ids is None else map(self.infos.__getitem__, node_ids)
             severity = self._tolerated[key] = lowest_severity(infos, revision)
         return severity
@@ -117,14 +117,14 @@ class NodeTable:
             else:
                 self.encrypted.add(network.id)
 
-    def node_changed(self, node: Node, seen: Snapshot) -> None:
+    def node_changed(self, node: Node, snapshot: Snapshot) -> None:
         """Apply a new or changed node; `snapshot` is the state after the change."""
         self._forget_node(node.id)
-        self._read_node(node, seen)
+        self._read_node(node, snapshot)
         self.writers.wake_all()
         for booked in self._booked.values():
             if booked.node_id == node.id:
-                self._take(self.infos[node.id], booked.revision, booked.pieces)
+                self._take(self.infos[node.id], booked.revision, booked.units)
         self._forget_pools()
 
     def node_removed(self, node_id: str) -> None:
@@ -133,7 +133,7 @@ class NodeTable:
         self._booked = {task_id: booked for task_id, booked in self._booked.items() if booked.node_id != node_id}
         self._forget_pools()
 
-    def task_changed(self, old: Task | None, new: Task | None, seen: Snapshot) -> None:
+    def task_changed(self, old: Task | None, new: Task | None, snapshot: Snapshot) -> None:
         """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
         if new is not None and self.confirm(new):
             return
@@ -142,26 +142,26 @@ class NodeTable:
             self.writers.task_changed(task, is_deleted=new is None)
         if self.penalties.revisions and old is not None:
             if new is None:
-                self.penalties.record_deletion(old, seen)
+                self.penalties.record_deletion(old, snapshot)
             elif new.status.running_at and not old.status.running_at:
                 self.penalties.record_start(new)
         before = old if old is not None and holds_resources(old) else None
         after = new if new is not None and holds_resources(new) else None
         if before is not None and after is not None and _counts_as(before) == _counts_as(after):
             return
-        if len(self._pools) + len(self._branches) > POOLS_KEPT:
+        if len(self._pools) + len(self._branches) > POOL_CACHE_SIZE:
             self._pools.clear()
             self._branches.clear()
         self._forget_packed()
         if after is not None and (booked := self._booked.pop(after.id, None)) is not None:
-            self._give_back(booked.node_id, booked.revision, booked.pieces)
+            self._give_back(booked.node_id, booked.revision, booked.units)
         if before is not None:
-            self._unbook(before, seen)
+            self._unbook(before, snapshot)
         if after is not None:
-            self._book(after, seen)
+            self._book(after, snapshot)
         if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
             self._note_failure(new)
-            self.penalties.record_failure(new, seen)
+            self.penalties.record_failure(new, snapshot)
 
     def confirm(self, task: Task) -> bool:
         """Confirm a task's booking if the stored task matches it, and return whether it did. It is counted already."""
@@ -177,11 +177,11 @@ class NodeTable:
 
     def book(self, task: Task, info: NodeInfo, revision: Revision) -> None:
         """Count a task on a node before that is written to the store."""
-        pieces: tuple[GenericResource, ...] = ()
-        if info.pieces is not None and (wanted := revision.task_template.resources.reservations.generic):
-            pieces = info.pieces.choose(wanted)
-        self._booked[task.id] = Booking(info.node.id, revision, pieces)
-        self._take(info, revision, pieces)
+        units: tuple[GenericResource, ...] = ()
+        if info.generic is not None and (wanted := revision.task_template.resources.reservations.generic):
+            units = info.generic.choose(wanted)
+        self._booked[task.id] = Booking(info.node.id, revision, units)
+        self._take(info, revision, units)
         self.filled.append(info.node.id)
         if revision.task_template.container_spec.mounts:
             self.writers.book(task, info.node.id, revision)
@@ -192,19 +192,19 @@ class NodeTable:
         """Whether a task was placed and the store has not confirmed it yet."""
         return task_id in self._booked
 
-    def pieces_for(self, task: Task) -> tuple[GenericResource, ...]:
+    def generic_for(self, task: Task) -> tuple[GenericResource, ...]:
         """Return which generic resources a booked task gets."""
-        return self._booked[task.id].pieces
+        return self._booked[task.id].units
 
-    def take_back(self, tasks: Iterable[Task]) -> None:
+    def roll_back(self, tasks: Iterable[Task]) -> None:
         """Roll back the bookings of tasks whose placement was not written."""
         for task in tasks:
-            self.addresses.take_back(task)
+            self.addresses.release_unwritten(task)
             booked = self._booked.pop(task.id, None)
             if booked is not None:
                 self.writers.release(task.id)
                 self._forget_packed()
-                self._give_back(booked.node_id, booked.revision, booked.pieces)
+                self._give_back(booked.node_id, booked.revision, booked.units)
 
     def lift(self, task: Task, revision: Revision) -> None:
         """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
@@ -244,14 +244,14 @@ class NodeTable:
         self, key: object, admits: Callable[[NodeInfo], bool], branch_of: Callable[[NodeInfo], tuple[str, ...]]
     ) -> Branches:
         """Return the nodes that `admits` lets in, in a pool for each branch that they are on; kept as `pool` is."""
-        found = self._branches.get(key)
-        if found is None:
+        cached = self._branches.get(key)
+        if cached is None:
             branches: defaultdict[tuple[str, ...], list[str]] = defaultdict(list)
             for id, info in self.infos.items():
                 if admits(info):
                     branches[branch_of(info)].append(id)
-            found = self._branches[key] = Branches(self.infos, branches, _ACTIVE_TOTAL)
-        return found
+            cached = self._branches[key] = Branches(self.infos, branches, _ACTIVE_TOTAL)
+        return cached
 
     def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[Packed]:
         """Return a heap of the nodes that `admits` accepts, the fullest first, cached while only our own bookings
@@ -270,7 +270,7 @@ class NodeTable:
     def is_current(self, entry: Packed) -> bool:
         return entry == _packed(self.infos[entry[2]])
 
-    def apart(self, revision: Revision, now: float) -> set[str]:
+    def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
         """Return the nodes that differ from all others for a revision: its service runs there, or it fails there."""
         # Fast path: none of that applies to most services when their first task is placed.
         is_new = revision.service_id not in self.nodes_of_service
@@ -290,18 +290,18 @@ class NodeTable:
 
     # -- internals
 
-    def _read_node(self, node: Node, seen: Snapshot) -> list[Task]:
+    def _read_node(self, node: Node, snapshot: Snapshot) -> list[Task]:
         """Add a node with its tasks, and return those of them that have failed."""
         has = capacity_of(node)
-        pieces = Pieces(has.generic) if has.generic else None
-        self.infos[node.id] = NodeInfo(node, has, pieces=pieces, encrypted=self.encrypted, penalties=self.penalties)
+        units = GenericResourcePool(has.generic) if has.generic else None
+        self.infos[node.id] = NodeInfo(node, has, generic=units, encrypted=self.encrypted, penalties=self.penalties)
         if blocking_types(node):
             self.impaired.add(node.id)
             self.infos[node.id].tolerated = self.tolerated
         failures = []
-        for task in seen.tasks_of_node(node.id):
+        for task in snapshot.tasks_of_node(node.id):
             if holds_resources(task):
-                self._book(task, seen)
+                self._book(task, snapshot)
             elif task.state.is_failure:
                 self._note_failure(task)
                 failures.append(task)
@@ -316,8 +316,8 @@ class NodeTable:
             self.nodes_of_service.get(service_id, set()).discard(node_id)
         for revision_id in info.failed_at:
             self.failing.get(revision_id, set()).discard(node_id)
-        for affinity in info.keeps_away:
-            self.keepers_away.remove(info.node, affinity)
+        for affinity in info.anti_affinities:
+            self.anti_affinities.remove(info.node, affinity)
 
     def _enter_packed(self, info: NodeInfo) -> None:
         """Add an entry for a node to every heap of `packed` that it belongs into."""
@@ -326,7 +326,7 @@ class NodeTable:
                 heapq.heappush(heap, _packed(info))
 
     def _forget_pools(self) -> None:
-        self._facts = None
+        self._index = None
         self._tolerated.clear()
         self._pools.clear()
         self._branches.clear()
@@ -336,49 +336,49 @@ class NodeTable:
         self._packed.clear()
         self._admits.clear()
 
-    def _book(self, task: Task, seen: Snapshot) -> None:
-        revision = seen.revision_of(task)
+    def _book(self, task: Task, snapshot: Snapshot) -> None:
+        revision = snapshot.revision_of(task)
         # A task outlives its revision only when its node is long gone.
         info = self.infos.get(task.node_id)
         if revision is not None and info is not None:
             self._take(info, revision, task.assigned_generic, is_active=task.is_wanted)
             if revision.task_template.container_spec.mounts:
-                self.writers.add(task, revision, seen)
+                self.writers.add(task, revision, snapshot)
 
-    def _unbook(self, task: Task, seen: Snapshot) -> None:
-        revision = seen.revision_of(task)
+    def _unbook(self, task: Task, snapshot: Snapshot) -> None:
+        revision = snapshot.revision_of(task)
         if revision is not None:
             self._give_back(task.node_id, revision, task.assigned_generic, is_active=task.is_wanted)
         elif (info := self.infos.get(task.node_id)) is not None:
             # The revision was deleted in the same entry, so recount the node's tasks.
-            self.node_changed(info.node, seen)
+            self.node_changed(info.node, snapshot)
 
     def _take(
-        self, info: NodeInfo, revision: Revision, pieces: tuple[GenericResource, ...], *, is_active: bool = True
+        self, info: NodeInfo, revision: Revision, units: tuple[GenericResource, ...], *, is_active: bool = True
     ) -> None:
         service_id, node_id = revision.service_id, info.node.id
-        info.take(service_id, revision, pieces, is_active=is_active)
+        info.take(service_id, revision, units, is_active=is_active)
         self.nodes_of_service[service_id].add(node_id)
         if revision.task_template.placement.affinities:
-            for affinity in kept_away_by(revision):
-                if info.keeps_away[affinity] == 1:
-                    self.keepers_away.add(info.node, affinity)
+            for affinity in anti_affinities_of(revision):
+                if info.anti_affinities[affinity] == 1:
+                    self.anti_affinities.add(info.node, affinity)
 
     def _give_back(
-        self, node_id: str, revision: Revision, pieces: tuple[GenericResource, ...], *, is_active: bool = True
+        self, node_id: str, revision: Revision, units: tuple[GenericResource, ...], *, is_active: bool = True
     ) -> None:
         info = self.infos.get(node_id)
         if info is None:
             return
         service_id = revision.service_id
-        info.give_back(service_id, revision, pieces, is_active=is_active)
+        info.give_back(service_id, revision, units, is_active=is_active)
         for pool in self._pools.values():
             pool.has_become_emptier(node_id)
         for branches in self._branches.values():
             branches.has_become_emptier(node_id)
         if revision.task_template.placement.affinities:
-            for affinity in kept_away_by(revision) - info.keeps_away.keys():
-                self.keepers_away.remove(info.node, affinity)
+            for affinity in anti_affinities_of(revision) - info.anti_affinities.keys():
+                self.anti_affinities.remove(info.node, affinity)
         if service_id not in info.tasks_of_service:
             nodes = self.nodes_of_service[service_id]
             nodes.discard(node_id)
@@ -388,10 +388,10 @@ class NodeTable:
     def _note_failure(self, task: Task) -> None:
         info = self.infos.get(task.node_id)
         if info is not None:
-            moments = info.failed_at.setdefault(task.revision_id, [])
-            moments.append(task.status.timestamp)
-            moments.sort()
-            del moments[:-FAILURES_MAX]
+            failure_times = info.failed_at.setdefault(task.revision_id, [])
+            failure_times.append(task.status.timestamp)
+            failure_times.sort()
+            del failure_times[:-FAILURES_MAX]
             self.failing.setdefault(task.revision_id, set()).add(task.node_id)
 
 

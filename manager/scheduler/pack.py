@@ -8,9 +8,9 @@ number of nodes.
 import heapq
 from collections.abc import Sequence
 
-from pyswarm.manager.scheduler.company import Company
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter
 from pyswarm.manager.scheduler.emptiest import Placed
-from pyswarm.manager.scheduler.filters import admits_by_nature, has_room, lacking
+from pyswarm.manager.scheduler.filters import has_capacity, lacking, passes_fixed_filters
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.nodes import NodeTable, Packed
 from pyswarm.manager.scheduler.refusals import Refusals
@@ -24,28 +24,28 @@ def place_packed(
     table: NodeTable,
     now: float,
     refusals: Refusals,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
 ) -> list[Placed]:
     """Return what becomes of each task, and book each decision."""
     placement, wanted = revision.task_template.placement, revision.task_template.resources.reservations
     heap = table.packed(
         (placement.constraints, placement.platforms, table.need_of(revision), wanted),
-        lambda info: admits_by_nature(info, revision),
+        lambda info: passes_fixed_filters(info, revision),
     )
     failing = set(table.failing_nodes(revision.id, now))
-    aside: list[Packed] = []
+    skipped: list[Packed] = []
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
-        info = _fullest(heap, failing, aside, revision, table, company)
+        info = _fullest(heap, failing, skipped, revision, table, affinity_filter)
         if info is None:
-            why_not = refusals.note(revision, company)
+            why_not = refusals.note(revision, affinity_filter)
             placed += [(left, "", why_not) for left in tasks[number:]]
             break
         table.book(task, info, revision)
-        if company is not None:
-            company.took(info)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
         placed.append((task, info.node.id, ""))
-    for entry in aside:
+    for entry in skipped:
         heapq.heappush(heap, entry)
     return placed
 
@@ -53,10 +53,10 @@ def place_packed(
 def _fullest(
     heap: list[Packed],
     failing: set[str],
-    aside: list[Packed],
+    skipped: list[Packed],
     revision: Revision,
     table: NodeTable,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
 ) -> NodeInfo | None:
     """Return the fullest node with capacity, or None. Entries without capacity are added to `skipped`.
 
@@ -67,12 +67,12 @@ def _fullest(
         entry = heap[0]
         if table.is_current(entry):
             info = table.infos[entry[2]]
-            if info.node.id not in failing and has_room(info, revision, company):
+            if info.node.id not in failing and has_capacity(info, revision, affinity_filter):
                 return info
             if wanted == NO_RESOURCES or not lacking(info, wanted):
-                aside.append(entry)
+                skipped.append(entry)
         heapq.heappop(heap)
     # Only nodes where this version fails are left, if any.
-    left = [table.infos[id] for id in failing if admits_by_nature(table.infos[id], revision)]
-    fit = [info for info in left if has_room(info, revision, company)]
+    left = [table.infos[id] for id in failing if passes_fixed_filters(table.infos[id], revision)]
+    fit = [info for info in left if has_capacity(info, revision, affinity_filter)]
     return min(fit, key=lambda info: (-info.fullness, info.node.id)) if fit else None

@@ -11,10 +11,10 @@ from typing import Final
 
 from pyswarm.manager.scheduler.node_info import NodeInfo
 
-_PLACE_BITS: Final = 32
-_PLACE: Final = (1 << _PLACE_BITS) - 1
+_INDEX_BITS: Final = 32
+_INDEX_MASK: Final = (1 << _INDEX_BITS) - 1
 
-ENTRIES_OF_A_NODE_MAX: Final = 4
+ENTRIES_PER_NODE_MAX: Final = 4
 """The limit on the average number of entries per node. A node gets a new entry each time its load drops."""
 
 
@@ -35,40 +35,40 @@ class Pool:
 
     def _fill(self) -> None:
         """Rebuild the heap with one entry for each node."""
-        self._heap = [self._entry(place) for place in range(len(self._ids))]
+        self._heap = [self._entry(index) for index in range(len(self._ids))]
         heapq.heapify(self._heap)
 
-    def _entry(self, place: int) -> int:
-        return self._count(self._infos[self._ids[place]]) << _PLACE_BITS | place
+    def _entry(self, index: int) -> int:
+        return self._count(self._infos[self._ids[index]]) << _INDEX_BITS | index
 
     def emptiest(self) -> NodeInfo | None:
         """Return the node with the smallest count, of equals the first by id; None when none is left."""
         heap, ids, infos, count_of = self._heap, self._ids, self._infos, self._count
         while heap:
             entry = heap[0]
-            info = infos[ids[entry & _PLACE]]
+            info = infos[ids[entry & _INDEX_MASK]]
             count = count_of(info)
-            if entry >> _PLACE_BITS == count:
+            if entry >> _INDEX_BITS == count:
                 return info
             # The node has taken tasks since: reinsert it with its current count.
-            heapq.heapreplace(heap, count << _PLACE_BITS | entry & _PLACE)
+            heapq.heapreplace(heap, count << _INDEX_BITS | entry & _INDEX_MASK)
         return None
 
-    def set_aside(self) -> int:
+    def skip(self) -> int:
         """Leave the emptiest node out until it is `put_back` by the number that this returns."""
-        return heapq.heappop(self._heap) & _PLACE
+        return heapq.heappop(self._heap) & _INDEX_MASK
 
-    def put_back(self, places: Iterable[int]) -> None:
-        for place in places:
-            heapq.heappush(self._heap, self._entry(place))
+    def put_back(self, indexes: Iterable[int]) -> None:
+        for index in indexes:
+            heapq.heappush(self._heap, self._entry(index))
 
     def has_become_emptier(self, node_id: str) -> None:
         """Add a better entry for a node that is in this pool. Its old entry is corrected when it reaches the top."""
-        place = bisect_left(self._ids, node_id)
-        if place == len(self._ids) or self._ids[place] != node_id:
+        index = bisect_left(self._ids, node_id)
+        if index == len(self._ids) or self._ids[index] != node_id:
             return
-        if len(self._heap) < ENTRIES_OF_A_NODE_MAX * len(self._ids):
-            self.put_back([place])
+        if len(self._heap) < ENTRIES_PER_NODE_MAX * len(self._ids):
+            self.put_back([index])
         else:
             self._fill()
 

@@ -47,12 +47,12 @@ class Ranking:
     def add(self, leaf: Path) -> None:
         """Take a leaf back that was removed, or has less load than before."""
         self._leaves.add(leaf)
-        self.eased(leaf)
+        self.load_decreased(leaf)
 
     def remove(self, leaf: Path) -> None:
         self._leaves.discard(leaf)
 
-    def eased(self, leaf: Path) -> None:
+    def load_decreased(self, leaf: Path) -> None:
         """Record that the load of a leaf, or of its ancestors, has decreased."""
         for depth in range(len(leaf), 0, -1):
             key = self._key(leaf[:depth]) if leaf[: depth - 1] in self._queues else None

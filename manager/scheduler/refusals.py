@@ -7,7 +7,7 @@ checking thousands of nodes again.
 from collections import Counter
 from typing import Final
 
-from pyswarm.manager.scheduler.company import Company
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, READY, RESOURCES, explain, is_ready, lacking, refusal
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.proto.model.objects import Revision
@@ -17,7 +17,7 @@ REMEMBERED_MAX: Final = 8
 """How many reservations are cached with the nodes that lack them. Each is checked for every task that is placed."""
 
 
-class _Short:
+class _NodesLackingResources:
     """Which of the nodes that are ready have too little for some reservations. Follows what is placed."""
 
     def __init__(self, wanted: Resources, table: NodeTable) -> None:
@@ -43,45 +43,50 @@ class Refusals:
     def __init__(self, table: NodeTable) -> None:
         self._table = table
         table.filled.clear()
-        self._said: dict[object, str] = {}
+        self._messages: dict[object, str] = {}
         self._nowhere: list[tuple[Resources, str]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""
-        self._short: dict[Resources, _Short] = {}
+        self._short: dict[Resources, _NodesLackingResources] = {}
         self._unready: frozenset[str] | None = None
 
-    def known(self, revision: Revision, company: Company | None) -> str:
+    def known(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> str:
         """Return why no node can take a task of the revision, "" when that is still to be found out."""
-        if not self._said:
+        if not self._messages:
             return ""
         wanted = revision.task_template.resources.reservations
         for least, why_not in self._nowhere:
-            if _is_as_much(wanted, least):
+            if _is_at_least(wanted, least):
                 return why_not
-        return "" if company is not None else self._said.get(wishes_of(revision, self._table), "")
+        return "" if affinity_filter is not None else self._messages.get(requirements_key(revision, self._table), "")
 
-    def note(self, revision: Revision, company: Company | None) -> str:
+    def note(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> str:
         """Record that no node could take a task of the revision; return why."""
-        reasons = self._reasons(revision, company)
+        reasons = self._reasons(revision, affinity_filter)
         why_not = explain(reasons)
-        self._said[wishes_of(revision, self._table) if company is None else None] = why_not
+        self._messages[requirements_key(revision, self._table) if affinity_filter is None else None] = why_not
         if reasons.keys() <= {READY[0], RESOURCES[0]}:
             wanted = revision.task_template.resources.reservations
-            kept = [(least, why) for least, why in self._nowhere if not _is_as_much(least, wanted)]
+            kept = [(least, why) for least, why in self._nowhere if not _is_at_least(least, wanted)]
             self._nowhere = [*kept[1 - REMEMBERED_MAX :], (wanted, why_not)]
         return why_not
 
-    def _reasons(self, revision: Revision, company: Company | None) -> Counter[str]:
+    def _reasons(self, revision: Revision, affinity_filter: RevisionAffinityFilter | None) -> Counter[str]:
         placement, infos = revision.task_template.placement, self._table.infos
-        meant = self._table.facts.meant(placement.constraints) if company is None else None
-        if meant is None:
-            return Counter(refusal(info, revision, company) for info in infos.values())
+        candidates = self._table.index.candidates(placement.constraints) if affinity_filter is None else None
+        if candidates is None:
+            return Counter(refusal(info, revision, affinity_filter) for info in infos.values())
         # All other nodes fail the constraints, unless an earlier filter has rejected them.
         unready, short = self._find_unready(), self._find_short(revision.task_template.resources.reservations)
-        unready_meant, short_meant = sum(id in unready for id in meant), sum(id in short for id in meant)
-        reasons = Counter(refusal(infos[id], revision) for id in meant)
-        reasons[READY[0]] += len(unready) - unready_meant
-        reasons[RESOURCES[0]] += len(short) - short_meant
-        reasons[CONSTRAINTS[0]] += len(infos) - len(meant) - (len(unready) - unready_meant) - (len(short) - short_meant)
+        unready_candidates, short_candidates = (
+            sum(id in unready for id in candidates),
+            sum(id in short for id in candidates),
+        )
+        reasons = Counter(refusal(infos[id], revision) for id in candidates)
+        reasons[READY[0]] += len(unready) - unready_candidates
+        reasons[RESOURCES[0]] += len(short) - short_candidates
+        reasons[CONSTRAINTS[0]] += (
+            len(infos) - len(candidates) - (len(unready) - unready_candidates) - (len(short) - short_candidates)
+        )
         return +reasons
 
     def _find_unready(self) -> frozenset[str]:
@@ -94,12 +99,12 @@ class Refusals:
         if short is None:
             if len(self._short) >= REMEMBERED_MAX:
                 self._short.clear()
-            short = self._short[wanted] = _Short(wanted, self._table)
+            short = self._short[wanted] = _NodesLackingResources(wanted, self._table)
         short.follow()
         return short.ids
 
 
-def wishes_of(revision: Revision, table: NodeTable) -> object:
+def requirements_key(revision: Revision, table: NodeTable) -> object:
     """Return a key that is equal for revisions with the same placement requirements."""
     placement, resources = revision.task_template.placement, revision.task_template.resources
     own = revision.service_id if placement.max_replicas else ""
@@ -107,7 +112,7 @@ def wishes_of(revision: Revision, table: NodeTable) -> object:
     return placement.constraints, placement.platforms, resources.reservations, revision.ports, own, need
 
 
-def _is_as_much(wanted: Resources, least: Resources) -> bool:
+def _is_at_least(wanted: Resources, least: Resources) -> bool:
     return (
         wanted.nano_cpus >= least.nano_cpus
         and wanted.memory_bytes >= least.memory_bytes

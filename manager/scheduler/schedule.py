@@ -11,10 +11,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.company import Company, company_for
-from pyswarm.manager.scheduler.emptiest import Placed, place_emptiest, place_plainly
-from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, means_the_same, refusal
-from pyswarm.manager.scheduler.home import scheduling_turn, settled_by_mounts
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.manager.scheduler.emptiest import Placed, place_fast_path, place_least_loaded
+from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
+from pyswarm.manager.scheduler.home import place_by_mounts, scheduling_order
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.pack import place_packed
 from pyswarm.manager.scheduler.refusals import Refusals
@@ -27,7 +27,7 @@ from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.states import PlacementStrategy, TaskState
 
 
-def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: NodeTable | None = None) -> Plan:
+def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: NodeTable | None = None) -> Plan:
     """Assign the `waiting` tasks (PENDING and wanted) to nodes. Those that fit nowhere get the reason in their status.
 
     Decisions are booked in `table`, which is built from `snapshot` if it is not given. The changes are stamped with
@@ -39,136 +39,140 @@ def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: Node
             groups[revision_id(task.service_id, task.spec_version)].append(task)
     if not groups:
         return Plan()
-    table = NodeTable(seen) if table is None else table
+    table = NodeTable(snapshot) if table is None else table
     refusals = Refusals(table)
     # One for all of them: they differ in nothing.
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
     assert may_change(TaskState.PENDING, TaskState.ASSIGNED, Actor.SCHEDULER), "asked once: all of them make this move"
     changes: list[Change] = []
-    for revision, tasks in _in_turn(seen, groups):
+    for revision, tasks in _in_scheduling_order(snapshot, groups):
         if len(tasks) > 1:
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
-        elif node_id := place_plainly(tasks[0], revision, table, now):
+        elif node_id := place_fast_path(tasks[0], revision, table, now):
             changes.append(Update(replace(tasks[0], updated_at=now, status=assigned, node_id=node_id)))
             continue
-        needs_pieces = revision.task_template.resources.reservations.generic
-        company = company_for(seen, revision, table)
+        needs_generic = revision.task_template.resources.reservations.generic
+        affinity_filter = affinity_filter_for(snapshot, revision, table)
         networks = stored_ids(references) if (references := revision.task_template.networks) else ()
         place = _placed_while_addresses_last if networks else _placed
-        for task, node_id, why_not in place(seen, tasks, revision, table, now, refusals, company):
+        for task, node_id, why_not in place(snapshot, tasks, revision, table, now, refusals, affinity_filter):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
                 if task.status.node_condition:
                     # An update's progress deadline does not count the time that it waited for its node to recover.
                     placed = replace(placed, start_after=max(now, task.start_after))
-                if needs_pieces:
-                    placed = replace(placed, assigned_generic=table.pieces_for(task))
+                if needs_generic:
+                    placed = replace(placed, assigned_generic=table.generic_for(task))
                 if networks:
-                    placed = replace(placed, addresses=table.addresses.give(task, networks))
+                    placed = replace(placed, addresses=table.addresses.allocate(task, networks))
                 changes.append(Update(placed))
-            elif not means_the_same(task.status.err, why_not):
+            elif not has_same_reasons(task.status.err, why_not):
                 changes.append(Update(_refused(task, why_not, now, _awaited_condition(task, revision, table))))
     return Plan(tuple(changes), why=f"placing {sum(map(len, groups.values()))} tasks")
 
 
-def _in_turn(seen: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple[Revision, list[Task]]]:
+def _in_scheduling_order(snapshot: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple[Revision, list[Task]]]:
     """Yield each revision with its tasks, in the order in which they may choose: by priority, and among equals those
     first that have no choice, because they are bound to a node (global services) or have data on one.
     """
-    turns: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
+    by_order: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
     for id in sorted(groups):
-        revision, tasks = seen.revision(id), groups[id]
+        revision, tasks = snapshot.revision(id), groups[id]
         # A group without a revision is of a service that is being removed: its tasks go with it.
         if revision is not None:
             template = revision.task_template
             order = (
-                scheduling_turn(seen, revision, tasks[0]) if template.container_spec.mounts else not tasks[0].node_id
+                scheduling_order(snapshot, revision, tasks[0])
+                if template.container_spec.mounts
+                else not tasks[0].node_id
             )
-            turns[-template.placement.priority, order].append((revision, tasks))
-    for turn in sorted(turns):
-        yield from turns[turn]
+            by_order[-template.placement.priority, order].append((revision, tasks))
+    for key in sorted(by_order):
+        yield from by_order[key]
 
 
 def place_one(
-    seen: Snapshot, task: Task, revision: Revision, table: NodeTable, *, now: float, wide_nodes: int | None = None
+    snapshot: Snapshot, task: Task, revision: Revision, table: NodeTable, *, now: float, wide_nodes: int | None = None
 ) -> str:
     """Return the node that one task would get, "" for none, and book the decision.
 
     A caller that places many tasks of a service one by one lowers `wide_nodes`, so that the service gets its own pool
     sooner.
     """
-    company = company_for(seen, revision, table)
-    placed = _placed(seen, [task], revision, table, now, Refusals(table), company, wide_nodes=wide_nodes)
+    affinity_filter = affinity_filter_for(snapshot, revision, table)
+    placed = _placed(snapshot, [task], revision, table, now, Refusals(table), affinity_filter, wide_nodes=wide_nodes)
     ((_, node_id, _),) = placed
     return node_id
 
 
 def _placed_while_addresses_last(
-    seen: Snapshot,
+    snapshot: Snapshot,
     tasks: Sequence[Task],
     revision: Revision,
     table: NodeTable,
     now: float,
     refusals: Refusals,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
 ) -> Iterator[Placed]:
     """As `_placed`, for a caller that gives each task with a node its addresses before it asks for the next."""
-    start, room = 0, len(tasks)
+    start, available = 0, len(tasks)
     while start < len(tasks):
-        room, scarcest = table.addresses.room(seen, revision.task_template.networks, min(room, len(tasks) - start))
-        if not room:
-            why_not = table.addresses.refuse(seen, scarcest, tasks[start:])
+        available, scarcest = table.addresses.available(
+            snapshot, revision.task_template.networks, min(available, len(tasks) - start)
+        )
+        if not available:
+            why_not = table.addresses.enqueue(snapshot, scarcest, tasks[start:])
             yield from [(task, "", why_not) for task in tasks[start:]]
             return
         # Those that find no node leave their addresses to the next.
-        yield from _placed(seen, tasks[start : start + room], revision, table, now, refusals, company)
-        start += room
+        yield from _placed(snapshot, tasks[start : start + available], revision, table, now, refusals, affinity_filter)
+        start += available
 
 
 def _placed(
-    seen: Snapshot,
+    snapshot: Snapshot,
     tasks: Sequence[Task],
     revision: Revision,
     table: NodeTable,
     now: float,
     refusals: Refusals,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
     *,
     wide_nodes: int | None = None,
 ) -> Iterable[Placed]:
     """Return what becomes of each task, and book each decision."""
     settled: list[Placed] = []
     if revision.task_template.container_spec.mounts:
-        settled = list(settled_by_mounts(seen, tasks, revision, table, company, now))
+        settled = list(place_by_mounts(snapshot, tasks, revision, table, affinity_filter, now))
         decided = {task.id for task, _, _ in settled}
         tasks = [task for task in tasks if task.id not in decided]
         if not tasks:
             return settled
     if tasks[0].node_id:
-        return [*settled, *_check_bound(tasks, revision, table, company)]
+        return [*settled, *_check_bound(tasks, revision, table, affinity_filter)]
     placement = revision.task_template.placement
     elsewhere: Iterable[Placed]
-    if why_not := refusals.known(revision, company):
+    if why_not := refusals.known(revision, affinity_filter):
         elsewhere = [(task, "", why_not) for task in tasks]
     elif placement.strategy is PlacementStrategy.BINPACK:
-        elsewhere = place_packed(tasks, revision, table, now, refusals, company)
+        elsewhere = place_packed(tasks, revision, table, now, refusals, affinity_filter)
     elif placement.preferences:
-        elsewhere = place_spread(tasks, revision, table, now, refusals, company)
+        elsewhere = place_spread(tasks, revision, table, now, refusals, affinity_filter)
     else:
-        elsewhere = place_emptiest(tasks, revision, table, now, refusals, company, wide_nodes)
+        elsewhere = place_least_loaded(tasks, revision, table, now, refusals, affinity_filter, wide_nodes)
     return [*settled, *elsewhere] if settled else elsewhere
 
 
 def _check_bound(
-    tasks: Sequence[Task], revision: Revision, table: NodeTable, company: Company | None
+    tasks: Sequence[Task], revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
 ) -> Iterator[Placed]:
     for task in tasks:
         info = table.infos.get(task.node_id)
-        why_not = refusal(info, revision, company, is_tied=True) if info is not None else "its node was removed"
+        why_not = refusal(info, revision, affinity_filter, is_tied=True) if info is not None else "its node was removed"
         if not why_not and info is not None:
             table.book(task, info, revision)
-            if company is not None:
-                company.took(info)
+            if affinity_filter is not None:
+                affinity_filter.record_placement(info)
         yield task, "" if why_not else task.node_id, explain(Counter({why_not: 1})) if why_not else ""
 
 

@@ -9,9 +9,9 @@ import heapq
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
-from pyswarm.manager.scheduler.company import Company
+from pyswarm.manager.scheduler.company import RevisionAffinityFilter
 from pyswarm.manager.scheduler.emptiest import Placed, best_node, known_nodes
-from pyswarm.manager.scheduler.filters import admits_by_nature
+from pyswarm.manager.scheduler.filters import passes_fixed_filters
 from pyswarm.manager.scheduler.keepers import label_value
 from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.scheduler.nodes import NodeTable
@@ -23,16 +23,18 @@ from pyswarm.proto.model.objects import Revision, Task
 class Spreading:
     """Places the tasks of one revision, one after the other."""
 
-    def __init__(self, revision: Revision, table: NodeTable, now: float, company: Company | None) -> None:
+    def __init__(
+        self, revision: Revision, table: NodeTable, now: float, affinity_filter: RevisionAffinityFilter | None
+    ) -> None:
         self._revision = revision
         self._table = table
         self._now = now
-        self._company = company
+        self._affinity_filter = affinity_filter
         placement = revision.task_template.placement
         self._preferences = placement.preferences
         self._branches = table.branches(
             (placement.constraints, placement.platforms, table.need_of(revision), placement.preferences),
-            lambda info: admits_by_nature(info, revision),
+            lambda info: passes_fixed_filters(info, revision),
             self._branch_of,
         )
         self._load: Counter[Path] = Counter()
@@ -40,11 +42,11 @@ class Spreading:
             self._add(self._branch_of(table.infos[id]), table.infos[id].active_of_service(revision.service_id))
         for id in table.failing_nodes(revision.id, now):
             self._add(self._branch_of(table.infos[id]), table.infos[id].has_failed_start(revision.id, now))
-        self._apart = table.apart(revision, now)
+        self._distinct = table.distinct_nodes(revision, now)
         self._known: defaultdict[Path, list[Rank]] = defaultdict(list)
-        for rank in known_nodes(self._apart, revision, table, now):
+        for rank in known_nodes(self._distinct, revision, table, now):
             heapq.heappush(self._known[self._branches.branch_of[rank[3]]], rank)
-        self._aside: defaultdict[Path, list[int]] = defaultdict(list)
+        self._skipped: defaultdict[Path, list[int]] = defaultdict(list)
         self._ranking = Ranking(self._branches.pools, self._load_of)
         self._failing: list[Path] | None = []
         """Branches skipped because only failing nodes have capacity there; None once they are all that is left."""
@@ -55,12 +57,12 @@ class Spreading:
             info = best_node(
                 self._branches.pools[branch],
                 self._known[branch],
-                self._apart,
-                self._aside[branch],
+                self._distinct,
+                self._skipped[branch],
                 self._revision,
                 self._table,
                 self._now,
-                self._company,
+                self._affinity_filter,
             )
             if info is None:
                 self._ranking.remove(branch)
@@ -71,8 +73,8 @@ class Spreading:
                 self._ranking.remove(branch)
                 continue
             self._table.book(task, info, self._revision)
-            if self._company is not None:
-                self._company.took(info)
+            if self._affinity_filter is not None:
+                self._affinity_filter.record_placement(info)
             self._add(branch, 1)
             self._know(info, branch)
             return info.node.id
@@ -88,8 +90,8 @@ class Spreading:
 
     def end(self) -> None:
         """Return the nodes that had no capacity for this revision to the shared pools."""
-        for branch, places in self._aside.items():
-            self._branches.pools[branch].put_back(places)
+        for branch, indexes in self._skipped.items():
+            self._branches.pools[branch].put_back(indexes)
 
     def _next_branch(self) -> Path | None:
         branch = self._ranking.best()
@@ -101,7 +103,7 @@ class Spreading:
         return branch
 
     def _know(self, info: NodeInfo, branch: Path) -> None:
-        self._apart.add(info.node.id)
+        self._distinct.add(info.node.id)
         heapq.heappush(self._known[branch], info.rank(self._revision.service_id, self._revision.id, self._now))
 
     def _branch_of(self, info: NodeInfo) -> Path:
@@ -128,15 +130,15 @@ def place_spread(
     table: NodeTable,
     now: float,
     refusals: Refusals,
-    company: Company | None,
+    affinity_filter: RevisionAffinityFilter | None,
 ) -> list[Placed]:
     """Return what becomes of each task, and book each decision."""
-    spreading = Spreading(revision, table, now, company)
+    spreading = Spreading(revision, table, now, affinity_filter)
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
         node_id = spreading.place(task)
         if not node_id:
-            why_not = refusals.note(revision, company)
+            why_not = refusals.note(revision, affinity_filter)
             placed += [(left, "", why_not) for left in tasks[number:]]
             break
         placed.append((task, node_id, ""))

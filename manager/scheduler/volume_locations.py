@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.mount_claims import slot_values
-from pyswarm.proto.codec.placeholders import filled_in
-from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, stays_on_its_node
+from pyswarm.proto.codec.placeholders import expand_placeholders
+from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
@@ -74,9 +74,9 @@ class VolumeLocations:
 
     def _evidence(self, volume: str) -> Iterator[tuple[Evidence, str, str]]:
         snapshot = self.snapshot
-        homes = {home.id: home for home in snapshot.found_by(VolumeHome, "volume", volume)}
+        records = {record.id: record for record in snapshot.found_by(VolumeHome, "volume", volume)}
         service_ids = {revision.service_id for revision in snapshot.found_by(Revision, "volume", volume)}
-        service_ids |= {owner.id for id in homes if (owner := snapshot.service_by_name(id.rpartition(".")[0]))}
+        service_ids |= {owner.id for id in records if (owner := snapshot.service_by_name(id.rpartition(".")[0]))}
         owned: set[str] = set()
         for service_id in sorted(service_ids):
             service = snapshot.service(service_id)
@@ -86,18 +86,18 @@ class VolumeLocations:
                 is_written = local_volumes(revision.task_template, revision.service_name, task.slot)[volume]
                 owner = service if task.desired_state < TaskState.REMOVE else None
                 # The task is at least as recent as the record of its slot.
-                home = homes.pop(f"{revision.service_name}.{task.slot}", None)
-                name = home.hostname if home is not None and home.node_id == task.node_id else ""
+                record = records.pop(f"{revision.service_name}.{task.slot}", None)
+                name = record.hostname if record is not None and record.node_id == task.node_id else ""
                 yield _evidence_of(owner, volume, task.slot, was_written=is_written), task.node_id, name
                 if owner is not None:
                     owned.add(owner.id)
-        for home in homes.values():
-            service_name, _, slot = home.id.rpartition(".")
+        for record in records.values():
+            service_name, _, slot = record.id.rpartition(".")
             service = snapshot.service_by_name(service_name)
             evidence = _evidence_of(service, volume, int(slot))
             if service is not None and service.id in owned:
                 evidence = min(evidence, Evidence.PAST_WRITER)  # this slot was scaled away
-            yield evidence, home.node_id, home.hostname
+            yield evidence, record.node_id, record.hostname
 
     def _last_tasks(self, service_id: str) -> Mapping[str, list[Task]]:
         """Return, by volume, the newest task of each slot that has run with it or is about to."""
@@ -122,8 +122,8 @@ def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str,
     """
     volumes: dict[str, bool] = {}
     for mount in template.container_spec.mounts:
-        if stays_on_its_node(mount):
-            name = filled_in(mount.source, slot_values(service_name, slot))
+        if is_node_local_volume(mount):
+            name = expand_placeholders(mount.source, slot_values(service_name, slot))
             if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
                 volumes[name] = volumes.get(name, False) or not mount.read_only
     return volumes

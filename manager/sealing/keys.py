@@ -60,7 +60,7 @@ class Kek(Struct, frozen=True):
 NO_KEK = Kek()
 
 
-class _Own(Struct, frozen=True):
+class _StoredCertificates(Struct, frozen=True):
     """`lay_open`: the private key was once on this disk in plaintext, so locking it does not protect it."""
 
     certificates: Certificates
@@ -88,7 +88,7 @@ class _Keys(Struct, frozen=True):
     kek: Kek
     data_keys: tuple[bytes, ...]
     needs_rotation: bool = False
-    own: _Own | None = None
+    own: _StoredCertificates | None = None
 
     def __repr__(self) -> str:
         return "_Keys(…)"
@@ -103,7 +103,7 @@ class KeyFile:
         self._keys = keys
         self._entropy = entropy
         # Data keys are rotated in the journal's thread, the other keys in other threads.
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         self.sealer = Sealer(*keys.data_keys, save=self.save)
 
     @property
@@ -127,46 +127,48 @@ class KeyFile:
 
     def save(self, data_keys: Sequence[bytes]) -> None:
         """Replace the data keys, wrapped as before. Blocks until they are on disk."""
-        with self._writing:
+        with self._write_lock:
             needs_rotation = self._keys.needs_rotation and data_keys[-1] == self._keys.data_keys[-1]
-            self._keep(replace(self._keys, data_keys=tuple(data_keys), needs_rotation=needs_rotation))
+            self._store(replace(self._keys, data_keys=tuple(data_keys), needs_rotation=needs_rotation))
 
     def save_certificates(self, certificates: Certificates, *, lay_open: bool = False) -> None:
         """Replace the certificate and its key, wrapped like the rest. Blocking, like `save`.
 
         `lay_open`: the key is or was stored elsewhere on the disk in plaintext.
         """
-        with self._writing:
-            self._keep(replace(self._keys, own=_Own(certificates, lay_open and bool(self._keys.kek.key))))
+        with self._write_lock:
+            self._store(
+                replace(self._keys, own=_StoredCertificates(certificates, lay_open and bool(self._keys.kek.key)))
+            )
 
     def rewrap(self, kek: Kek) -> None:
         """Wrap the keys with another KEK, or none. Blocks until they are on disk.
 
         The flags that mark exposed keys for rotation are written atomically with them, so they survive a crash.
         """
-        with self._writing:
+        with self._write_lock:
             keys = self._keys
             lay_open = not keys.kek.key
             own = keys.own and replace(keys.own, lay_open=bool(kek.key) and (keys.own.lay_open or lay_open))
             needs_rotation = bool(kek.key) and (keys.needs_rotation or lay_open)
-            self._keep(replace(keys, kek=kek, needs_rotation=needs_rotation, own=own))
+            self._store(replace(keys, kek=kek, needs_rotation=needs_rotation, own=own))
 
-    def _keep(self, keys: _Keys) -> None:
+    def _store(self, keys: _Keys) -> None:
         self._write(_sealed(keys, self._entropy))
         self._keys = keys
 
     def _write(self, stored: _KeyFile) -> None:
         self._file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        aside = self._file.with_name(self._file.name + ".new")
+        temporary_path = self._file.with_name(self._file.name + ".new")
         try:
-            descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+            descriptor = os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             with os.fdopen(descriptor, "wb") as out:
                 out.write(msgspec.msgpack.encode(stored))
                 out.flush()
                 os.fsync(out.fileno())
         except OSError as error:
             raise KeysUnchanged(*error.args) from error
-        aside.rename(self._file)
+        temporary_path.rename(self._file)
         sync_directory(self._file.parent)
         sync_directory(self._file.parent.parent)
 
@@ -188,11 +190,11 @@ def create_key_file(
         kek: wraps the keys from the start.
         certificates: the manager's certificates.
     """
-    own = _Own(certificates) if certificates is not None else None
+    own = _StoredCertificates(certificates) if certificates is not None else None
     keys = _Keys(kek, (entropy.bytes(DATA_KEY_BYTES),), own=own)
-    made = KeyFile(directory / FILE, keys, entropy=entropy)
-    made.save(keys.data_keys)
-    return made
+    key_file = KeyFile(directory / FILE, keys, entropy=entropy)
+    key_file.save(keys.data_keys)
+    return key_file
 
 
 def open_key_file(directory: Path, *, unlock_keys: Sequence[bytes] = (), entropy: Entropy = SYSTEM_ENTROPY) -> KeyFile:
@@ -249,25 +251,25 @@ def _decoded(content: bytes, kind: type[T]) -> T:
 
 
 def _sealed(keys: _Keys, entropy: Entropy) -> _KeyFile:
-    kek, together = keys.kek, b"".join(keys.data_keys)
+    kek, joined = keys.kek, b"".join(keys.data_keys)
     own = msgspec.msgpack.encode(keys.own) if keys.own is not None else b""
     if kek.key:
-        together = wrap(kek.key, together, _aad(kek.version, keys.needs_rotation), entropy)
+        joined = wrap(kek.key, joined, _aad(kek.version, keys.needs_rotation), entropy)
         own = own and wrap(kek.key, own, _CERTIFICATES_AAD, entropy)
-    return _KeyFile(1, bool(kek.key), together, kek.version, keys.needs_rotation, own)
+    return _KeyFile(1, bool(kek.key), joined, kek.version, keys.needs_rotation, own)
 
 
 def _opened(stored: _KeyFile, unlock_keys: Sequence[bytes]) -> _Keys:
     """Return what is in the file; its KEK has an empty key when there is none."""
-    key, together, own = b"", stored.key, stored.own
+    key, joined, own = b"", stored.key, stored.own
     if stored.wrapped:
-        key, together = unwrap(unlock_keys, stored.key, _aad(stored.kek_version, stored.needs_rotation))
+        key, joined = unwrap(unlock_keys, stored.key, _aad(stored.kek_version, stored.needs_rotation))
         own = own and unwrap([key], own, _CERTIFICATES_AAD)[1]
-    if not together or len(together) % DATA_KEY_BYTES:
-        raise KeyFileDamaged(f"the stored data keys have {len(together)} bytes, not a multiple of {DATA_KEY_BYTES}")
+    if not joined or len(joined) % DATA_KEY_BYTES:
+        raise KeyFileDamaged(f"the stored data keys have {len(joined)} bytes, not a multiple of {DATA_KEY_BYTES}")
     return _Keys(
         Kek(key, stored.kek_version),
-        tuple(together[at : at + DATA_KEY_BYTES] for at in range(0, len(together), DATA_KEY_BYTES)),
+        tuple(joined[offset : offset + DATA_KEY_BYTES] for offset in range(0, len(joined), DATA_KEY_BYTES)),
         stored.needs_rotation,
-        _decoded(own, _Own) if own else None,
+        _decoded(own, _StoredCertificates) if own else None,
     )

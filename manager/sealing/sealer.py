@@ -100,14 +100,14 @@ class Sealer:
         data_key = self._by_fingerprint.get(fingerprint)
         if data_key is None:
             raise SealBroken(f"sealed under the data key {fingerprint.hex()}, which this manager does not have")
-        found = FileSealer(_mac(data_key, len(kind).to_bytes(1, "big") + kind + salt), fingerprint)
+        file_sealer = FileSealer(_mac(data_key, len(kind).to_bytes(1, "big") + kind + salt), fingerprint)
         with self._lock:
-            self._live = [*(live for live in self._live if live() is not None), ref(found)]
-        return found
+            self._live = [*(live for live in self._live if live() is not None), ref(file_sealer)]
+        return file_sealer
 
     def rotate(self, entropy: Entropy) -> None:
         """Seal new files under a new data key. Blocking: it is on the disk before anything is sealed under it."""
-        self._exchange((*self._keys, entropy.bytes(DATA_KEY_BYTES)))
+        self._replace_keys((*self._keys, entropy.bytes(DATA_KEY_BYTES)))
 
     def forget_unused(self, salts: Callable[[], Iterable[bytes]]) -> None:
         """Forget the older keys that no file needs: none of those that `salts` finds, and none being written or read.
@@ -120,9 +120,9 @@ class Sealer:
         needed.update(salt[:FINGERPRINT_BYTES] for salt in salts())
         older = [key for key in self._keys[:-1] if _fingerprint(key) in needed]
         if len(older) < len(self._keys) - 1:
-            self._exchange((*older, self._keys[-1]))
+            self._replace_keys((*older, self._keys[-1]))
 
-    def _exchange(self, keys: tuple[bytes, ...]) -> None:
+    def _replace_keys(self, keys: tuple[bytes, ...]) -> None:
         self._save(keys)
         self._by_fingerprint = {_fingerprint(key): key for key in keys}
         self._keys = keys

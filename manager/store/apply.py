@@ -19,7 +19,7 @@ from immutables import Map
 
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.digest import combined, form, tally
+from pyswarm.manager.store.digest import combined, schema_hash, tally
 from pyswarm.manager.store.formats import ManagerTooOld, check_readable
 from pyswarm.manager.store.kinds import KINDS, Kind
 from pyswarm.manager.store.snapshot import Snapshot
@@ -37,7 +37,7 @@ MAX_OUTCOMES: Final = 4096
 class Entry(Struct, frozen=True, array_like=True):
     """A proposal: one writer's changes. Numbers below `settled_below` will never be proposed again.
 
-    `form` is the hash of the schema that they were encoded with (digest.py).
+    `schema_hash` is the hash of the schema that they were encoded with (digest.py).
     """
 
     client_id: str
@@ -108,7 +108,7 @@ def encode_entry(entry: Entry) -> bytes:
 
 def encode_entry_of(client_id: str, sequence: int, settled_below: int, changes: msgspec.Raw) -> bytes:
     """Return what `encode_entry` returns, of changes that are encoded already."""
-    return _entry_encoder.encode((client_id, sequence, settled_below, changes, form()))
+    return _entry_encoder.encode((client_id, sequence, settled_below, changes, schema_hash()))
 
 
 def encode_outcome(outcome: Outcome) -> bytes:
@@ -128,16 +128,16 @@ def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcom
         entry = _entry_decoder.decode(payload)
     except UNREADABLE as error:
         if _is_of_our_form(payload):
-            return _passed_by(state, index), Invalid(f"entry {index} cannot be read: {error}"), ()
+            return _skipped(state, index), Invalid(f"entry {index} cannot be read: {error}"), ()
         raise ManagerTooOld(f"entry {index} of the managers' log cannot be read by this version: {error}") from error
 
-    known = state.writers.get(entry.client_id)
-    if known is not None:
-        remembered = known.outcomes.get(entry.sequence)
-        if remembered is not None:
-            return _passed_by(state, index), remembered, ()
-        if entry.sequence < known.settled_below:
-            return _passed_by(state, index), Forgotten(), ()
+    record = state.writers.get(entry.client_id)
+    if record is not None:
+        stored_outcome = record.outcomes.get(entry.sequence)
+        if stored_outcome is not None:
+            return _skipped(state, index), stored_outcome, ()
+        if entry.sequence < record.settled_below:
+            return _skipped(state, index), Forgotten(), ()
 
     events: tuple[Event, ...] = ()
     outcome: Outcome
@@ -154,13 +154,13 @@ def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcom
         # start. The step is pure, so nothing is partly applied.
         view, outcome = _at(state.view, index), Invalid(f"entry {index} cannot be applied: {error!r}")
     check_readable(view)
-    writers = _remember(state.writers, known, entry, index, outcome)
+    writers = _remember(state.writers, record, entry, index, outcome)
     return State(view, writers), outcome, events
 
 
 def _is_of_our_form(payload: bytes) -> bool:
     try:
-        return _form_decoder.decode(payload)[-1] == form()
+        return _form_decoder.decode(payload)[-1] == schema_hash()
     except UNREADABLE:
         return False
 
@@ -200,7 +200,7 @@ def _at(view: Snapshot, index: int) -> Snapshot:
     return Snapshot(view.tables, index)
 
 
-def _passed_by(state: State, index: int) -> State:
+def _skipped(state: State, index: int) -> State:
     return State(_at(state.view, index), state.writers)
 
 

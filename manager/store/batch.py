@@ -23,7 +23,7 @@ PART_BYTES: Final = 512 * 1024
 ENTRY_BYTES_MAX: Final = 1_572_864
 """Largest entry, and so the largest list of changes that can take effect together. What consensus accepts."""
 
-TOGETHER_BYTES: Final = ENTRY_BYTES_MAX - 16 * 1024
+ATOMIC_PART_BYTES: Final = ENTRY_BYTES_MAX - 16 * 1024
 """The most encoded bytes in a part whose changes must be atomic. Leaves space for what the writer adds (timestamps,
 writer id).
 """
@@ -73,8 +73,8 @@ def parts(
 
 def encoded(changes: Sequence[Change]) -> Part:
     """Return changes that take effect together, however large they are."""
-    some = tuple(changes)
-    return Part(some, msgspec.Raw(_encoder.encode(some)))
+    change_tuple = tuple(changes)
+    return Part(change_tuple, msgspec.Raw(_encoder.encode(change_tuple)))
 
 
 def encoded_parts(changes: Sequence[Change], *, bytes_max: int = PART_BYTES) -> Iterator[Part]:

@@ -68,9 +68,9 @@ class Plan(Struct, frozen=True):
         return None
 
     def __add__(self, other: "Plan") -> "Plan":
-        moments = [m for m in (self.look_again_at, other.look_again_at) if m is not None]
+        times = [m for m in (self.look_again_at, other.look_again_at) if m is not None]
         return Plan(
             self.changes + other.changes,
-            min(moments) if moments else None,
+            min(times) if times else None,
             "; ".join(w for w in (self.why, other.why) if w),
         )

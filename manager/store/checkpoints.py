@@ -28,20 +28,20 @@ class Checkpoints:
     """The latest checkpoints of one manager, oldest first."""
 
     def __init__(self) -> None:
-        self._kept: deque[Checkpoint] = deque(maxlen=CHECKPOINTS_MAX)
+        self._checkpoints: deque[Checkpoint] = deque(maxlen=CHECKPOINTS_MAX)
 
     def is_due(self, before: int, now: int) -> bool:
         """Whether the step from one version to the next is one after which every manager takes a checkpoint."""
         return before // CHECKPOINT_VERSIONS != now // CHECKPOINT_VERSIONS
 
     def add(self, checkpoint: Checkpoint) -> None:
-        self._kept.append(checkpoint)
+        self._checkpoints.append(checkpoint)
 
     def clear(self) -> None:
-        self._kept.clear()
+        self._checkpoints.clear()
 
     def __iter__(self) -> Iterator[Checkpoint]:
-        return iter(tuple(self._kept))
+        return iter(tuple(self._checkpoints))
 
 
 class Disagreement(Struct, frozen=True):
@@ -53,19 +53,19 @@ class Disagreement(Struct, frozen=True):
 
 
 def find_disagreement(
-    own: Sequence[Checkpoint], others: Mapping[str, Sequence[Checkpoint]], *, managers: int
+    local: Sequence[Checkpoint], others: Mapping[str, Sequence[Checkpoint]], *, managers: int
 ) -> Disagreement | None:
     """Compare at every version that others have reached too; return the newest at which a manager differs.
 
     `others` maps node ids to checkpoints. Returns None if no difference is known. During a rolling upgrade, each
     manager is compared only with those of the same form.
     """
-    found = {node: {(c.version, c.form): c.digest for c in checkpoints} for node, checkpoints in others.items()}
-    for mine in sorted(own, key=lambda c: c.version, reverse=True):
-        at = (mine.version, mine.form)
-        theirs = {node: digests[at] for node, digests in found.items() if at in digests}
-        differing = tuple(sorted(node for node, digest in theirs.items() if digest != mine.digest))
+    by_node = {node: {(c.version, c.form): c.digest for c in checkpoints} for node, checkpoints in others.items()}
+    for checkpoint in sorted(local, key=lambda c: c.version, reverse=True):
+        key = (checkpoint.version, checkpoint.form)
+        peer_digests = {node: digests[key] for node, digests in by_node.items() if key in digests}
+        differing = tuple(sorted(node for node, digest in peer_digests.items() if digest != checkpoint.digest))
         if differing:
-            votes = Counter(theirs[node] for node in differing)
-            return Disagreement(mine.version, differing, is_outvoted=max(votes.values()) > managers // 2)
+            votes = Counter(peer_digests[node] for node in differing)
+            return Disagreement(checkpoint.version, differing, is_outvoted=max(votes.values()) > managers // 2)
     return None

@@ -53,31 +53,31 @@ def set_up_collector() -> None:
     """Apply a manager's GC settings to this process. Objects that exist by now are frozen and never visited."""
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
-    if IS_NATIVE and _leave_store_out not in gc.callbacks:
-        gc.callbacks.append(_leave_store_out)
+    if IS_NATIVE and _untrack_store_objects not in gc.callbacks:
+        gc.callbacks.append(_untrack_store_objects)
 
 
-def collect_new() -> None:
+def collect_young() -> None:
     """Collect the young generations."""
     gc.collect(1)
 
 
-async def collect_now_and_then() -> None:
+async def collect_periodically() -> None:
     """Collect the young generations periodically, until cancelled."""
     while True:
         await asyncio.sleep(COLLECT_SECONDS)
-        collect_new()
+        collect_young()
 
 
 def _types_of_maps() -> tuple[type, ...]:
     """Return what persistent maps consist of; the types of their nodes have no public names."""
-    found: dict[type, None] = {}
-    to_see: list[object] = [Map(dict.fromkeys(range(_NODES_OF_EACH_KIND)))]
-    while to_see:
-        part = to_see.pop()
-        found[type(part)] = None
-        to_see += [other for other in gc.get_referents(part) if gc.is_tracked(other) and not isinstance(other, type)]
-    return tuple(found)
+    types: dict[type, None] = {}
+    pending: list[object] = [Map(dict.fromkeys(range(_NODES_OF_EACH_KIND)))]
+    while pending:
+        part = pending.pop()
+        types[type(part)] = None
+        pending += [other for other in gc.get_referents(part) if gc.is_tracked(other) and not isinstance(other, type)]
+    return tuple(types)
 
 
 _TYPES = (*_types_of_maps(), Group, Tables, Snapshot, Commit)
@@ -86,7 +86,7 @@ _LEVELS = 3
 """Tree depth at which maps are split. A node has up to 32 children, so this yields at most a few thousand parts."""
 
 
-def apart(maps: Iterable[object]) -> list[object]:
+def split_for_freeing(maps: Iterable[object]) -> list[object]:
     """Return the subtrees of large persistent maps, without their parents, so that they can be freed one at a time."""
     parts = list(maps)
     for _ in range(_LEVELS):
@@ -94,6 +94,6 @@ def apart(maps: Iterable[object]) -> list[object]:
     return parts
 
 
-def _leave_store_out(phase: str, info: dict[str, Any]) -> None:  # noqa: ARG001 - the collector's callback
+def _untrack_store_objects(phase: str, info: dict[str, Any]) -> None:  # noqa: ARG001 - the collector's callback
     if phase == "start":
         _untrack.untrack_young(_TYPES)

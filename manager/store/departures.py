@@ -12,10 +12,10 @@ as were answered, or when none has arrived for a while. (PostgreSQL: `commit_sib
 import asyncio
 from typing import Final
 
-ALONE_MAX: Final = 2
+UNBATCHED_WRITES_MAX: Final = 2
 """With fewer writes in flight, a new one is proposed at once: two entries may be in flight together."""
 
-CROWD_MIN: Final = 3
+BATCH_SIZE_MIN: Final = 3
 """After a batch of at least this size, its callers are expected to write again. Two or three callers would lose by
 waiting for each other.
 """
@@ -31,88 +31,88 @@ ms on a busy one, where small entries cost the most.
 """
 
 
-class Departures:
-    """Used on one event loop: `await enter()`, propose, `leave()`."""
+class GroupCommit:
+    """Used on one event loop: `await enter()`, propose, `finish()`."""
 
     def __init__(self) -> None:
-        self._under_way = 0
+        self._in_flight = 0
         self._is_open = False
         """A batch was released in this loop iteration; a write that arrives in it joins the batch."""
         self._waiting: list[asyncio.Future[None]] = []
-        self._came_at = 0.0
+        self._last_arrival_at = 0.0
         """When the latest write began to wait, by the loop's clock."""
-        self._crowd_until = 0.0
+        self._batching_until = 0.0
         """The next batch may collect writes until then."""
-        self._awaited = 0
+        self._expected = 0
         """Callers of the last batch that were answered and have not written again."""
-        self._gathering: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
 
     async def enter(self, deadline: float) -> None:
-        """Return when the write may be proposed; `leave` must follow then. Raises TimeoutError at `deadline`."""
+        """Return when the write may be proposed; `finish` must follow then. Raises TimeoutError at `deadline`."""
         loop = asyncio.get_running_loop()
         now = loop.time()
-        self._awaited = max(0, self._awaited - 1)
+        self._expected = max(0, self._expected - 1)
         # Queue behind waiting writes: a steady trickle that always found a free slot would starve them.
-        is_alone = self._under_way < ALONE_MAX and not self._waiting and now >= self._crowd_until
+        is_alone = self._in_flight < UNBATCHED_WRITES_MAX and not self._waiting and now >= self._batching_until
         if self._is_open or is_alone:
-            self._under_way += 1
+            self._in_flight += 1
             self._open()
             return
-        called: asyncio.Future[None] = loop.create_future()
-        self._waiting.append(called)
-        self._came_at = now
-        self._depart_if_gathered()
+        released: asyncio.Future[None] = loop.create_future()
+        self._waiting.append(released)
+        self._last_arrival_at = now
+        self._release_if_ready()
         try:
             async with asyncio.timeout_at(deadline):
-                await called
+                await released
         except BaseException:
-            if called.done() and not called.cancelled():
+            if released.done() and not released.cancelled():
                 # Released, but cancelled before it was proposed: it already counts as in flight.
-                self.leave()
-            elif called in self._waiting:
-                self._waiting.remove(called)
+                self.finish()
+            elif released in self._waiting:
+                self._waiting.remove(released)
             raise
 
-    def leave(self) -> None:
+    def finish(self) -> None:
         """Mark a write as finished, whether or not its outcome is known."""
-        self._under_way -= 1
-        if asyncio.get_running_loop().time() < self._crowd_until:
-            self._awaited += 1
-        self._depart_if_gathered()
+        self._in_flight -= 1
+        if asyncio.get_running_loop().time() < self._batching_until:
+            self._expected += 1
+        self._release_if_ready()
 
-    def _depart_if_gathered(self) -> None:
+    def _release_if_ready(self) -> None:
         """Release the waiting writes, unless others are in flight or more are expected; in the latter case, set a
         timer.
         """
-        if self._under_way or not self._waiting:
+        if self._in_flight or not self._waiting:
             return
         loop = asyncio.get_running_loop()
         now = loop.time()
-        gathered_at = min(self._crowd_until, self._came_at + QUIET_SECONDS)
-        if not self._awaited or now >= gathered_at:
-            self._depart(now)
-        elif self._gathering is None:
+        ready_at = min(self._batching_until, self._last_arrival_at + QUIET_SECONDS)
+        if not self._expected or now >= ready_at:
+            self._release(now)
+        elif self._timer is None:
             # The timer is not reset by each arrival, which would create one timer per write.
-            self._gathering = loop.call_at(gathered_at, self._look_again)
+            self._timer = loop.call_at(ready_at, self._on_timer)
 
-    def _look_again(self) -> None:
-        self._gathering = None
-        self._depart_if_gathered()
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._release_if_ready()
 
-    def _depart(self, now: float) -> None:
-        if self._gathering is not None:
-            self._gathering.cancel()
-            self._gathering = None
+    def _release(self, now: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
         # Callers that have not returned yet count towards the batch size.
-        late = self._awaited if now < self._crowd_until else 0
-        self._awaited = 0
+        late = self._expected if now < self._batching_until else 0
+        self._expected = 0
         waiting, self._waiting = self._waiting, []
-        for called in waiting:
-            if not called.done():
-                self._under_way += 1
-                called.set_result(None)
-        self._crowd_until = now + GATHERING_SECONDS if self._under_way + late >= CROWD_MIN else 0.0
-        if self._under_way:
+        for released in waiting:
+            if not released.done():
+                self._in_flight += 1
+                released.set_result(None)
+        self._batching_until = now + GATHERING_SECONDS if self._in_flight + late >= BATCH_SIZE_MIN else 0.0
+        if self._in_flight:
             self._open()
 
     def _open(self) -> None:

@@ -46,14 +46,14 @@ def fingerprint(object: Object) -> int:
 
 
 @cache
-def form() -> str:
+def schema_hash() -> str:
     """Return the "form": a hash of the object schema and the fingerprint algorithm.
 
     Versions of pyswarm whose objects have different fields never have equal fingerprints, so only fingerprints of the
     same form are comparable. It is derived from the definitions of the objects and changes, and needs no manual update.
     """
-    members = msgspec.json.encode(msgspec.json.schema(Change), order="sorted")
-    return hashlib.blake2s(members + _digest().name.encode()).hexdigest()[:16]
+    schema = msgspec.json.encode(msgspec.json.schema(Change), order="sorted")
+    return hashlib.blake2s(schema + _digest().name.encode()).hexdigest()[:16]
 
 
 def tally(objects: Iterable[Object]) -> int:

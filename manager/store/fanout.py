@@ -33,7 +33,7 @@ class Selector(Struct, frozen=True):
     value: str = ""
 
 
-Followers = dict[Subscription, None]
+Subscribers = dict[Subscription, None]
 """Subscriptions in the order in which they came."""
 
 
@@ -43,10 +43,10 @@ class Fanout:
     def __init__(self) -> None:
         self._selectors: dict[Subscription, frozenset[Selector]] = {}
         # Subscribers to whole kinds (the leader's loops) are few and get many events: filter once per set of kinds.
-        self._broad: dict[frozenset[Selector], Followers] = {}
+        self._broad: dict[frozenset[Selector], Subscribers] = {}
         # The others are many and get few events: look them up by each event's selectors.
-        self._narrow: dict[Selector, Followers] = {}
-        self._ways_in_use: Counter[tuple[Kind, By]] = Counter()
+        self._narrow: dict[Selector, Subscribers] = {}
+        self._index_use_counts: Counter[tuple[Kind, By]] = Counter()
 
     def __len__(self) -> int:
         return len(self._selectors)
@@ -59,24 +59,24 @@ class Fanout:
             return
         for selector in selectors:
             self._narrow.setdefault(selector, {})[subscription] = None
-            self._ways_in_use[selector.kind, selector.by] += 1
+            self._index_use_counts[selector.kind, selector.by] += 1
 
     def remove(self, subscription: Subscription) -> None:
         """Forget a subscription; it may have been forgotten already."""
         selectors = self._selectors.pop(subscription, frozenset())
         if _are_broad(selectors):
-            _take_out(self._broad, selectors, subscription)
+            _remove_from(self._broad, selectors, subscription)
             return
         for selector in selectors:
-            _take_out(self._narrow, selector, subscription)
-            self._ways_in_use[selector.kind, selector.by] -= 1
+            _remove_from(self._narrow, selector, subscription)
+            self._index_use_counts[selector.kind, selector.by] -= 1
 
     def deliver(self, commit: Commit) -> None:
         """Deliver the commit's matching events to each subscription, and drop those whose queue is full."""
         lost = [
             subscription
-            for part, followers in self._parts(commit)
-            for subscription in followers
+            for part, subscribers in self._parts(commit)
+            for subscription in subscribers
             if not subscription.deliver(part)
         ]
         for subscription in lost:
@@ -90,23 +90,23 @@ class Fanout:
             subscription.fail(error)
 
     def _parts(self, commit: Commit) -> Iterator[tuple[Commit, Iterable[Subscription]]]:
-        for selectors, followers in self._broad.items():
+        for selectors, subscribers in self._broad.items():
             kinds = {selector.kind for selector in selectors}
             events = tuple([event for event in commit.events if event.kind in kinds])
             if events:
-                yield _narrowed(commit, events), followers
+                yield _narrowed(commit, events), subscribers
         if not self._narrow:
             return
         wanted: dict[Subscription, list[Event]] = {}
         for event in commit.events:
-            for selector in aspects_of(event, self._ways_in_use):
+            for selector in matching_selectors(event, self._index_use_counts):
                 for subscription in self._narrow.get(selector, ()):
-                    told = wanted.setdefault(subscription, [])
+                    selected = wanted.setdefault(subscription, [])
                     # A subscription with two selectors that fit one event gets it once.
-                    if not told or told[-1] is not event:
-                        told.append(event)
-        for subscription, told in wanted.items():
-            yield _narrowed(commit, tuple(told)), (subscription,)
+                    if not selected or selected[-1] is not event:
+                        selected.append(event)
+        for subscription, selected in wanted.items():
+            yield _narrowed(commit, tuple(selected)), (subscription,)
 
 
 def select(commits: Iterable[Commit], selectors: frozenset[Selector]) -> Iterator[Commit]:
@@ -118,28 +118,28 @@ def select(commits: Iterable[Commit], selectors: frozenset[Selector]) -> Iterato
         if selector.by and selector.by in _VALUES[selector.kind]:
             narrow.setdefault(selector.kind, []).append((_VALUES[selector.kind][selector.by], selector.value))
     for commit in commits:
-        events = tuple([e for e in commit.events if e.kind in kinds or _is_about(e, narrow.get(e.kind, ()))])
+        events = tuple([e for e in commit.events if e.kind in kinds or _matches(e, narrow.get(e.kind, ()))])
         if events:
             yield _narrowed(commit, events)
 
 
-def _is_about(event: Event, wanted: Iterable[tuple[Callable[[Object], str], str]]) -> bool:
+def _matches(event: Event, wanted: Iterable[tuple[Callable[[Object], str], str]]) -> bool:
     for value_of, value in wanted:
         if value_of(event.object) == value or (event.old is not None and value_of(event.old) == value):
             return True
     return False
 
 
-def aspects_of(event: Event, ways: Mapping[tuple[Kind, By], int]) -> Iterator[Selector]:
+def matching_selectors(event: Event, indexes_in_use: Mapping[tuple[Kind, By], int]) -> Iterator[Selector]:
     """Yield every selector that matches the event, restricted to the indexes that are in use."""
     kind = event.kind
     for by, value_of in _VALUES[kind].items():
-        if not ways.get((kind, by)):
+        if not indexes_in_use.get((kind, by)):
             continue
-        now = value_of(event.object)
-        yield Selector(kind, by, now)
-        if event.old is not None and (before := value_of(event.old)) != now:
-            yield Selector(kind, by, before)
+        value = value_of(event.object)
+        yield Selector(kind, by, value)
+        if event.old is not None and (old_value := value_of(event.old)) != value:
+            yield Selector(kind, by, old_value)
 
 
 def _narrowed(commit: Commit, events: tuple[Event, ...]) -> Commit:
@@ -150,12 +150,12 @@ def _are_broad(selectors: frozenset[Selector]) -> bool:
     return all(not selector.by for selector in selectors)
 
 
-def _take_out(filed: dict[K, Followers], key: K, subscription: Subscription) -> None:
-    followers = filed.get(key)
-    if followers is not None:
-        followers.pop(subscription, None)
-        if not followers:
-            del filed[key]
+def _remove_from(index: dict[K, Subscribers], key: K, subscription: Subscription) -> None:
+    subscribers = index.get(key)
+    if subscribers is not None:
+        subscribers.pop(subscription, None)
+        if not subscribers:
+            del index[key]
 
 
 _VALUES: Final[Mapping[Kind, Mapping[By, Callable[[Any], str]]]] = {

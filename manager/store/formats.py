@@ -90,11 +90,11 @@ class NotUpgradedYet(FailedPrecondition):
     remedy = "Upgrade the managers that are left (`pyswarm node ls` shows versions), then try again."
 
 
-def check_readable(seen: Snapshot, reads: int | None = None) -> None:
+def check_readable(snapshot: Snapshot, max_format: int | None = None) -> None:
     """Raise ManagerTooOld if the cluster's format is newer than `max_format`, by default this version's."""
-    reads = FORMAT if reads is None else reads
-    if seen.cluster is not None and seen.cluster.format > reads:
-        raise ManagerTooOld(f"the managers store format {seen.cluster.format}, and this one reads {reads}")
+    max_format = FORMAT if max_format is None else max_format
+    if snapshot.cluster is not None and snapshot.cluster.format > max_format:
+        raise ManagerTooOld(f"the managers store format {snapshot.cluster.format}, and this one reads {max_format}")
 
 
 def can_store(snapshot: Snapshot, name: str) -> bool:
@@ -107,63 +107,71 @@ def check_writable(changes: Iterable[Change], seen: Snapshot) -> None:
     cluster = seen.cluster
     if cluster is None or cluster.format >= FORMAT:
         return
-    news = frozenset(name for name, since in SINCE.items() if since > cluster.format)
+    new_names = frozenset(name for name, since in SINCE.items() if since > cluster.format)
     for change in changes:
-        if name := _used(change, news):
+        if name := _new_feature_in(change, new_names):
             raise NotUpgradedYet(f"{name} is new, and not all managers know it yet")
 
 
-def _used(value: object, news: frozenset[str]) -> str:
+def _new_feature_in(value: object, new_names: frozenset[str]) -> str:
     """Return one of `new_names` that the value uses, or ""."""
     if isinstance(value, Struct):
-        return _finder(type(value), news)(value)
+        return _finder(type(value), new_names)(value)
     if isinstance(value, Enum):
         name = f"{type(value).__name__}.{value.name}"
-        return name if name in news else ""
+        return name if name in new_names else ""
     if isinstance(value, tuple):
-        return next(filter(None, (_used(each, news) for each in value)), "")
+        return next(filter(None, (_new_feature_in(each, new_names) for each in value)), "")
     return ""
 
 
 @cache
-def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
-    """Return `_used` for the records of one class."""
-    if record.__name__ in news:
+def _finder(record: type[Struct], new_names: frozenset[str]) -> Callable[[Any], str]:
+    """Return `_new_feature_in` for the records of one class."""
+    if record.__name__ in new_names:
         return lambda _: record.__name__
     if record in (Delete, Expect):
-        return lambda change: name if (name := KIND_NAMED[change.kind].record.__name__) in news else ""
-    members = [(name in news and name, attrgetter(path), default) for name, path, default in _to_look_at(record, news)]
+        return lambda change: name if (name := KIND_NAMED[change.kind].record.__name__) in new_names else ""
+    checks = [
+        (name in new_names and name, attrgetter(path), default)
+        for name, path, default in _fields_to_check(record, new_names)
+    ]
 
     def find(value: Any) -> str:
-        for name, read, default in members:
-            if (held := read(value)) != default and (found := name or _used(held, news)):
-                return found
+        for name, read, default in checks:
+            if (field_value := read(value)) != default and (
+                used_name := name or _new_feature_in(field_value, new_names)
+            ):
+                return used_name
         return ""
 
-    if len(members) < 2:
+    if len(checks) < 2:
         return find
     # Most records use nothing new: one comparison settles that, however many fields are new.
-    _, paths, defaults = zip(*_to_look_at(record, news), strict=True)
+    _, paths, defaults = zip(*_fields_to_check(record, new_names), strict=True)
     read_all = attrgetter(*paths)
     return lambda value: "" if read_all(value) == defaults else find(value)
 
 
 @cache
-def _to_look_at(record: type[Struct], news: frozenset[str]) -> tuple[tuple[str, str, object], ...]:
+def _fields_to_check(record: type[Struct], new_names: frozenset[str]) -> tuple[tuple[str, str, object], ...]:
     """Return the full name, path and default of each field that is new or may contain something new.
 
     During an upgrade every write is checked. Most are task updates, which have few such fields.
     """
-    owners = {name.partition(".")[0] for name in news}
-    found: list[tuple[str, str, object]] = []
+    owners = {name.partition(".")[0] for name in new_names}
+    results: list[tuple[str, str, object]] = []
     for field in fields(record):
         name = f"{record.__name__}.{field.name}"
-        if name not in news and _is_record(field.type) and field.type.__name__ not in news:
-            found += [(full, f"{field.name}.{path}", default) for full, path, default in _to_look_at(field.type, news)]
-        elif name in news or not owners.isdisjoint(kind.__name__ for kind in _within(field.type)):
+        if name not in new_names and _is_record(field.type) and field.type.__name__ not in new_names:
+            results += [
+                (full, f"{field.name}.{path}", default)
+                for full, path, default in _fields_to_check(field.type, new_names)
+            ]
+        elif name in new_names or not owners.isdisjoint(kind.__name__ for kind in _nested_types(field.type)):
             default = field.default if field.default_factory is NODEFAULT else field.default_factory()
-            found.append((name, field.name, default))
-    return tuple(found)
+            results.append((name, field.name, default))
+    return tuple(results)
 
 
 def _is_record(annotation: Any) -> bool:
@@ -171,15 +179,15 @@ def _is_record(annotation: Any) -> bool:
 
 
 @cache
-def _within(annotation: Any) -> frozenset[type]:
+def _nested_types(annotation: Any) -> frozenset[type]:
     """Return the records and enumerations that a value of this type may hold, at any depth."""
-    found: set[type] = set()
-    waiting = [annotation]
-    while waiting:
-        part = waiting.pop()
-        waiting += get_args(part)
-        if isinstance(part, type) and issubclass(part, Struct | Enum) and part not in found:
-            found.add(part)
+    types: set[type] = set()
+    pending = [annotation]
+    while pending:
+        part = pending.pop()
+        pending += get_args(part)
+        if isinstance(part, type) and issubclass(part, Struct | Enum) and part not in types:
+            types.add(part)
             if issubclass(part, Struct):
-                waiting += [field.type for field in fields(part)]
-    return frozenset(found)
+                pending += [field.type for field in fields(part)]
+    return frozenset(types)

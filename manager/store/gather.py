@@ -28,7 +28,7 @@ class Gathered(Struct, frozen=True):
         return tuple(change for plan in self.plans for change in plan.changes)
 
 
-def gather(seen: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CHANGES_PER_PART) -> Gathered:
+def gather(snapshot: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CHANGES_PER_PART) -> Gathered:
     """Return as many plans, from the first decision on, as may take effect in one entry."""
     plans: list[Plan] = []
     written: set[str] = set()
@@ -36,7 +36,7 @@ def gather(seen: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CH
     size = 0
     for decide in decisions:
         try:
-            plan = decide(seen)
+            plan = decide(snapshot)
         except SwarmError:
             # This snapshot may be stale. The caller retries the decision alone, on the current one.
             break
@@ -48,7 +48,7 @@ def gather(seen: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CH
         plans.append(plan)
         written |= writes
         expected |= expects
-        seen = seen.with_changes(plan.changes, version=seen.version + 1)
+        snapshot = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
     return Gathered(tuple(plans))
 
 

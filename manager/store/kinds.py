@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
-from pyswarm.manager.store.sharing import sharing_spec, sharing_template
+from pyswarm.manager.store.sharing import intern_spec, intern_template
 from pyswarm.proto.codec.mount_claims import claims_of, slot_values
-from pyswarm.proto.codec.placeholders import filled_in
-from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, stays_on_its_node
+from pyswarm.proto.codec.placeholders import expand_placeholders
+from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
 from pyswarm.proto.model.objects import (
     VERSION_OF_LABEL,
     Attachment,
@@ -124,7 +124,7 @@ INGRESS: Final = "ingress"
 YES: Final = "yes"
 """The key in a boolean index."""
 
-_NOTHING: Final[frozenset[str]] = frozenset()
+_NO_KEYS: Final[frozenset[str]] = frozenset()
 
 
 def name_key(name: str) -> str:
@@ -152,47 +152,49 @@ def port_keys(port: PortConfig) -> tuple[str, ...]:
 
 
 def _published(service: Service) -> frozenset[str]:
-    return frozenset([key for port in service.ports for key in port_keys(port)]) if service.ports else _NOTHING
+    return frozenset([key for port in service.ports for key in port_keys(port)]) if service.ports else _NO_KEYS
 
 
 def _payloads_named(service: Service) -> frozenset[str]:
     container = service.spec.task_template.container_spec
     if not container.secrets and not container.configs:
-        return _NOTHING
+        return _NO_KEYS
     return frozenset([r.secret_id for r in container.secrets] + [r.config_id for r in container.configs])
 
 
 def _networks_named(holder: Service | Revision) -> frozenset[str]:
     networks = (holder.spec.task_template if isinstance(holder, Service) else holder.task_template).networks
-    return frozenset([reference.network_id for reference in networks]) if networks else _NOTHING
+    return frozenset([reference.network_id for reference in networks]) if networks else _NO_KEYS
 
 
 def _volumes_mounted(revision: Revision) -> frozenset[str]:
     mounts = revision.task_template.container_spec.mounts
     if not mounts:
-        return _NOTHING
+        return _NO_KEYS
     values = slot_values(revision.service_name)
-    return frozenset([filled_in(mount.source, values) for mount in mounts if stays_on_its_node(mount)])
+    return frozenset([expand_placeholders(mount.source, values) for mount in mounts if is_node_local_volume(mount)])
 
 
 def _storage_written(service: Service) -> frozenset[str]:
     mounts = service.spec.task_template.container_spec.mounts
-    return frozenset([claim.key for claim in claims_of(mounts, slot_values(service.spec.name))]) if mounts else _NOTHING
+    return frozenset([claim.key for claim in claims_of(mounts, slot_values(service.spec.name))]) if mounts else _NO_KEYS
 
 
-def _volumes_at_home(home: VolumeHome) -> frozenset[str]:
+def _volumes_at_location(location: VolumeHome) -> frozenset[str]:
     """Return the volumes' names both with and without the node's placeholders filled in."""
-    service_name, _, slot = home.id.rpartition(".")
+    service_name, _, slot = location.id.rpartition(".")
     of_slot = {".Service.Name": service_name, ".Task.Slot": slot}
-    on_node = of_slot | {".Node.ID": home.node_id, ".Node.Hostname": home.hostname}
-    return frozenset([filled_in(volume, values) for volume in home.volumes for values in (of_slot, on_node)])
+    on_node = of_slot | {".Node.ID": location.node_id, ".Node.Hostname": location.hostname}
+    return frozenset(
+        [expand_placeholders(volume, values) for volume in location.volumes for values in (of_slot, on_node)]
+    )
 
 
 def _volumes_taken_over(node: Node) -> frozenset[str]:
     """Return the ids of the removed nodes whose volumes this node is labelled as having."""
     labels = node.spec.labels
     if not labels:
-        return _NOTHING
+        return _NO_KEYS
     return frozenset([label.removeprefix(VOLUMES_OF_LABEL) for label in labels if label.startswith(VOLUMES_OF_LABEL)])
 
 
@@ -244,7 +246,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             ManyIndex("network", _networks_named),
             ManyIndex("volume", _storage_written),
         ),
-        sharing=lambda service, _: sharing_spec(service),
+        sharing=lambda service, _: intern_spec(service),
         claims=Claims(
             attrgetter("virtual_addresses"), lambda service: tuple([each.address for each in service.virtual_addresses])
         ),
@@ -254,7 +256,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         Revision,
         indexes=(Index("service", attrgetter("service_id")),),
         many_indexes=(ManyIndex("network", _networks_named), ManyIndex("volume", _volumes_mounted)),
-        sharing=lambda revision, find: sharing_template(revision, find("service", revision.service_id)),
+        sharing=lambda revision, find: intern_template(revision, find("service", revision.service_id)),
     ),
     StoredKind(
         "task",
@@ -274,7 +276,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "home",
         VolumeHome,
         indexes=(Index("node", attrgetter("node_id")),),
-        many_indexes=(ManyIndex("volume", _volumes_at_home),),
+        many_indexes=(ManyIndex("volume", _volumes_at_location),),
         since=2,
     ),
     StoredKind(

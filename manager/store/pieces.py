@@ -20,7 +20,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import STATE_ANEW, Internal
 from pyswarm.proto.model.objects import Object
 
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 FORMAT: Final = 1
 _LENGTH_BYTES: Final = 4
 
@@ -55,19 +55,19 @@ def write_pieces(state: State) -> Iterator[bytes]:
     for record in _all_records(state):
         _put(record, buffer)
         count += 1
-        while len(buffer) >= PIECE_BYTES:
-            piece = bytes(buffer[:PIECE_BYTES])
-            hasher.update(piece)
-            yield piece
-            del buffer[:PIECE_BYTES]
+        while len(buffer) >= CHUNK_BYTES:
+            chunk = bytes(buffer[:CHUNK_BYTES])
+            hasher.update(chunk)
+            yield chunk
+            del buffer[:CHUNK_BYTES]
     hasher.update(buffer)
     _put(Trailer(count, hasher.digest()), buffer)
     while buffer:
-        yield bytes(buffer[:PIECE_BYTES])
-        del buffer[:PIECE_BYTES]
+        yield bytes(buffer[:CHUNK_BYTES])
+        del buffer[:CHUNK_BYTES]
 
 
-def read_pieces(index: int, pieces: Iterable[bytes]) -> State:
+def read_pieces(index: int, chunks: Iterable[bytes]) -> State:
     """Return the state that was serialized at or before `index`. Chunk boundaries may differ from those written.
 
     Raises:
@@ -80,7 +80,7 @@ def read_pieces(index: int, pieces: Iterable[bytes]) -> State:
     header: Header | None = None
     trailer: Trailer | None = None
     count = 0
-    for framed, record in _records(pieces):
+    for framed, record in _records(chunks):
         if trailer is not None:
             raise SnapshotDamaged("the snapshot goes on behind its end")
         if isinstance(record, Trailer):
@@ -121,10 +121,10 @@ def _put(record: Struct, buffer: bytearray) -> None:
     buffer += data
 
 
-def _records(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, _Record]]:
+def _records(chunks: Iterable[bytes]) -> Iterator[tuple[bytes, _Record]]:
     buffer = bytearray()
-    for piece in pieces:
-        buffer += piece
+    for chunk in chunks:
+        buffer += chunk
         start = 0
         while len(buffer) - start >= _LENGTH_BYTES:
             end = start + _LENGTH_BYTES + int.from_bytes(buffer[start : start + _LENGTH_BYTES], "big")

@@ -30,7 +30,7 @@ class RunningTally:
         """How many states wait for their tally."""
         self._entries: deque[tuple[tuple[Event, ...], State | None]] = deque()
 
-    def follow(self, events: tuple[Event, ...], wanted: State | None = None) -> None:
+    def record(self, events: tuple[Event, ...], wanted: State | None = None) -> None:
         """Queue an entry's events, and the resulting state if its tally is needed."""
         if events or wanted is not None:
             self._entries.append((events, wanted))
@@ -42,31 +42,31 @@ class RunningTally:
 
         Returns the requested states that were reached, with their tallies.
         """
-        found: list[tuple[State, int]] = []
-        some: list[Event] = []
+        results: list[tuple[State, int]] = []
+        batch: list[Event] = []
         until = self.behind - steps
         while self._entries and self.behind > until:
             events, wanted = self._entries.popleft()
             self.behind -= _steps(events)
-            some += events
+            batch += events
             if wanted is not None:
-                self._take_in(some)
-                some.clear()
+                self._apply_events(batch)
+                batch.clear()
                 self.wanted -= 1
-                found.append((wanted, self.value))
-        self._take_in(some)
-        return found
+                results.append((wanted, self.value))
+        self._apply_events(batch)
+        return results
 
-    def _take_in(self, events: Iterable[Event]) -> None:
+    def _apply_events(self, events: Iterable[Event]) -> None:
         first: dict[tuple[Kind, str], Object | None] = {}
         last: dict[tuple[Kind, str], Object | None] = {}
         for event in events:
             key = (event.kind, event.object.id)
             first.setdefault(key, event.old)
             last[key] = event.object if event.action != "delete" else None
-        gone = tally([object for object in first.values() if object is not None])
-        come = tally([object for object in last.values() if object is not None])
-        self.value = (self.value + come - gone) & TALLY_MASK
+        removed = tally([object for object in first.values() if object is not None])
+        added = tally([object for object in last.values() if object is not None])
+        self.value = (self.value + added - removed) & TALLY_MASK
 
 
 def _steps(events: tuple[Event, ...]) -> int:

@@ -27,7 +27,7 @@ _encoder = msgspec.msgpack.Encoder()
 _parts: dict[tuple[type[Struct], bytes], Struct] = {}
 
 
-def sharing_spec(service: Service) -> Service:
+def intern_spec(service: Service) -> Service:
     """Return the service with the parts of its specs interned."""
     before = service.previous_spec
     return replace(service, spec=_sharing(service.spec), previous_spec=_sharing(before) if before else None)
@@ -43,18 +43,18 @@ def _with_shared_parts(record: S) -> S:
     for name, default in zip(reversed(record.__struct_fields__), reversed(record.__struct_defaults__), strict=False):
         value = getattr(record, name)
         if isinstance(value, Struct) and value is not default:
-            shared[name] = _kept_once(value)
+            shared[name] = _intern(value)
     return replace(record, **shared) if shared else record
 
 
-def sharing_template(revision: Revision, service: Service | None) -> Revision:
+def intern_template(revision: Revision, service: Service | None) -> Revision:
     """Return the revision sharing its service's task template if they are identical. Most are, and it is large."""
     if service is None or _encoder.encode(service.spec.task_template) != _encoder.encode(revision.task_template):
         return revision
     return replace(revision, task_template=service.spec.task_template)
 
 
-def _kept_once(part: S) -> S:
+def _intern(part: S) -> S:
     key = (type(part), _encoder.encode(part))
     if len(key[1]) > PART_BYTES_MAX:
         return part
@@ -63,7 +63,7 @@ def _kept_once(part: S) -> S:
     return _parts.setdefault(key, part)  # type: ignore[return-value]  # the key names the type
 
 
-def sharing_texts(task: Task, version: int, *, old: Task | None, node_id: str, like: Task | None) -> Task:
+def intern_strings(task: Task, version: int, *, old: Task | None, node_id: str, like: Task | None) -> Task:
     """Return the task at `version`, reusing the id strings of `old`, which it replaces, and the interned `node_id`.
 
     `like` is another task of the same entry; tasks that are assigned or created together often have the same status.

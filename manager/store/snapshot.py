@@ -14,22 +14,27 @@ from typing import Final, TypeVar
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.groups import Group
 from pyswarm.manager.store.kinds import KIND_OF, By, Kind, name_key
-from pyswarm.manager.store.tables import EMPTY, HOLDERS, Draft, Tables, place_of, place_of_index
+from pyswarm.manager.store.tables import EMPTY, HOLDERS, Draft, Tables, position_of, position_of_index
 from pyswarm.manager.store.transition import Event, transition
 from pyswarm.proto.model.objects import Cluster, Config, Node, Object, Revision, Secret, Service, Stack, Task
 
 Stored = TypeVar("Stored", bound=Object)
 K = TypeVar("K", int, str)
 
-SORTED_AT_ONCE: Final = 1024
+SORT_BATCH_SIZE: Final = 1024
 """Ids sorted in one call: a millisecond or less."""
 
 _SLOT_ORDER = attrgetter("slot", "job_iteration", "attempt", "created_at", "id")
 """A group is re-sorted when a task's slot or creation time changes (kinds.py); its iteration and attempt never do."""
 
-_NODES, _SERVICES, _TASKS, _REVISIONS = place_of("node"), place_of("service"), place_of("task"), place_of("revision")
-_TASKS_BY_SERVICE, _TASKS_BY_NODE = place_of_index("task", "service"), place_of_index("task", "node")
-_RUNNING = place_of_index("task", "running")
+_NODES, _SERVICES, _TASKS, _REVISIONS = (
+    position_of("node"),
+    position_of("service"),
+    position_of("task"),
+    position_of("revision"),
+)
+_TASKS_BY_SERVICE, _TASKS_BY_NODE = position_of_index("task", "service"), position_of_index("task", "node")
+_RUNNING = position_of_index("task", "running")
 """Looked up once, because deciders read these for every task."""
 
 
@@ -49,18 +54,18 @@ class Snapshot:
     def of(cls, *objects: Object, version: int = 0) -> "Snapshot":
         """Return a view of exactly these objects, each at the version it carries (of two with one id, the last)."""
         draft = Draft(EMPTY)
-        seen: dict[tuple[type[Object], str], Object] = {}
+        previous: dict[tuple[type[Object], str], Object] = {}
         for object in objects:
             key = (type(object), object.id)
-            draft.put(object, seen.get(key))
-            seen[key] = object
+            draft.put(object, previous.get(key))
+            previous[key] = object
         return cls(draft.freeze(), version)
 
     # -- objects of any kind
 
     def get(self, kind: Kind, id: str) -> Object | None:
-        found: Object | None = self.tables.get(kind, id)
-        return found
+        result: Object | None = self.tables.get(kind, id)
+        return result
 
     def count(self, kind: Kind) -> int:
         """Return how many objects of `kind` there are, without walking over them."""
@@ -72,8 +77,8 @@ class Snapshot:
         return (objects[id] for id in _in_order(objects))
 
     def find(self, record: type[Stored], id: str) -> Stored | None:
-        found: Stored | None = self.tables.get(KIND_OF[record].name, id)
-        return found
+        result: Stored | None = self.tables.get(KIND_OF[record].name, id)
+        return result
 
     def named(self, record: type[Stored], name: str) -> Stored | None:
         """Return the object of exactly this name, of a kind whose names are unique; case does not count."""
@@ -87,8 +92,8 @@ class Snapshot:
 
     def ids_by(self, record: type[Stored], by: By, value: str) -> Collection[str]:
         """Return the ids that `found_by` would find, unordered and without copying."""
-        found: Collection[str] = self.tables[place_of_index(KIND_OF[record].name, by)].get(value, ())
-        return found
+        result: Collection[str] = self.tables[position_of_index(KIND_OF[record].name, by)].get(value, ())
+        return result
 
     def holder_of(self, address: str) -> str:
         """Return the id of the task, service or attachment that holds an address, "" when it is free."""
@@ -103,20 +108,20 @@ class Snapshot:
         return next(iter(self.tables.of("cluster").values()), None)
 
     def node(self, id: str) -> Node | None:
-        found: Node | None = self.tables[_NODES].get(id)
-        return found
+        result: Node | None = self.tables[_NODES].get(id)
+        return result
 
     def service(self, id: str) -> Service | None:
-        found: Service | None = self.tables[_SERVICES].get(id)
-        return found
+        result: Service | None = self.tables[_SERVICES].get(id)
+        return result
 
     def task(self, id: str) -> Task | None:
-        found: Task | None = self.tables[_TASKS].get(id)
-        return found
+        result: Task | None = self.tables[_TASKS].get(id)
+        return result
 
     def revision(self, id: str) -> Revision | None:
-        found: Revision | None = self.tables[_REVISIONS].get(id)
-        return found
+        result: Revision | None = self.tables[_REVISIONS].get(id)
+        return result
 
     def secret(self, id: str) -> Secret | None:
         return self.find(Secret, id)
@@ -168,13 +173,13 @@ class Snapshot:
     def config_by_name(self, name: str) -> Config | None:
         return self.named(Config, name)
 
-    def secrets_called(self, name: str) -> tuple[Secret, ...]:
+    def secrets_named(self, name: str) -> tuple[Secret, ...]:
         """Return the secret with this name and the versions of what has (or had) that name, by id."""
-        return self._called(Secret, name)
+        return self._with_versions(Secret, name)
 
-    def configs_called(self, name: str) -> tuple[Config, ...]:
+    def configs_named(self, name: str) -> tuple[Config, ...]:
         """Return the config with this name and the versions of what has (or had) that name, by id."""
-        return self._called(Config, name)
+        return self._with_versions(Config, name)
 
     # -- tasks and revisions of a service or a node
 
@@ -207,11 +212,11 @@ class Snapshot:
         """Return the spec the task was made from; None when it has been reaped."""
         return self.revision(task.revision_id)
 
-    def _called(self, record: type[Stored], name: str) -> tuple[Stored, ...]:
-        found = {object.id: object for object in self.found_by(record, "base", name_key(name))}
+    def _with_versions(self, record: type[Stored], name: str) -> tuple[Stored, ...]:
+        result = {object.id: object for object in self.found_by(record, "base", name_key(name))}
         if (named := self.named(record, name)) is not None:
-            found[named.id] = named
-        return tuple([found[id] for id in sorted(found)])
+            result[named.id] = named
+        return tuple([result[id] for id in sorted(result)])
 
     def _in_slot_order(self, group: Group | None) -> tuple[Task, ...]:
         if group is None:
@@ -221,7 +226,7 @@ class Snapshot:
 
     def _by_slot(self, ids: Collection[str]) -> tuple[str, ...]:
         tasks = self.tables[_TASKS]
-        if len(ids) <= SORTED_AT_ONCE:
+        if len(ids) <= SORT_BATCH_SIZE:
             return tuple([t.id for t in sorted([tasks[id] for id in ids], key=_SLOT_ORDER)])
         slots: defaultdict[int, list[Task]] = defaultdict(list)
         for id in ids:
@@ -253,10 +258,10 @@ def _in_order(keys: Collection[K]) -> Iterable[K]:
     Sorting a million ids in one call would hold the GIL for a second and block the event loop, even though snapshots
     and large services are processed in other threads.
     """
-    if len(keys) <= SORTED_AT_ONCE:
+    if len(keys) <= SORT_BATCH_SIZE:
         return sorted(keys)
-    left = iter(keys)
+    remaining = iter(keys)
     runs: list[list[K]] = []
-    while run := sorted(islice(left, SORTED_AT_ONCE)):
+    while run := sorted(islice(remaining, SORT_BATCH_SIZE)):
         runs.append(run)
     return merge(*runs)

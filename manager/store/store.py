@@ -20,8 +20,8 @@ from pyswarm.manager.store.apply import (
     state_objects,
 )
 from pyswarm.manager.store.checkpoints import Checkpoint, Checkpoints
-from pyswarm.manager.store.collector import apart, collect_new
-from pyswarm.manager.store.digest import form, tally
+from pyswarm.manager.store.collector import collect_young, split_for_freeing
+from pyswarm.manager.store.digest import schema_hash, tally
 from pyswarm.manager.store.fanout import Fanout, Selector, select
 from pyswarm.manager.store.history import HISTORY_EVENTS, History
 from pyswarm.manager.store.kinds import KINDS, Kind
@@ -37,10 +37,10 @@ __all__ = ["Commit", "Event", "Overrun", "Restored", "Selector", "Store", "Subsc
 
 log = get_logger(__name__)
 
-COUNTED_AT_ONCE: Final = 300
+TALLY_BATCH_SIZE: Final = 300
 """Events fingerprinted per batch: a millisecond or two."""
 
-CHANGES_UNCOLLECTED: Final = 250
+CHANGES_PER_COLLECTION: Final = 250
 """Changes applied between young-generation garbage collections; collector.py explains why."""
 
 
@@ -111,7 +111,7 @@ class Store:
             return subscription
 
     @property
-    def followers(self) -> int:
+    def watcher_count(self) -> int:
         """How many subscriptions are open."""
         return len(self._fanout)
 
@@ -147,12 +147,12 @@ class Store:
         """Do a few milliseconds of the hashing that `checkpoints` needs; return whether more remains."""
         with self._lock:
             if self._tally.wanted:
-                self._count(COUNTED_AT_ONCE)
+                self._count(TALLY_BATCH_SIZE)
             return self._tally.wanted > 0
 
     def _count(self, steps: int) -> None:
         for state, objects_tally in self._tally.count(steps):
-            self._checkpoints.add(Checkpoint(state.view.version, state_digest(state, objects_tally), form()))
+            self._checkpoints.add(Checkpoint(state.view.version, state_digest(state, objects_tally), schema_hash()))
 
     # -- what consensus calls
 
@@ -163,7 +163,7 @@ class Store:
             state, outcome, events = apply_entry(self._state, index, payload)
             self._state = state
             is_due = self._checkpoints.is_due(before, index)
-            self._tally.follow(events, state if is_due else None)
+            self._tally.record(events, state if is_due else None)
             if self._tally.behind > BEHIND_MAX:
                 # Process twice as many as were added, so that the backlog shrinks.
                 self._count(2 * len(events))
@@ -174,32 +174,32 @@ class Store:
         if isinstance(outcome, Invalid):
             log.error("entry refused", index=index, why=outcome.message)
         self._changes += len(events)
-        if self._changes >= CHANGES_UNCOLLECTED:
+        if self._changes >= CHANGES_PER_COLLECTION:
             self._changes = 0
-            collect_new()
+            collect_young()
         return encode_outcome(outcome)
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the state as chunks. They may be consumed later or in another thread, whatever is applied
         meanwhile.
         """
-        return _pieces(self._state)
+        return _chunks(self._state)
 
     def backup(self) -> tuple[int, Generator[bytes, None, None]]:
         """Return the current version and its chunks, as `restore` takes them. Close the generator in a thread."""
         state = self._state
-        return state.view.version, _pieces(state)
+        return state.view.version, _chunks(state)
 
-    def restore(self, index: int, pieces: Iterable[bytes]) -> None:
+    def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replace the whole state, and make every watcher start over.
 
         Raises:
             SnapshotDamaged, ManagerTooOld: the snapshot is corrupt or from a newer version; the state is unchanged.
         """
-        state = read_pieces(index, pieces)
+        state = read_pieces(index, chunks)
         objects_tally = tally(state_objects(state))
         # The commits in the history hold snapshots too.
-        before = [*apart(self._state.view.tables), *self.history()]
+        before = [*split_for_freeing(self._state.view.tables), *self.history()]
         with self._lock:
             self._state = state
             self._tally = RunningTally(objects_tally)
@@ -213,12 +213,12 @@ class Store:
             self._fanout.remove(subscription)
 
 
-def _pieces(state: State) -> Generator[bytes, None, None]:
+def _chunks(state: State) -> Generator[bytes, None, None]:
     try:
         yield from write_pieces(state)
     finally:
         # Only this snapshot still holds the objects that have changed since; free them incrementally.
-        parts = apart(state.view.tables)
+        parts = split_for_freeing(state.view.tables)
         del state
         free(parts)
 

@@ -29,14 +29,14 @@ class _Layout(NamedTuple):
 
 
 def _laid_out() -> Iterator[_Layout]:
-    places = count()
+    positions = count()
     for kind in KINDS:
         yield _Layout(
             kind,
-            next(places),
-            next(places),
-            tuple([(index, next(places)) for index in kind.indexes]),
-            tuple([(index, next(places)) for index in kind.many_indexes]),
+            next(positions),
+            next(positions),
+            tuple([(index, next(positions)) for index in kind.indexes]),
+            tuple([(index, next(positions)) for index in kind.many_indexes]),
         )
 
 
@@ -47,16 +47,16 @@ HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in 
 """The position in `Tables` of the map from address or subnet to holder id, after the maps of all kinds."""
 
 
-def place_of(kind: Kind) -> int:
+def position_of(kind: Kind) -> int:
     """Return where in `Tables` the objects of a kind are."""
     return _LAYOUT_NAMED[kind].objects
 
 
-def place_of_index(kind: Kind, by: By) -> int:
+def position_of_index(kind: Kind, by: By) -> int:
     """Return where in `Tables` an index is: groups of ids, or numbers, by the text it is for."""
     layout = _LAYOUT_NAMED[kind]
-    places: dict[By, int] = {index.by: place for index, place in layout.indexes}
-    return (places | {index.by: place for index, place in layout.many_indexes})[by]
+    positions: dict[By, int] = {index.by: position for index, position in layout.indexes}
+    return (positions | {index.by: position for index, position in layout.many_indexes})[by]
 
 
 class Tables(tuple[Map[str, Any], ...]):
@@ -98,15 +98,15 @@ class Draft:
         if layout.kind.sharing is not None:
             object = layout.kind.sharing(object, self._find)
         self._open(layout.objects)[object.id] = object
-        self._follow(layout, object.id, old, object)
+        self._update_indexes(layout, object.id, old, object)
 
     def remove(self, old: Object) -> None:
         """Forget `old`, which is what the draft holds under its id."""
         layout = _LAYOUTS[type(old)]
         del self._open(layout.objects)[old.id]
-        self._follow(layout, old.id, old, None)
+        self._update_indexes(layout, old.id, old, None)
 
-    def second_claim(self) -> tuple[str, str, Object] | None:
+    def conflicting_claim(self) -> tuple[str, str, Object] | None:
         """Return an address or subnet that would be held twice, the id of its holder, and the other claimant."""
         holders = self._maps.get(HOLDERS, self._base[HOLDERS])
         first: dict[str, str] = {}
@@ -120,35 +120,35 @@ class Draft:
         for claim, object in self._claimed:
             self._open(HOLDERS)[claim] = object.id
         maps = list(self._base)
-        for place, opened in (*self._maps.items(), *self._indexes.items()):
-            maps[place] = opened.finish()
+        for position, opened in (*self._maps.items(), *self._indexes.items()):
+            maps[position] = opened.finish()
         return Tables(maps)
 
-    def _follow(self, layout: _Layout, id: str, old: Object | None, new: Object | None) -> None:
+    def _update_indexes(self, layout: _Layout, id: str, old: Object | None, new: Object | None) -> None:
         """Update the name and index maps from `old` to `new`."""
         kind = layout.kind
         if kind.name_of is not None:
             self._rename(layout, old, new)
-        for index, place in layout.indexes:
-            before = "" if old is None else index.key(old)
-            now = "" if new is None else index.key(new)
-            if before != now:
-                self._open_index(place, is_count=index.is_count).move(id, before, now)
-        for many, place in layout.many_indexes:
-            were = _NO_KEYS if old is None else many.keys(old)
-            are = _NO_KEYS if new is None else many.keys(new)
-            if were != are:
-                opened = self._open_index(place)
-                for key in were - are:
+        for index, position in layout.indexes:
+            old_key = "" if old is None else index.key(old)
+            new_key = "" if new is None else index.key(new)
+            if old_key != new_key:
+                self._open_index(position, is_count=index.is_count).move(id, old_key, new_key)
+        for many, position in layout.many_indexes:
+            old_keys = _NO_KEYS if old is None else many.keys(old)
+            new_keys = _NO_KEYS if new is None else many.keys(new)
+            if old_keys != new_keys:
+                opened = self._open_index(position)
+                for key in old_keys - new_keys:
                     opened.move(id, key, "")
-                for key in are - were:
+                for key in new_keys - old_keys:
                     opened.move(id, "", key)
         if (claims := kind.claims) is not None and ((new and claims.member(new)) or (old and claims.member(old))):
             self._claim(claims, id, old, new)
         if kind.ordered_by is None or old is None or new is None or kind.ordered_by(old) == kind.ordered_by(new):
             return
-        for index, place in layout.indexes:
-            self._open_index(place, is_count=index.is_count).reorder(index.key(new))
+        for index, position in layout.indexes:
+            self._open_index(position, is_count=index.is_count).reorder(index.key(new))
 
     def _claim(self, claims: Claims, id: str, old: Object | None, new: Object | None) -> None:
         """Release what `old` held, and record what `new` claims."""
@@ -176,8 +176,8 @@ class Draft:
             ids[name_key(name)] = new.id
 
     def _find(self, kind: Kind, id: str) -> Any:
-        place = _LAYOUT_NAMED[kind].objects
-        return self._maps.get(place, self._base[place]).get(id)
+        position = _LAYOUT_NAMED[kind].objects
+        return self._maps.get(position, self._base[position]).get(id)
 
     def _open(self, place: int) -> MapMutation[str, Any]:
         opened = self._maps.get(place)
@@ -185,8 +185,8 @@ class Draft:
             opened = self._maps[place] = self._base[place].mutate()
         return opened
 
-    def _open_index(self, place: int, *, is_count: bool = False) -> GroupsDraft | CountsDraft:
-        opened = self._indexes.get(place)
+    def _open_index(self, position: int, *, is_count: bool = False) -> GroupsDraft | CountsDraft:
+        opened = self._indexes.get(position)
         if opened is None:
-            opened = self._indexes[place] = (CountsDraft if is_count else GroupsDraft)(self._base[place])
+            opened = self._indexes[position] = (CountsDraft if is_count else GroupsDraft)(self._base[position])
         return opened

@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
 from pyswarm.manager.store.kinds import KIND_NAMED, KIND_OF, Kind, name_key
-from pyswarm.manager.store.sharing import sharing_texts
-from pyswarm.manager.store.tables import Draft, Tables, place_of
+from pyswarm.manager.store.sharing import intern_strings
+from pyswarm.manager.store.tables import Draft, Tables, position_of
 from pyswarm.proto.model.objects import Object, Task
 
 Action = Literal["create", "update", "delete"]
 
-_NODES, _TASKS = place_of("node"), place_of("task")
+_NODES, _TASKS = position_of("node"), position_of("task")
 _NAMED: Final = frozenset(kind.name for kind in KIND_NAMED.values() if kind.name_of is not None)
 
 
@@ -55,7 +55,7 @@ def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple
     for event in events:
         if event.action != "delete":
             draft.put(event.object, event.old)
-    if (second := draft.second_claim()) is not None:
+    if (second := draft.conflicting_claim()) is not None:
         claim, holder, object = second
         kind, why = KIND_OF[type(object)].name, f"{claim} is held by {holder} already"
         raise Conflict(kind, object.id, expected=object.version, found=object.version, why=why)
@@ -68,7 +68,7 @@ def _events(before: Tables, changes: Sequence[Change], version: int) -> tuple[Ev
     for change in changes:
         # Fast path: most changes are task updates.
         if isinstance(change, Update) and isinstance(change.object, Task):
-            event: Event | None = _task_step(before, change.object, version, task)
+            event: Event | None = _update_task(before, change.object, version, task)
         else:
             event = _event(before, change, version, task)
         if event is not None:
@@ -85,50 +85,50 @@ def _event(before: Tables, change: Change, version: int, like: Task | None) -> E
     if isinstance(change, Create):
         return _create(before, change.object, version, like)
     old = before.get(change.kind, change.id)
-    found = old.version if old is not None else 0
+    stored_version = old.version if old is not None else 0
     if isinstance(change, Expect):
-        if (old is not None) != (change.version != 0) or found != change.version:
-            raise Conflict(change.kind, change.id, expected=change.version, found=found)
+        if (old is not None) != (change.version != 0) or stored_version != change.version:
+            raise Conflict(change.kind, change.id, expected=change.version, found=stored_version)
         return None
-    if change.version and found != change.version:
-        raise Conflict(change.kind, change.id, expected=change.version, found=found)
+    if change.version and stored_version != change.version:
+        raise Conflict(change.kind, change.id, expected=change.version, found=stored_version)
     return Event("delete", change.kind, old, old) if old is not None else None
 
 
-def _task_step(before: Tables, task: Task, version: int, like: Task | None) -> Event:
+def _update_task(before: Tables, task: Task, version: int, like: Task | None) -> Event:
     old = before[_TASKS].get(task.id)
     if old is None or old.version != task.version:
-        raise _overtaken("task", task, old)
+        raise _version_conflict("task", task, old)
     node_id = _node_id(before, task, like)
-    return Event("update", "task", sharing_texts(task, version, old=old, node_id=node_id, like=like), old)
+    return Event("update", "task", intern_strings(task, version, old=old, node_id=node_id, like=like), old)
 
 
 def _update(before: Tables, object: Object, version: int) -> Event:
     kind = KIND_OF[type(object)].name
     old = before.get(kind, object.id)
     if old is None or old.version != object.version:
-        raise _overtaken(kind, object, old)
+        raise _version_conflict(kind, object, old)
     return Event("update", kind, replace(object, version=version), old)
 
 
-def _overtaken(kind: Kind, object: Object, old: Object | None) -> Conflict:
+def _version_conflict(kind: Kind, object: Object, old: Object | None) -> Conflict:
     _refuse_without_id(kind, object)
     return Conflict(kind, object.id, expected=object.version, found=old.version if old is not None else 0)
 
 
 def _create(before: Tables, object: Object, version: int, like: Task | None) -> Event:
-    described = KIND_OF[type(object)]
-    kind = described.name
+    descriptor = KIND_OF[type(object)]
+    kind = descriptor.name
     _refuse_without_id(kind, object)
     old = before.get(kind, object.id)
     if old is not None:
         raise Conflict(kind, object.id, expected=0, found=old.version)
-    if described.is_single and (others := before.of(kind)):
+    if descriptor.is_single and (others := before.of(kind)):
         other = next(iter(others.values()))
         raise Conflict(kind, other.id, expected=0, found=other.version)
     if isinstance(object, Task):
         node_id = _node_id(before, object, like)
-        return Event("create", kind, sharing_texts(object, version, old=None, node_id=node_id, like=like), None)
+        return Event("create", kind, intern_strings(object, version, old=None, node_id=node_id, like=like), None)
     return Event("create", kind, replace(object, version=version), None)
 
 

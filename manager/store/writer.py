@@ -28,7 +28,7 @@ from pyswarm.manager.store.batch import (
 )
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.departures import Departures
+from pyswarm.manager.store.departures import GroupCommit
 from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -67,9 +67,9 @@ class Writer:
         self._sequence = 0
         # Ordered by number, because numbers only grow: the first is the lowest not settled.
         self._in_flight: dict[int, None] = {}
-        self._turns = asyncio.Semaphore(MAX_IN_FLIGHT)
-        self._departures = Departures()
-        self._one_by_one = asyncio.Lock()
+        self._slots = asyncio.Semaphore(MAX_IN_FLIGHT)
+        self._group_commit = GroupCommit()
+        self._serial_lock = asyncio.Lock()
 
     async def write(self, changes: Sequence[Change], *, timeout_seconds: float = 10.0) -> int:
         """Commit `changes`, all or none, and return the version they made; the local view contains them then.
@@ -95,7 +95,7 @@ class Writer:
             return self._store.view.version
         check_writable(part.changes, self._store.view)
         deadline = asyncio.get_running_loop().time() + timeout_seconds
-        await self._take_turn(deadline)
+        await self._acquire_slot(deadline)
         self._sequence += 1
         sequence = self._sequence
         self._in_flight[sequence] = None
@@ -103,17 +103,17 @@ class Writer:
             outcome = await self._commit(sequence, part, deadline)
         finally:
             del self._in_flight[sequence]
-            self._turns.release()
+            self._slots.release()
         return _version_or_raise(outcome)
 
-    async def _take_turn(self, deadline: float) -> None:
-        if not self._turns.locked():
+    async def _acquire_slot(self, deadline: float) -> None:
+        if not self._slots.locked():
             # Creating a timeout costs as much as all the rest here, so skip it when there is no wait.
-            await self._turns.acquire()
+            await self._slots.acquire()
             return
         try:
             async with asyncio.timeout_at(deadline):
-                await self._turns.acquire()
+                await self._slots.acquire()
         except TimeoutError as error:
             raise Unavailable(
                 f"timed out waiting for a write slot: {MAX_IN_FLIGHT} writes are in flight",
@@ -132,7 +132,7 @@ class Writer:
             EntryTooLarge, NotLeader, Unavailable, OutcomeUnknown: as `write`, for some part, after all parts have
                 finished. Other parts may have been written.
         """
-        turns = asyncio.Semaphore(PARTS_IN_FLIGHT)
+        slots = asyncio.Semaphore(PARTS_IN_FLIGHT)
         versions = [0]
         overtaken: list[Overtaken] = []
         failures: list[SwarmError] = []
@@ -145,11 +145,11 @@ class Writer:
             except SwarmError as failure:
                 failures.append(failure)
             finally:
-                turns.release()
+                slots.release()
 
         async with asyncio.TaskGroup() as group:
             for part in self._parts(changes, are_stamped=are_stamped):
-                await turns.acquire()
+                await slots.acquire()
                 if failures:
                     break
                 group.create_task(write(part))
@@ -159,8 +159,8 @@ class Writer:
 
     def _parts(self, changes: Sequence[Change], *, are_stamped: bool) -> Iterator[Part]:
         for start in range(0, len(changes), CHANGES_PER_PART):
-            some = changes[start : start + CHANGES_PER_PART]
-            yield from encoded_parts(some if are_stamped else self._stamped(some))
+            batch = changes[start : start + CHANGES_PER_PART]
+            yield from encoded_parts(batch if are_stamped else self._stamped(batch))
 
     async def update(
         self, decide: Callable[[Snapshot], Plan], *, attempts: int = 5, timeout_seconds: float = 10.0
@@ -190,7 +190,7 @@ class Writer:
         raise overtaken
 
     @asynccontextmanager
-    async def one_by_one(self, *, timeout_seconds: float = 10.0) -> AsyncIterator[None]:
+    async def serialized(self, *, timeout_seconds: float = 10.0) -> AsyncIterator[None]:
         """Hold this lock while deciding and writing a change that depends on objects that it does not modify.
 
         Version checks do not cover those: whether a port is free, or a secret unused, depends on all services. Each
@@ -200,7 +200,7 @@ class Writer:
         """
         try:
             async with asyncio.timeout(timeout_seconds):
-                await self._one_by_one.acquire()
+                await self._serial_lock.acquire()
         except TimeoutError as error:
             raise Unavailable(
                 "timed out waiting for earlier writes that this one depends on",
@@ -209,7 +209,7 @@ class Writer:
         try:
             yield
         finally:
-            self._one_by_one.release()
+            self._serial_lock.release()
 
     async def _decided(self, decide: Callable[[Snapshot], Plan]) -> Plan:
         """Return a plan: from the current snapshot if it writes, otherwise from one taken after a read barrier."""
@@ -250,7 +250,7 @@ class Writer:
     async def _propose(self, sequence: int, part: Part, deadline: float) -> Outcome:
         """Propose once, together with other writes that wait."""
         try:
-            await self._departures.enter(deadline)
+            await self._group_commit.enter(deadline)
         except TimeoutError as error:
             raise Unavailable(
                 "timed out waiting for earlier writes; this write was not proposed",
@@ -265,7 +265,7 @@ class Writer:
             _, result = await self._consensus.propose(payload, timeout_seconds=timeout_seconds)
             return decode_outcome(result)
         finally:
-            self._departures.leave()
+            self._group_commit.finish()
 
     async def _leads_again(self, deadline: float) -> bool:
         """Wait until it is clear who leads; return whether this manager does, with time left to propose again."""

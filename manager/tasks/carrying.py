@@ -18,7 +18,7 @@ LACKS_CHARACTERS_MAX: Final = 160
 """How much of a node's `lacks` text is kept, since it is stored with each waiting task."""
 
 
-class Need(IntEnum):
+class NetworkRequirement(IntEnum):
     """Each includes those before it."""
 
     NOTHING = 0
@@ -33,29 +33,29 @@ def stored_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
     return tuple([each.network_id for each in references if each.network_id not in BUILT_IN])
 
 
-def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> Need:
+def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> NetworkRequirement:
     """Return what these networks require of a node; `encrypted` holds the ids of encrypted networks."""
-    need = Need.NOTHING
+    need = NetworkRequirement.NOTHING
     for reference in references:
         id = reference.network_id
         if id in encrypted:
-            return Need.ENCRYPTION
+            return NetworkRequirement.ENCRYPTION
         if id != BRIDGE:
-            need = Need.VERSION if id in BUILT_IN else Need.OVERLAY
+            need = NetworkRequirement.VERSION if id in BUILT_IN else NetworkRequirement.OVERLAY
     return need
 
 
-def why_not_carried(node: Node, need: Need) -> str:
+def why_unsupported(node: Node, need: NetworkRequirement) -> str:
     """Return what the node lacks, "" for nothing."""
     path = node.description.data_path
-    if need is Need.NOTHING:
+    if need is NetworkRequirement.NOTHING:
         return ""
     if path is None:
         return TOO_OLD
-    if need is Need.VERSION:
+    if need is NetworkRequirement.VERSION:
         return ""
     if not path.has_overlay:
         return f"{NO_OVERLAY} ({path.lacks[:LACKS_CHARACTERS_MAX]})" if path.lacks else NO_OVERLAY
     if not node.number:
         return f"{NO_OVERLAY} (it has no number in the data path yet)"
-    return NO_ENCRYPTION if need is Need.ENCRYPTION and not path.public_key else ""
+    return NO_ENCRYPTION if need is NetworkRequirement.ENCRYPTION and not path.public_key else ""

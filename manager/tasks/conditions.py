@@ -5,7 +5,7 @@ The scheduler and the orchestrators both ask here, so that they never disagree.
 
 from collections.abc import Sequence
 
-from pyswarm.manager.tasks.carrying import Need, need_of
+from pyswarm.manager.tasks.carrying import NetworkRequirement, need_of
 from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task
@@ -31,9 +31,9 @@ def severity_of(node: Node, networks: Sequence[NetworkReference]) -> Severity:
 
 def _affects(condition: NodeCondition, networks: Sequence[NetworkReference]) -> bool:
     if condition.type == NETWORK_UNAVAILABLE:
-        return need_of(networks, ()) is not Need.VERSION  # tasks on `host` or `none` need nothing set up
+        return need_of(networks, ()) is not NetworkRequirement.VERSION  # tasks on `host` or `none` need nothing set up
     if condition.type == DNS_UNAVAILABLE:
-        return need_of(networks, ()) >= Need.OVERLAY
+        return need_of(networks, ()) >= NetworkRequirement.OVERLAY
     return True
 
 

@@ -37,8 +37,8 @@ def parse_affinity(text: str) -> Affinity:
     """Return the affinity. Raises `InvalidArgument` with the reason."""
     rule, at, domain = text.partition("@")
     operator = "==" if "==" in rule else "!="
-    subject, found, value = (part.strip() for part in rule.partition(operator))
-    if not found or not _VALUE.fullmatch(value):
+    subject, separator, value = (part.strip() for part in rule.partition(operator))
+    if not separator or not _VALUE.fullmatch(value):
         raise InvalidArgument(f"{text!r} is no affinity", remedy=_REMEDY)
     label = subject.removeprefix(_LABEL_PREFIX) if subject.startswith(_LABEL_PREFIX) else ""
     if not label and subject != "service":

@@ -23,5 +23,5 @@ def canary_problems(what: str, steps: Sequence[str]) -> Iterator[Problem]:
             yield Problem(f"the {what}'s canary step {step!r} is none", REMEDY)
             return
         sizes[is_share].append(number)
-    if any(found != sorted(set(found)) for found in sizes.values()):
+    if any(numbers != sorted(set(numbers)) for numbers in sizes.values()):
         yield Problem(f"the {what}'s canary steps {', '.join(steps)} do not grow", REMEDY)

@@ -11,7 +11,7 @@ CAPABILITIES: Final = frozenset(
 )
 """Names of Linux capabilities (capability.h), without CAP_."""
 
-EVERY_CONTAINERS: Final = frozenset(
+DEFAULT_CAPABILITIES: Final = frozenset(
     """AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID
     SYS_CHROOT""".split()  # noqa: SIM905
 )

@@ -14,7 +14,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.confinement import ALL_DEVICES, CDI, GPU, DeviceRequest
 
 _NVIDIA: Final = f"nvidia.com/{GPU}"
-_EVERY: Final = "all"
+_ALL: Final = "all"
 """The name that vendors give to the device that stands for all of their devices."""
 _GPU_CAPABILITIES: Final = frozenset({GPU, "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"})
 _INSTALL: Final = (
@@ -48,7 +48,7 @@ class Hook(Struct, frozen=True, rename="camel"):
     args: tuple[str, ...] | None = None
 
 
-class Edits(Struct, frozen=True, rename="camel"):
+class ContainerEdits(Struct, frozen=True, rename="camel"):
     """What a container gets for a device. Go writes null for an empty list."""
 
     env: tuple[str, ...] | None = None
@@ -60,69 +60,69 @@ class Edits(Struct, frozen=True, rename="camel"):
 
 class _Device(Struct, frozen=True, rename="camel"):
     name: str | int
-    container_edits: Edits = Edits()
+    container_edits: ContainerEdits = ContainerEdits()
 
 
 class _Specification(Struct, frozen=True, rename="camel"):
     cdi_version: str
     kind: str
     devices: tuple[_Device, ...]
-    container_edits: Edits = Edits()
+    container_edits: ContainerEdits = ContainerEdits()
 
 
-class Offered(Struct, frozen=True):
+class CdiDevice(Struct, frozen=True):
     """One device under one of its names. `shared` holds the edits common to all devices of its specification."""
 
     kind: str
     name: str
-    edits: Edits
-    shared: Edits = Edits()
+    edits: ContainerEdits
+    shared: ContainerEdits = ContainerEdits()
 
     @property
     def full_name(self) -> str:
         return f"{self.kind}={self.name}"
 
 
-def offered_in(document: Any) -> list[Offered]:
+def parse_cdi_spec(document: Any) -> list[CdiDevice]:
     """Return the devices of a specification that was read as JSON or YAML. Raises ValueError."""
-    found = msgspec.convert(document, _Specification)
-    return [Offered(found.kind, str(each.name), each.container_edits, found.container_edits) for each in found.devices]
+    spec = msgspec.convert(document, _Specification)
+    return [CdiDevice(spec.kind, str(each.name), each.container_edits, spec.container_edits) for each in spec.devices]
 
 
-def plain_nvidia(folder: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[Offered]:
+def nvidia_devices(folder: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[CdiDevice]:
     """Return the GPUs among the `files` of the node's /dev at `folder`. `uuids` are keyed by minor number.
 
     The driver's libraries are not included; the image must provide them.
     """
 
-    def edits(*names: str) -> Edits:
-        return Edits(device_nodes=tuple(DeviceNode(f"/dev/{name}", f"{folder}/{name}") for name in names))
+    def edits(*names: str) -> ContainerEdits:
+        return ContainerEdits(device_nodes=tuple(DeviceNode(f"/dev/{name}", f"{folder}/{name}") for name in names))
 
     files = set(files)
     common = edits(*sorted(files & {"nvidiactl", "nvidia-modeset", "nvidia-uvm", "nvidia-uvm-tools"}))
     minors = sorted(int(name[6:]) for name in files if name.startswith("nvidia") and name[6:].isdecimal())
     return [
-        Offered(_NVIDIA, name, edits(f"nvidia{minor}"), common)
+        CdiDevice(_NVIDIA, name, edits(f"nvidia{minor}"), common)
         for index, minor in enumerate(minors)
         for name in (str(index), uuids.get(minor, f"nvidia{minor}"))
     ]
 
 
-def gpus_among(offered: Iterable[Offered]) -> dict[str, Offered]:
+def distinct_gpus(offered: Iterable[CdiDevice]) -> dict[str, CdiDevice]:
     """Return each GPU once, under the name by which it is assigned. A name that is not just a number is preferred."""
-    found: dict[object, Offered] = {}
+    gpus: dict[object, CdiDevice] = {}
     for device in offered:
-        if device.kind.endswith(f"/{GPU}") and device.name != _EVERY:
-            same = device.kind, frozenset(node.path for node in device.edits.device_nodes or ()) or device.name
-            if same not in found or not found[same].name[:1].isalpha():
-                found[same] = device
-    return {each.name if each.name.startswith(("GPU-", "MIG-")) else each.full_name: each for each in found.values()}
+        if device.kind.endswith(f"/{GPU}") and device.name != _ALL:
+            identity = device.kind, frozenset(node.path for node in device.edits.device_nodes or ()) or device.name
+            if identity not in gpus or not gpus[identity].name[:1].isalpha():
+                gpus[identity] = device
+    return {each.name if each.name.startswith(("GPU-", "MIG-")) else each.full_name: each for each in gpus.values()}
 
 
-def chosen(request: DeviceRequest, offered: Sequence[Offered]) -> list[Offered]:
+def select_devices(request: DeviceRequest, offered: Sequence[CdiDevice]) -> list[CdiDevice]:
     """Return the devices that match a request. Raises FailedPrecondition with Docker's message."""
     if request.driver == CDI:
-        return _named(request.ids, {each.full_name: each for each in offered})
+        return _by_names(request.ids, {each.full_name: each for each in offered})
     wanted = set(request.capabilities)
     of_gpus = [each for each in offered if each.kind.endswith(f"/{GPU}") and each.kind.startswith(request.driver)]
     if not of_gpus or not wanted <= _GPU_CAPABILITIES or not (wanted or request.driver):
@@ -132,8 +132,8 @@ def chosen(request: DeviceRequest, offered: Sequence[Offered]) -> list[Offered]:
             remedy=_INSTALL,
         )
     if request.ids:
-        return _named(request.ids, {name: each for each in of_gpus for name in (each.name, each.full_name)})
-    gpus = list(gpus_among(of_gpus).values())
+        return _by_names(request.ids, {name: each for each in of_gpus for name in (each.name, each.full_name)})
+    gpus = list(distinct_gpus(of_gpus).values())
     if request.count > len(gpus):
         raise FailedPrecondition(
             f"{request.count} GPUs are asked for, and this node has {len(gpus)}", remedy="Ask for fewer, or for all."
@@ -141,7 +141,7 @@ def chosen(request: DeviceRequest, offered: Sequence[Offered]) -> list[Offered]:
     return (gpus or of_gpus) if request.count == ALL_DEVICES else gpus[: request.count]
 
 
-def _named(names: Sequence[str], known: Mapping[str, Offered]) -> list[Offered]:
+def _by_names(names: Sequence[str], known: Mapping[str, CdiDevice]) -> list[CdiDevice]:
     if unknown := [name for name in names if name not in known]:
         raise FailedPrecondition(
             f"CDI device injection failed: unresolvable CDI devices {', '.join(unknown)}",

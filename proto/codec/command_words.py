@@ -6,7 +6,7 @@ The result equals that of `shlex.split`, which appends one character at a time a
 import re
 from typing import Final
 
-_PIECES: Final = re.compile(
+_TOKENS: Final = re.compile(
     r"""([ \t\r\n]+)          # between words
     | ([^ \t\r\n\\'"]+)       # plain
     | \\(.)                   # a backslash keeps what follows it
@@ -15,7 +15,7 @@ _PIECES: Final = re.compile(
     """,
     re.DOTALL | re.VERBOSE,
 )
-_KEPT_WITHIN_QUOTES: Final = re.compile(r'\\([\\"])')
+_ESCAPED_WITHIN_QUOTES: Final = re.compile(r'\\([\\"])')
 
 
 def split_words(text: str) -> tuple[str, ...]:
@@ -23,13 +23,13 @@ def split_words(text: str) -> tuple[str, ...]:
     words: list[str] = []
     word: list[str] = []
     end = 0
-    for piece in _PIECES.finditer(text):
-        if piece.start() != end:
+    for token in _TOKENS.finditer(text):
+        if token.start() != end:
             break
-        end = piece.end()
-        blank, plain, kept, single, double = piece.groups()
+        end = token.end()
+        blank, plain, escaped, single, double = token.groups()
         if blank is None:
-            word.append(plain or kept or single or _KEPT_WITHIN_QUOTES.sub(r"\1", double or ""))
+            word.append(plain or escaped or single or _ESCAPED_WITHIN_QUOTES.sub(r"\1", double or ""))
         elif word:
             words.append("".join(word))
             word = []

@@ -82,7 +82,7 @@ def parse_preference(text: str) -> str:
     )
 
 
-def over_labels(keys: Iterable[str]) -> tuple[str, ...]:
+def label_preferences(keys: Iterable[str]) -> tuple[str, ...]:
     """Drop the preferences that spread over nodes: the scheduler does that after all labels anyway."""
     return tuple(key for key in keys if key.strip().lower() not in ("node.id", "node.hostname"))
 

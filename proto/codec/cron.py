@@ -43,13 +43,13 @@ def check_schedule(schedule: CronSchedule) -> None:
         raise InvalidArgument(f"schedule {expression!r} never fires", remedy=_REMEDY) from error
 
 
-def next_moment(schedule: CronSchedule, after: float) -> float:
+def next_run_time(schedule: CronSchedule, after: float) -> float:
     """Return the first run time of a valid schedule after `after`, in seconds since the epoch."""
     start = datetime.fromtimestamp(int(after), _zone(schedule.time_zone))
     return next(CronSim(_fields(schedule), start)).timestamp()
 
 
-def last_moment(schedule: CronSchedule, until: float) -> float:
+def last_run_time(schedule: CronSchedule, until: float) -> float:
     """Return the last run time of a valid schedule up to `until`, or 0 if there was none."""
     start = datetime.fromtimestamp(int(until) + 1, _zone(schedule.time_zone))
     return next((m.timestamp() for m in CronSim(_fields(schedule), start, reverse=True)), 0.0)

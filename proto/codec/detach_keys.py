@@ -26,11 +26,11 @@ class DetachKeys:
         self._keys = keys
         self._held = b""
 
-    def pass_on(self, typed: bytes) -> tuple[bytes, bool]:
+    def feed(self, typed: bytes) -> tuple[bytes, bool]:
         """Return the input to forward, and whether the sequence was typed. Input after the sequence is dropped."""
         text = self._held + typed
-        before, found, _ = text.partition(self._keys)
-        if found:
+        before, matched, _ = text.partition(self._keys)
+        if matched:
             return before, True
         length = next((n for n in range(len(self._keys) - 1, 0, -1) if text.endswith(self._keys[:n])), 0)
         self._held = text[len(text) - length :]

@@ -64,13 +64,13 @@ def device_text(device: Device) -> str:
 
 def parse_rule(text: str) -> Rule:
     """Return the rule in `c 42:* rmw`. Raises InvalidArgument."""
-    found = _RULE.fullmatch(text)
-    if found is None:
+    match = _RULE.fullmatch(text)
+    if match is None:
         raise InvalidArgument(
             f"invalid device cgroup rule format: '{text}'", remedy="Write TYPE MAJOR:MINOR ACCESS, as in 'c 42:* rmw'."
         )
-    major, minor = (-1 if number == "*" else int(number) for number in (found[2], found[3]))
-    return Rule(found[1], major, minor, found[4])
+    major, minor = (-1 if number == "*" else int(number) for number in (match[2], match[3]))
+    return Rule(match[1], major, minor, match[4])
 
 
 def parse_gpus(text: str) -> DeviceRequest:
@@ -112,10 +112,10 @@ def request_text(request: DeviceRequest) -> str:
 
 def merged_limits(limits: Iterable[DeviceLimits]) -> tuple[DeviceLimits, ...]:
     """Return one record per block device. If a limit is given twice, the later value wins."""
-    found: dict[str, DeviceLimits] = {}
+    by_path: dict[str, DeviceLimits] = {}
     for new in limits:
-        old = found.get(new.path, new)
-        found[new.path] = DeviceLimits(
+        old = by_path.get(new.path, new)
+        by_path[new.path] = DeviceLimits(
             new.path,
             new.weight or old.weight,
             new.read_bytes or old.read_bytes,
@@ -123,7 +123,7 @@ def merged_limits(limits: Iterable[DeviceLimits]) -> tuple[DeviceLimits, ...]:
             new.reads or old.reads,
             new.writes or old.writes,
         )
-    return tuple(found.values())
+    return tuple(by_path.values())
 
 
 def _fields(text: str) -> list[str]:

@@ -34,20 +34,20 @@ def parse_inventory(texts: Iterable[str]) -> tuple[GenericResource, ...]:
 
     A kind is either named or counted: with both, it would be unclear what a task was assigned.
     """
-    found: dict[tuple[str, str], GenericResource] = {}
+    resources: dict[tuple[str, str], GenericResource] = {}
     for text in texts:
         kind, value = _parts(text)
         resource = _counted(text, kind, value) if value.isdigit() else GenericResource(kind, name=value)
-        if (kind, resource.name) in found:
+        if (kind, resource.name) in resources:
             raise InvalidArgument(f"generic resource {text!r} is listed twice", remedy="List every unit once.")
-        found[kind, resource.name] = resource
-    for kind in {kind for kind, _ in found}:
-        if len({bool(name) for other, name in found if other == kind}) > 1:
+        resources[kind, resource.name] = resource
+    for kind in {kind for kind, _ in resources}:
+        if len({bool(name) for other, name in resources if other == kind}) > 1:
             raise InvalidArgument(
                 f"generic resource {kind} is both named and counted",
                 remedy="Name every unit of a kind, or count them.",
             )
-    return tuple(found[key] for key in sorted(found))
+    return tuple(resources[key] for key in sorted(resources))
 
 
 def as_text(resource: GenericResource) -> str:

@@ -15,13 +15,13 @@ from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import TaskSpec
 
 
-def gpus_counted(confinement: Confinement | None) -> int:
+def requested_gpu_count(confinement: Confinement | None) -> int:
     return sum(max(0, request.count) for request in confinement.device_requests) if confinement else 0
 
 
 def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
     """Return the task with as many GPUs reserved as it requests. `before` is the number that it requested so far."""
-    count, reserved = gpus_counted(task.container_spec.confinement), task.resources.reservations
+    count, reserved = requested_gpu_count(task.container_spec.confinement), task.resources.reservations
     if not count and not before:
         return task
     others = tuple(need for need in reserved.generic if need.kind != GPU)
@@ -31,7 +31,7 @@ def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
 
 def with_gpus_named(confinement: Confinement, assigned: Iterable[GenericResource]) -> Confinement:
     """Return a task's confinement with the GPU count replaced by the names of the assigned GPUs."""
-    names = (piece.name for piece in assigned if piece.kind == GPU and piece.name)
+    names = (resource.name for resource in assigned if resource.kind == GPU and resource.name)
     requests = tuple(
         replace(request, count=0, ids=tuple(islice(names, request.count))) if request.count > 0 else request
         for request in confinement.device_requests
@@ -43,7 +43,7 @@ def task_problems(task: TaskSpec) -> Iterator[Problem]:
     """Yield the settings that are allowed for a standalone container but not for a task."""
     wanted = task.container_spec.confinement or Confinement()
     reserved = sum(need.count for need in task.resources.reservations.generic if need.kind == GPU)
-    if (count := gpus_counted(wanted)) > reserved:
+    if (count := requested_gpu_count(wanted)) > reserved:
         yield Problem(
             f"each task is to have {count} GPUs, and {reserved} are reserved", f"Reserve the resource {GPU}={count}."
         )

@@ -32,9 +32,9 @@ def length(seconds: float) -> str:
     return f"{hours // _YEAR_HOURS} years"
 
 
-def ago(moment: float, now: float) -> str:
+def ago(timestamp: float, now: float) -> str:
     """Return how long before `now` the timestamp was. One in the future counts as now."""
-    return f"{length(max(0.0, now - moment))} ago"
+    return f"{length(max(0.0, now - timestamp))} ago"
 
 
 def size(count: int, digits: int = 3) -> str:

@@ -17,7 +17,7 @@ IMAGE_REMARK: Final = "; on its image's way here: "
 """In a task's message, the text after this describes a peer transfer that failed, although the image arrived."""
 
 
-def kept_as(reference: str) -> str:
+def retention_key(reference: str) -> str:
     """Return an image's digest, or its whole reference where that has none. Raises InvalidReference."""
     parsed = parse_reference(reference)
     return parsed.digest or str(parsed)

@@ -155,7 +155,7 @@ def _check_repository(text: str, registry: str, repository: str) -> None:
         )
 
 
-def registry_at(registry: str) -> str:
+def normalize_registry(registry: str) -> str:
     """Return the registry host in an address, which may have a scheme and a path."""
     host = registry.partition("://")[2] or registry
     host = host.partition("/")[0]

@@ -23,28 +23,28 @@ _UNMOUNTED: Final = "or the cgroup is not mounted"
 def warnings_of(tuning: Tuning | None, limits: Resources, lacks: Collection[str]) -> list[str]:
     """Return the warnings that Docker gives when such a container is created or updated."""
     tuning = tuning or Tuning()
-    kept = without_lacking(tuning, lacks)
-    told = (
+    supported = without_unsupported(tuning, lacks)
+    warnings = (
         (limits.memory_bytes and limits.swap_bytes != -1 and SWAP in lacks,
          f"Your kernel does not support swap limit capabilities {_UNMOUNTED}. Memory limited without swap."),
-        (kept.swappiness != tuning.swappiness,
+        (supported.swappiness != tuning.swappiness,
          f"Your kernel does not support memory swappiness capabilities {_UNMOUNTED}. Memory swappiness discarded."),
-        (kept.oom_kill_disable != tuning.oom_kill_disable,
+        (supported.oom_kill_disable != tuning.oom_kill_disable,
          "Your kernel does not support OomKillDisable. OomKillDisable discarded."),
-        (kept.oom_kill_disable and not limits.memory_bytes,
+        (supported.oom_kill_disable and not limits.memory_bytes,
          "OOM killer is disabled for the container, but no memory limit is set, this can result in the system running "
          "out of resources."),
-        (kept.blkio_weight != tuning.blkio_weight,
+        (supported.blkio_weight != tuning.blkio_weight,
          f"Your kernel does not support Block I/O weight {_UNMOUNTED}. Weight discarded."),
         (BLKIO_WEIGHT in lacks and any(each.weight for each in tuning.device_limits),
          f"Your kernel does not support Block I/O weight_device {_UNMOUNTED}. Weight-device discarded."),
         (BLKIO_RATES in lacks and tuning.device_limits,
          f"Your kernel does not support Block I/O limits {_UNMOUNTED}. Block I/O limits discarded."),
     )  # fmt: skip
-    return [warning for applies, warning in told if applies]
+    return [warning for applies, warning in warnings if applies]
 
 
-def without_lacking(tuning: Tuning, lacks: Collection[str]) -> Tuning:
+def without_unsupported(tuning: Tuning, lacks: Collection[str]) -> Tuning:
     """Return what is left of `tuning` on such a kernel."""
     has_weights = BLKIO_WEIGHT not in lacks
     devices = () if BLKIO_RATES in lacks else tuning.device_limits

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from pyswarm.proto.codec.log_address import LogAddress, parse_address
-from pyswarm.proto.codec.placeholders import filled_in, names_in
+from pyswarm.proto.codec.placeholders import expand_placeholders, placeholder_names
 from pyswarm.proto.codec.problems import Problem
 from pyswarm.proto.codec.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
@@ -27,8 +27,8 @@ READABLE: Final = frozenset({JSON_FILE, LOCAL})
 """Drivers whose logs can be read back. The others only forward them."""
 
 _COMMON = frozenset({"mode", "max-buffer-size", "tag"})
-_GELF_PATIENCE = frozenset({"gelf-tcp-max-reconnect", "gelf-tcp-reconnect-delay"})
-_FLUENTD_PATIENCE = frozenset({"fluentd-max-retries", "fluentd-retry-wait", "fluentd-write-timeout"})
+_GELF_RETRY_OPTIONS = frozenset({"gelf-tcp-max-reconnect", "gelf-tcp-reconnect-delay"})
+_FLUENTD_RETRY_OPTIONS = frozenset({"fluentd-max-retries", "fluentd-retry-wait", "fluentd-write-timeout"})
 """Retry options are accepted but ignored: every driver retries once a second for as long as the container runs."""
 _OPTIONS: Final[Mapping[str, frozenset[str]]] = {
     JSON_FILE: _COMMON | {"max-size", "max-file", "compress", "labels", "env"},
@@ -37,11 +37,11 @@ _OPTIONS: Final[Mapping[str, frozenset[str]]] = {
     JOURNALD: _COMMON | {"labels", "env"},
     GELF: _COMMON
     | {"labels", "env", "gelf-address", "gelf-compression-type", "gelf-compression-level"}
-    | _GELF_PATIENCE,
+    | _GELF_RETRY_OPTIONS,
     FLUENTD: _COMMON
     | {"labels", "env", "fluentd-address", "fluentd-async", "fluentd-async-connect", "fluentd-buffer-limit"}
     | {"fluentd-sub-second-precision"}
-    | _FLUENTD_PATIENCE,
+    | _FLUENTD_RETRY_OPTIONS,
     NONE: frozenset(),
 }
 
@@ -128,7 +128,7 @@ def log_settings(wanted: LogDriver) -> LogSettings:
     driver, options = wanted.name or JSON_FILE, wanted.options
     values = {name: parse(options[name]) for name, parse in _PARSERS.items() if name in options}
     may_be_absent = values.get("fluentd-async", values.get("fluentd-async-connect", False))
-    elsewhere = LogAddress("tcp", host="localhost", port=_FLUENTD_PORT) if driver == FLUENTD else None
+    default_address = LogAddress("tcp", host="localhost", port=_FLUENTD_PORT) if driver == FLUENTD else None
     size, files = _FILES.get(driver, _DEFAULT_FILES)
     return LogSettings(
         driver=driver,
@@ -138,7 +138,7 @@ def log_settings(wanted: LogDriver) -> LogSettings:
         is_blocking=values.get("mode", True) and not may_be_absent,
         buffer_bytes=values.get("max-buffer-size", values.get("fluentd-buffer-limit", MIB)),
         tag=values.get("tag", LogSettings.tag),
-        address=values.get(f"{driver}-address", elsewhere),
+        address=values.get(f"{driver}-address", default_address),
         may_be_absent=may_be_absent,
         compression=values.get("gelf-compression-type", LogSettings.compression),
         compression_level=values.get("gelf-compression-level", LogSettings.compression_level),
@@ -156,7 +156,7 @@ def tag_of(template: str, *, container_id: str, name: str, image_id: str, image:
         ".ID": container_id[:12], ".FullID": container_id, ".Name": name, ".ImageID": image_id[7:19],
         ".ImageFullID": image_id, ".ImageName": image, ".DaemonName": "pyswarm",
     }  # fmt: skip
-    return filled_in(template, values)
+    return expand_placeholders(template, values)
 
 
 def _size(text: str) -> int:
@@ -190,7 +190,7 @@ def _is_blocking(text: str) -> bool:
 
 
 def _tag(text: str) -> str:
-    for name in names_in(text):
+    for name in placeholder_names(text):
         if name not in TAG_PLACEHOLDERS:
             raise InvalidArgument(
                 f"the placeholder {{{{{name}}}}} is unknown", remedy=f"Known are {', '.join(TAG_PLACEHOLDERS)}."

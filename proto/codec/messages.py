@@ -81,7 +81,7 @@ def from_message(message: Message, record_class: type[R]) -> R:
     return record
 
 
-def check_understood(wish: Message) -> None:
+def check_understood(request: Message) -> None:
     """Reject a request that this version would carry out only in part. Status reports may have unknown fields.
 
     A field that a later version adds is not sent while unused, because its default is zero, empty or None.
@@ -89,11 +89,11 @@ def check_understood(wish: Message) -> None:
     Raises:
         InvalidArgument: the request has fields that this version does not know.
     """
-    size = wish.ByteSize()
-    wish.DiscardUnknownFields()
-    if wish.ByteSize() != size:
+    size = request.ByteSize()
+    request.DiscardUnknownFields()
+    if request.ByteSize() != size:
         raise InvalidArgument(
-            f"{wish.DESCRIPTOR.name} {NOT_UNDERSTOOD}",
+            f"{request.DESCRIPTOR.name} {NOT_UNDERSTOOD}",
             remedy="`pyswarm node ls` shows which nodes run an older version than others: upgrade them first.",
         )
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
-from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.codec.volume_options import LOCAL, binds
 from pyswarm.proto.model.spec import Mount, TaskSpec
 from pyswarm.proto.model.states import MountType
@@ -104,7 +104,7 @@ def slot_values(service_name: str, slot: int | None = None) -> dict[str, str]:
 
 
 def _mount_claims(mount: Mount, values: Mapping[str, str]) -> Iterator[Claim]:
-    source = filled_in(mount.source, values)
+    source = expand_placeholders(mount.source, values)
     if mount.type is MountType.BIND:
         path = _normalized(source)
         yield Claim(f"path {path}", Scope.HOST_PATH, f"host path {path}", is_exclusive=mount.exclusive)
@@ -121,7 +121,7 @@ def _backing_storage(mount: Mount, name: str, values: Mapping[str, str]) -> tupl
     """Return the key and scope of what a volume's driver or options mount; None if it has no such storage."""
     if mount.volume is None:
         return None
-    options = {option: filled_in(text, values) for option, text in mount.volume.options.items()}
+    options = {option: expand_placeholders(text, values) for option, text in mount.volume.options.items()}
     device = options.get("device", "")
     if mount.volume.driver not in ("", LOCAL):
         key = f"plugin {mount.volume.driver} {name}"

@@ -1,7 +1,7 @@
 """The paths in a container that a mount must not cover: /proc, /dev and /sys (pure)."""
 
 
-def is_kernels_place(target: str, *, is_bind: bool, is_privileged: bool = False) -> bool:
+def is_reserved_target(target: str, *, is_bind: bool, is_privileged: bool = False) -> bool:
     """Whether `target` is one of the container's kernel file systems, which a mount must not replace.
 
     The host's /sys may be bound over the container's: monitoring tools expect it there, and would see just as much at

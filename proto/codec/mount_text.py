@@ -39,24 +39,28 @@ def parse_volume(text: str) -> Mount:
     A source that begins with a slash is a directory of the node, which is made if it is not there.
     """
     parts = text.split(":")
-    wrong = f"invalid volume specification: '{text}'"
+    error_prefix = f"invalid volume specification: '{text}'"
     if len(parts) > 3 or not parts[0]:
-        raise InvalidArgument(wrong, remedy=_FORM)
+        raise InvalidArgument(error_prefix, remedy=_FORM)
     source, target = parts[:2] if len(parts) > 1 else ("", parts[0])
     modes = parts[2].split(",") if len(parts) == 3 and parts[2] else []
     counts = [sum(mode in group for mode in modes) for group in _MODES]
     if sum(counts) != len(modes) or max(counts) > 1:
         raise InvalidArgument(f"invalid mode: {parts[2]}", remedy="Use ro or rw, nocopy, and one propagation.")
     is_bind = source.startswith("/")
-    wrong += f': invalid mount config for type "{"bind" if is_bind else "volume"}"'
+    error_prefix += f': invalid mount config for type "{"bind" if is_bind else "volume"}"'
     if not target.startswith("/"):
-        raise InvalidArgument(f"{wrong}: invalid mount path: '{target}' mount path must be absolute", remedy=_FORM)
+        raise InvalidArgument(
+            f"{error_prefix}: invalid mount path: '{target}' mount path must be absolute", remedy=_FORM
+        )
     if not target.strip("/"):
-        raise InvalidArgument(f"{wrong}: invalid specification: destination can't be '/'", remedy="Mount below /.")
+        raise InvalidArgument(
+            f"{error_prefix}: invalid specification: destination can't be '/'", remedy="Mount below /."
+        )
     propagation = next((mode for mode in modes if mode in PROPAGATIONS), "")
     if "nocopy" in modes if is_bind else propagation:
         field = "VolumeOptions" if is_bind else "BindOptions"
-        raise InvalidArgument(f"{wrong}: field {field} must not be specified", remedy="Leave that option out.")
+        raise InvalidArgument(f"{error_prefix}: field {field} must not be specified", remedy="Leave that option out.")
     kind = MountType.BIND if is_bind else MountType.VOLUME
     mount = Mount(kind, source, target, read_only="ro" in modes, no_copy="nocopy" in modes, create_source=is_bind)
     return with_propagation(mount, propagation)
@@ -66,8 +70,8 @@ def with_propagation(mount: Mount, propagation: str) -> Mount:
     """Return the mount with this propagation; none is rprivate. Raises InvalidArgument."""
     if propagation and propagation not in PROPAGATIONS:
         raise InvalidArgument(f"invalid propagation mode: {propagation}", remedy=f"Use {', '.join(PROPAGATIONS)}.")
-    is_usual = propagation in ("rprivate", "rslave")
-    return replace(mount, rslave=propagation == "rslave", propagation="" if is_usual else propagation)
+    is_standard = propagation in ("rprivate", "rslave")
+    return replace(mount, rslave=propagation == "rslave", propagation="" if is_standard else propagation)
 
 
 def with_service_propagation(mount: Mount, propagation: str) -> Mount:

@@ -7,14 +7,14 @@ worker's rules forward the queries.
 import ipaddress
 from typing import Final
 
-OWN_RESOLVER: Final = "127.0.0.11"
+EMBEDDED_DNS_ADDRESS: Final = "127.0.0.11"
 """The DNS server of a container on a network. It is Docker's address, which applications hard-code."""
 
 RESOLVER_FILES: Final = ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf")
 """With systemd-resolved, the first lists only its loopback stub and the second its upstream servers."""
 
 
-def name_servers(resolv_conf: str) -> list[str]:
+def parse_nameservers(resolv_conf: str) -> list[str]:
     """Return the addresses behind `nameserver`, in their order."""
     lines = (line.split() for line in resolv_conf.splitlines())
     return [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
@@ -39,5 +39,5 @@ def loopback_resolver(resolv_conf: str) -> str:
 
     A server at ::1 is assumed to listen at 127.0.0.1 too, because containers use IPv4.
     """
-    found = next((server for server in name_servers(resolv_conf) if is_on_loopback(server)), "")
-    return "127.0.0.1" if ":" in found else found
+    address = next((server for server in parse_nameservers(resolv_conf) if is_on_loopback(server)), "")
+    return "127.0.0.1" if ":" in address else address

@@ -3,14 +3,14 @@
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
-NETWORKS_KEPT = 1_024
+CACHE_SIZE = 1_024
 
 
-def twin_of(address: str, *, subnet: str, subnet6: str) -> str:
+def derive_ipv6(address: str, *, subnet: str, subnet6: str) -> str:
     """Return the address at the same offset in `subnet6` as `address` has in `subnet`."""
     return str(IPv6Address(int(IPv4Address(address)) + _distance(subnet, subnet6)))
 
 
-@lru_cache(maxsize=NETWORKS_KEPT)
+@lru_cache(maxsize=CACHE_SIZE)
 def _distance(subnet: str, subnet6: str) -> int:
     return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)

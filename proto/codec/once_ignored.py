@@ -13,7 +13,7 @@ from pyswarm.proto.codec.powers import with_records
 from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 
-_MEMBERS: Final = {
+_FIELDS: Final = {
     "privileged": ("privileged",),
     "devices": ("devices",),
     "shm_size": ("shm_size_bytes",),
@@ -22,20 +22,20 @@ _MEMBERS: Final = {
     "security_opt": ("seccomp", "apparmor", "own_paths"),
 }
 """The fields of `Confinement` that each key sets."""
-KEYS: Final = (*_MEMBERS, "no-new-privileges", "domainname", "cgroup_parent", "create_host_path")
-_NOTHING: Final = ContainerSpec()
+KEYS: Final = (*_FIELDS, "no-new-privileges", "domainname", "cgroup_parent", "create_host_path")
+_EMPTY: Final = ContainerSpec()
 
 
 def parts_of(container: ContainerSpec) -> dict[str, ContainerSpec]:
     """Return, for each such key that the container uses, a spec with only that key set."""
-    parts = {key: _copied(key, container, _NOTHING) for key in KEYS}
-    return {key: part for key, part in parts.items() if part != _NOTHING}
+    parts = {key: _copied(key, container, _EMPTY) for key in KEYS}
+    return {key: part for key, part in parts.items() if part != _EMPTY}
 
 
 def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
     """Return the container with these keys ignored."""
     for key in keys:
-        container = _copied(key, _NOTHING, container)
+        container = _copied(key, _EMPTY, container)
     return container
 
 
@@ -56,5 +56,5 @@ def _copied(key: str, source: ContainerSpec, target: ContainerSpec) -> Container
         others = (each for each in confinement.device_requests if each.driver != CDI)
         named = (each for each in given.device_requests if each.driver == CDI)
         confinement = replace(confinement, device_requests=(*named, *others))
-    confinement = replace(confinement, **{member: getattr(given, member) for member in _MEMBERS.get(key, ())})
+    confinement = replace(confinement, **{field: getattr(given, field) for field in _FIELDS.get(key, ())})
     return with_records(target, confinement, tuning)

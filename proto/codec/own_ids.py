@@ -3,12 +3,12 @@
 from hashlib import sha256
 from typing import Final
 
-OWN_ID_CHARACTERS: Final = 64
+STANDALONE_ID_CHARACTERS: Final = 64
 
 
-def is_own_id(id: str) -> bool:
+def is_standalone_id(id: str) -> bool:
     """Whether this is the id of a standalone container or a node-local network. Cluster ids have 25 characters."""
-    return len(id) == OWN_ID_CHARACTERS
+    return len(id) == STANDALONE_ID_CHARACTERS
 
 
 def built_in_id(name: str) -> str:

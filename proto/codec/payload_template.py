@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from pyswarm.proto.codec.placeholders import PLACEHOLDERS
 from pyswarm.proto.codec.problems import Problem
-from pyswarm.proto.codec.template import compiled
+from pyswarm.proto.codec.template import compile_template
 from pyswarm.proto.codec.template_expression import NoSuchField
 from pyswarm.proto.errors import InvalidArgument
 
@@ -18,10 +18,10 @@ TEMPLATE_DRIVER: Final = "golang"
 
 _REMEDY = f'There are {", ".join(PLACEHOLDERS)}, and env "NAME", secret "TARGET", config "TARGET".'
 
-LookUp = Callable[[str], str]
+Lookup = Callable[[str], str]
 
 
-def filled_payload(content: bytes, values: Mapping[str, str], *, env: LookUp, secret: LookUp, config: LookUp) -> bytes:
+def render_payload(content: bytes, values: Mapping[str, str], *, env: Lookup, secret: Lookup, config: Lookup) -> bytes:
     """Return the file's content for a task. `values` covers all `PLACEHOLDERS`. Raises InvalidArgument."""
     template = _template(content, env=env, secret=secret, config=config)
     try:
@@ -48,12 +48,12 @@ def template_problems(content: bytes) -> Iterator[Problem]:
         return  # It may work with a task's real values.
 
 
-def _template(content: bytes, **functions: LookUp) -> Callable[[Any], str]:
+def _template(content: bytes, **functions: Lookup) -> Callable[[Any], str]:
     try:
         text = content.decode()
     except UnicodeDecodeError:
         raise InvalidArgument("template: it is not UTF-8 text", remedy="Leave out the template driver.") from None
-    return compiled(text, **functions)
+    return compile_template(text, **functions)
 
 
 def _fields(values: Mapping[str, str]) -> dict[str, Any]:
@@ -61,8 +61,8 @@ def _fields(values: Mapping[str, str]) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     for path, value in values.items():
         *above, name = path.removeprefix(".").split(".")
-        place = fields
+        parent = fields
         for each in above:
-            place = place.setdefault(each, {})
-        place[name] = value
+            parent = parent.setdefault(each, {})
+        parent[name] = value
     return fields

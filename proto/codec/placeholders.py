@@ -25,23 +25,21 @@ PLACEHOLDERS: Final = (
 
 def placeholder_problems(what: str, text: str) -> Iterator[Problem]:
     """Yield what is wrong with the placeholders in `text`."""
-    for found in _inside_braces(text):
-        if found.strip() not in PLACEHOLDERS:
-            yield Problem(
-                f"{what}: the placeholder {{{{{found}}}}} is unknown", f"Known are {', '.join(PLACEHOLDERS)}."
-            )
+    for name in _inside_braces(text):
+        if name.strip() not in PLACEHOLDERS:
+            yield Problem(f"{what}: the placeholder {{{{{name}}}}} is unknown", f"Known are {', '.join(PLACEHOLDERS)}.")
 
 
-def names_in(text: str) -> list[str]:
+def placeholder_names(text: str) -> list[str]:
     """Return the names between double braces."""
-    return [found.strip() for found in _inside_braces(text)]
+    return [name.strip() for name in _inside_braces(text)]
 
 
 def has_placeholder(text: str) -> bool:
     return any(True for _ in _inside_braces(text))
 
 
-def filled_in(text: str, values: Mapping[str, str]) -> str:
+def expand_placeholders(text: str, values: Mapping[str, str]) -> str:
     """Return `text` with each placeholder replaced by its value; `values` has one for all of `PLACEHOLDERS`.
 
     One that is unknown stays as it is: it was refused when the service was written.

@@ -14,7 +14,7 @@ _SHORT = re.compile(
     re.IGNORECASE | re.ASCII,
 )
 _WITH_ADDRESS = re.compile(r"(?P<address>[0-9.]{7,15}|\[[0-9a-fA-F:.]{2,45}\]):(?P<port>.*)", re.DOTALL)
-_EVERYWHERE = "0.0.0.0:"
+_ANY_ADDRESS = "0.0.0.0:"
 """Every address of the node: what a published port answers on anyway."""
 PROTOCOLS = ("tcp", "udp")
 PORT_MAX = 65535
@@ -26,7 +26,7 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
 
     A range of published ports with one target publishes that target on each of them, as Docker does.
     """
-    match = _SHORT.fullmatch(text.strip().removeprefix(_EVERYWHERE))
+    match = _SHORT.fullmatch(text.strip().removeprefix(_ANY_ADDRESS))
     if match is None:
         if text.count(":") >= 2:
             raise InvalidArgument(

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.capability_names import EVERY_CONTAINERS
+from pyswarm.proto.codec.capability_names import DEFAULT_CAPABILITIES
 from pyswarm.proto.model.confinement import CDI, GPU, OF_THE_NODE, Allowance, Confinement, Tuning
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.spec import ContainerSpec, Mount
@@ -21,7 +21,7 @@ NO_GPUS: Final = "no GPUs"
 TOO_OLD: Final = "pyswarm too old for these settings"
 
 
-class Power(NamedTuple):
+class Privilege(NamedTuple):
     """`setting` is the field of `Allowance` that grants it, and `entry` the value that a list field must contain.
 
     Without a setting, any agent that supports node policies is enough.
@@ -35,47 +35,49 @@ class Power(NamedTuple):
         return f"{kind[self.setting]} {self.entry}" if self.entry else self.setting.replace("_", "-")
 
 
-def powers_of(container: ContainerSpec) -> tuple[Power, ...]:
+def privileges_of(container: ContainerSpec) -> tuple[Privilege, ...]:
     """Return the distinct privileges that a task with this container needs."""
     is_plain = container.confinement is None and container.tuning is None and not container.mounts
     if is_plain and not (container.capability_add or container.new_privileges or container.domainname):
         return ()
-    return tuple(dict.fromkeys(_powers(container)))
+    return tuple(dict.fromkeys(_privileges(container)))
 
 
-def refused(powers: Sequence[Power], node: NodeDescription) -> tuple[Power, ...]:
+def denied_privileges(privileges: Sequence[Privilege], node: NodeDescription) -> tuple[Privilege, ...]:
     """Return the privileges that a node does not allow, or has no GPU for."""
-    allowance = node.allowance
-    if allowance is None:  # an agent from before node policies: it grants any capability and supports nothing else
-        return tuple(power for power in powers if power.setting != "capabilities")
+    policy = node.allowance
+    if policy is None:  # an agent from before node policies: it grants any capability and supports nothing else
+        return tuple(privilege for privilege in privileges if privilege.setting != "capabilities")
     return tuple(
-        power for power in powers if not _allows(allowance, power) or (power.setting == "gpus" and not _has_gpus(node))
+        privilege
+        for privilege in privileges
+        if not _allows(policy, privilege) or (privilege.setting == "gpus" and not _has_gpus(node))
     )
 
 
-def why_not(powers: Sequence[Power], node: NodeDescription) -> str:
+def denial_reason(privileges: Sequence[Privilege], node: NodeDescription) -> str:
     """Return a short reason why a node rejects a task with these privileges, or "" if it accepts it."""
-    lacking = refused(powers, node)
+    lacking = denied_privileges(privileges, node)
     if not lacking:
         return ""
     if node.allowance is None:
         return TOO_OLD
-    forbidden = [str(power) for power in lacking if not _allows(node.allowance, power)]
+    forbidden = [str(privilege) for privilege in lacking if not _allows(node.allowance, privilege)]
     return f"{', '.join(forbidden)} not allowed" if forbidden else NO_GPUS
 
 
-def remedy_for(powers: Sequence[Power], node: NodeDescription, name: str) -> str:
+def remedy_for(privileges: Sequence[Privilege], node: NodeDescription, name: str) -> str:
     """Return what to change on the node `name`, which denies some of these privileges."""
-    allowance = node.allowance
-    if allowance is None:
+    policy = node.allowance
+    if policy is None:
         return f"Upgrade pyswarm on {name} and on all managers."
     entries: dict[str, list[str]] = {}
-    for power in powers:
-        if not _allows(allowance, power):
-            entries.setdefault(power.setting, []).append(power.entry)
+    for privilege in privileges:
+        if not _allows(policy, privilege):
+            entries.setdefault(privilege.setting, []).append(privilege.entry)
     if not entries:
         return f"Give {name} a GPU with its driver, and restart pyswarmd there."
-    values = {key: [*getattr(allowance, key), *new] if new[0] else True for key, new in entries.items()}
+    values = {key: [*getattr(policy, key), *new] if new[0] else True for key, new in entries.items()}
     lines = " and ".join(f"`{key.replace('_', '-')} = {json.dumps(value)}`" for key, value in values.items())
     return f"Write {lines} below [services] in /etc/pyswarm/config.toml of {name}, and restart pyswarmd there."
 
@@ -89,57 +91,59 @@ def with_records(container: ContainerSpec, confinement: Confinement, tuning: Tun
     )
 
 
-def _allows(allowance: Allowance, power: Power) -> bool:
-    if allowance.privileged or not power.setting:
+def _allows(policy: Allowance, privilege: Privilege) -> bool:
+    if policy.privileged or not privilege.setting:
         return True
-    granted = getattr(allowance, power.setting)
-    if power.setting == "devices":
-        return any(fnmatchcase(power.entry, each) or power.entry.startswith(f"{each}/") for each in granted)
-    return (power.entry in granted or "ALL" in granted) if power.entry else bool(granted)
+    granted = getattr(policy, privilege.setting)
+    if privilege.setting == "devices":
+        return any(fnmatchcase(privilege.entry, each) or privilege.entry.startswith(f"{each}/") for each in granted)
+    return (privilege.entry in granted or "ALL" in granted) if privilege.entry else bool(granted)
 
 
 def _has_gpus(node: NodeDescription) -> bool:
     """GPUs that are only counted, not named, cannot be injected into a container."""
-    return any(piece.kind == GPU and piece.name for piece in node.resources.generic)
+    return any(resource.kind == GPU and resource.name for resource in node.resources.generic)
 
 
-def _powers(container: ContainerSpec) -> Iterator[Power]:
+def _privileges(container: ContainerSpec) -> Iterator[Privilege]:
     for name in container.capability_add:
-        if (capability := name.upper().removeprefix("CAP_")) not in EVERY_CONTAINERS:
-            yield Power("capabilities", capability)
+        if (capability := name.upper().removeprefix("CAP_")) not in DEFAULT_CAPABILITIES:
+            yield Privilege("capabilities", capability)
     if container.new_privileges:
-        yield Power("new_privileges")
-    if container.domainname or any(map(_has_new_members, container.mounts)):
-        yield Power()
+        yield Privilege("new_privileges")
+    if container.domainname or any(map(_has_new_fields, container.mounts)):
+        yield Privilege()
     if any(mount.propagation.endswith("shared") for mount in container.mounts):
-        yield Power("unconfined")
+        yield Privilege("unconfined")
     if container.confinement is not None:
         yield from _of_confinement(container.confinement)
     if (tuning := container.tuning) is not None:
-        yield Power("tuning")
+        yield Privilege("tuning")
         if tuning.cgroup_parent or tuning.oom_kill_disable or tuning.cpu_realtime_runtime_us:
-            yield Power("unconfined")  # each can starve the node, or leave the limits that it has set
+            yield Privilege("unconfined")  # each can starve the node, or leave the limits that it has set
 
 
-def _of_confinement(wanted: Confinement) -> Iterator[Power]:
-    yield Power()
+def _of_confinement(wanted: Confinement) -> Iterator[Privilege]:
+    yield Privilege()
     if wanted.privileged:
-        yield Power("privileged")
-    yield from (Power("devices", posixpath.normpath(device.source)) for device in wanted.devices)
-    yield from (Power("devices", rule) for rule in wanted.device_rules)
+        yield Privilege("privileged")
+    yield from (Privilege("devices", posixpath.normpath(device.source)) for device in wanted.devices)
+    yield from (Privilege("devices", rule) for rule in wanted.device_rules)
     for request in wanted.device_requests:
-        yield from [Power("devices", name) for name in request.ids] if request.driver == CDI else [Power("gpus")]
+        yield from (
+            [Privilege("devices", name) for name in request.ids] if request.driver == CDI else [Privilege("gpus")]
+        )
     modes = (wanted.pid_namespace, wanted.ipc_namespace, wanted.uts_namespace, wanted.cgroup_namespace)
     for kind, mode in zip(("pid", "ipc", "uts", "cgroup"), modes, strict=True):
         if mode == OF_THE_NODE:
-            yield Power("namespaces", kind)
+            yield Privilege("namespaces", kind)
     if wanted.seccomp or wanted.apparmor or wanted.own_paths:
-        yield Power("unconfined")
+        yield Privilege("unconfined")
     if wanted.shm_size_bytes:
-        yield Power("shm_size")
+        yield Privilege("shm_size")
 
 
-def _has_new_members(mount: Mount) -> bool:
+def _has_new_fields(mount: Mount) -> bool:
     """An older agent would mount it without them."""
     recursion = mount.non_recursive or mount.read_only_non_recursive
     return bool(mount.propagation or recursion or mount.create_source or mount.subpath or mount.tmpfs_options)

@@ -23,14 +23,14 @@ class Problem(NamedTuple):
 
 def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
     """Raise one `InvalidArgument` that lists all `problems` of `subject`, if there are any."""
-    found = list(dict.fromkeys(islice(problems, PROBLEMS_MAX + 1)))
-    if not found:
+    distinct = list(dict.fromkeys(islice(problems, PROBLEMS_MAX + 1)))
+    if not distinct:
         return
-    remedy = " ".join(dict.fromkeys(p.remedy for p in found))
-    if len(found) == 1:
-        raise found[0].error(f"{subject}: {found[0].message}", remedy=remedy)
-    lines = "".join(f"\n  - {p.message}" for p in found[:PROBLEMS_MAX])
-    count = f"more than {PROBLEMS_MAX}" if len(found) > PROBLEMS_MAX else str(len(found))
+    remedy = " ".join(dict.fromkeys(p.remedy for p in distinct))
+    if len(distinct) == 1:
+        raise distinct[0].error(f"{subject}: {distinct[0].message}", remedy=remedy)
+    lines = "".join(f"\n  - {p.message}" for p in distinct[:PROBLEMS_MAX])
+    count = f"more than {PROBLEMS_MAX}" if len(distinct) > PROBLEMS_MAX else str(len(distinct))
     raise InvalidArgument(f"{subject} has {count} problems:{lines}", remedy=remedy)
 
 

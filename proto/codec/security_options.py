@@ -28,7 +28,7 @@ class SecurityOptions(Struct, frozen=True):
     """Whether nothing of /proc and /sys is masked or read-only."""
     labels: tuple[str, ...] = ()
 
-    def over(self, confinement: Confinement) -> Confinement:
+    def apply_to(self, confinement: Confinement) -> Confinement:
         """Return `confinement` with these options applied."""
         if self.seccomp is not None:
             confinement = replace(confinement, seccomp=self.seccomp)
@@ -41,27 +41,27 @@ class SecurityOptions(Struct, frozen=True):
 
 def parse_security_options(options: Iterable[str]) -> SecurityOptions:
     """Parse the options. Raises InvalidArgument with Docker's message for an invalid one."""
-    found, labels = SecurityOptions(), []
+    parsed, labels = SecurityOptions(), []
     for option in options:
         name, value = name_and_value(option)
         if name == _NO_NEW_PRIVILEGES and value.lower() in _VALUES:
-            found = replace(found, new_privileges=_VALUES[value.lower()])
+            parsed = replace(parsed, new_privileges=_VALUES[value.lower()])
         elif name == "seccomp" and value:
-            found = replace(found, seccomp="" if value == "builtin" else value)
+            parsed = replace(parsed, seccomp="" if value == "builtin" else value)
         elif name == "apparmor" and value:
-            found = replace(found, apparmor="" if value == "docker-default" else value)
+            parsed = replace(parsed, apparmor="" if value == "docker-default" else value)
         elif name == "systempaths" and value in (UNCONFINED, "confined"):
-            found = replace(found, open_paths=value == UNCONFINED)
+            parsed = replace(parsed, open_paths=value == UNCONFINED)
         elif (name == "label" and value) or (name, value) == ("disable", ""):
             labels.append(value or name)
         else:
             raise InvalidArgument(f'invalid --security-opt {2 if value else 1}: "{option[:200]}"', remedy=_REMEDY)
-    return replace(found, labels=tuple(labels))
+    return replace(parsed, labels=tuple(labels))
 
 
 def name_and_value(option: str) -> tuple[str, str]:
     option = option.strip()
-    at = min((found for found in (option.find("="), option.find(":")) if found >= 0), default=len(option))
+    at = min((index for index in (option.find("="), option.find(":")) if index >= 0), default=len(option))
     return option[:at], option[at + 1 :]
 
 

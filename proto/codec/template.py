@@ -15,18 +15,18 @@ from typing import Any, Final
 
 from pyswarm.proto.codec.template_actions import actions_in
 from pyswarm.proto.codec.template_expression import (
-    Allowance,
     Expression,
     Scope,
-    as_question,
+    WorkBudget,
     check_depth,
     expression,
-    wrong,
+    lenient,
+    template_error,
 )
 from pyswarm.proto.codec.template_functions import text_of
 
 _PATH = re.compile(r"(?:\.\w++)+")
-_SETTING = re.compile(r"(\$\w+(?:\s*,\s*\$\w+)?)\s*(:?=)\s*(.*)", re.DOTALL)
+_ASSIGNMENT = re.compile(r"(\$\w+(?:\s*,\s*\$\w+)?)\s*(:?=)\s*(.*)", re.DOTALL)
 ACTIONS_MAX: Final = 5_000
 """Validating a template blocks the caller, so its size is limited."""
 
@@ -34,21 +34,21 @@ _BLOCKS = ("if", "with", "range")
 
 Part = Callable[[Scope], str]
 _Branch = Callable[[Scope], str | None]
-_Pieces = Iterator[tuple[str, str]]
+_Tokens = Iterator[tuple[str, str]]
 
 
 def render(template: str, value: Any) -> str:
     """Render the template for `value`. Raises InvalidArgument."""
-    return compiled(template)(value)
+    return compile_template(template)(value)
 
 
-def compiled(template: str, **functions: Callable[..., Any]) -> Callable[[Any], str]:
+def compile_template(template: str, **functions: Callable[..., Any]) -> Callable[[Any], str]:
     """Compile a template to render many values. Raises InvalidArgument if it is invalid for any input.
 
     `functions` implements those of `template_functions.CALLER_FUNCTIONS` that are available.
     """
-    parts, _ = _parts(_pieces(template), ends=(), depth=0)
-    return lambda value: parts(Scope(value, ChainMap({"$": value, **functions}), Allowance()))
+    parts, _ = _parts(_tokens(template), ends=(), depth=0)
+    return lambda value: parts(Scope(value, ChainMap({"$": value, **functions}), WorkBudget()))
 
 
 def unescape(template: str) -> str:
@@ -59,22 +59,22 @@ def unescape(template: str) -> str:
 def heading(template: str, title: Callable[[str], str]) -> str:
     """Return the header row for a table template: its text with column titles in place of the fields."""
 
-    told: list[str] = []
+    parts: list[str] = []
     position = 0
     for action in actions_in(template):
-        told.append(template[position : action.start])
+        parts.append(template[position : action.start])
         if _split(action.inner)[0] not in _BLOCKS:
-            told.append(" ".join(title(path.rpartition(".")[2]) for path in _PATH.findall(action.inner)))
+            parts.append(" ".join(title(path.rpartition(".")[2]) for path in _PATH.findall(action.inner)))
         position = action.end
-    return "".join((*told, template[position:]))
+    return "".join((*parts, template[position:]))
 
 
-def _pieces(template: str) -> _Pieces:
+def _tokens(template: str) -> _Tokens:
     """Yield ("text", …) and ("action", …), without comments and the blanks that a `-` takes away."""
     position, trims = 0, False
     for count, action in enumerate(actions_in(template)):
         if count == ACTIONS_MAX:
-            raise wrong(f"it has more than {ACTIONS_MAX:,} actions")
+            raise template_error(f"it has more than {ACTIONS_MAX:,} actions")
         text = template[position : action.start]
         yield "text", _plain(text.rstrip() if action.trims_before else text, trims=trims)
         if not action.inner.startswith("/*"):
@@ -85,26 +85,26 @@ def _pieces(template: str) -> _Pieces:
 
 def _plain(text: str, *, trims: bool) -> str:
     if "{{" in text:
-        raise wrong(f"{text[:40]!r} has an action that is not closed")
+        raise template_error(f"{text[:40]!r} has an action that is not closed")
     return text.lstrip() if trims else text
 
 
-def _parts(pieces: _Pieces, *, ends: Sequence[str], depth: int) -> tuple[Part, str]:
+def _parts(tokens: _Tokens, *, ends: Sequence[str], depth: int) -> tuple[Part, str]:
     """Return the parts up to an action that begins with one of `ends`, and that action; all parts if there are none."""
     check_depth(depth)
     parts: list[Part] = []
-    for kind, text in pieces:
+    for kind, text in tokens:
         word, rest = _split(text)
         if kind == "text":
             parts.append(_constant(text))
         elif word in ends:
             return _joined(parts), text
         elif word in _BLOCKS:
-            parts.append(_block(word, rest, pieces, depth + 1))
+            parts.append(_block(word, rest, tokens, depth + 1))
         else:
             parts.append(_output(text))
     if ends:
-        raise wrong("a block is not closed with {{end}}")
+        raise template_error("a block is not closed with {{end}}")
     return _joined(parts), ""
 
 
@@ -115,7 +115,7 @@ def _split(action: str) -> tuple[str, str]:
 
 def _constant(text: str) -> Part:
     def write(scope: Scope) -> str:
-        scope.allowance.take(text)
+        scope.budget.spend(text)
         return text
 
     return write
@@ -127,45 +127,45 @@ def _joined(parts: Sequence[Part]) -> Part:
 
 def _output(action: str) -> Part:
     """`{{.Name}}` prints the value; `{{$x := .Name}}` and `{{$x = .Name}}` assign it instead."""
-    setting = _SETTING.fullmatch(action)
-    if setting is None:
+    assignment = _ASSIGNMENT.fullmatch(action)
+    if assignment is None:
         value = expression(action)
 
         def write(scope: Scope) -> str:
             text = text_of(value(scope))
-            scope.allowance.take(text)
+            scope.budget.spend(text)
             return text
 
         return write
-    name, mark, rest = setting.groups()
+    name, mark, rest = assignment.groups()
     value = expression(rest)
 
     def keep(scope: Scope) -> str:
         maps = scope.variables.maps
         # An assignment changes the variable where it was declared, also outside a loop.
-        place = maps[0] if mark == ":=" else next((names for names in maps if name in names), None)
-        if place is None:
-            raise wrong(f"there is no variable {name}")
-        place[name] = value(scope)
+        declaring_scope = maps[0] if mark == ":=" else next((names for names in maps if name in names), None)
+        if declaring_scope is None:
+            raise template_error(f"there is no variable {name}")
+        declaring_scope[name] = value(scope)
         return ""
 
     return keep
 
 
-def _block(word: str, head: str, pieces: _Pieces, depth: int) -> Part:
+def _block(word: str, head: str, tokens: _Tokens, depth: int) -> Part:
     """Take a block with its `{{else if …}}`, one after the other, up to its `{{end}}`."""
     branches: list[_Branch] = []
     while True:
-        branch, end = _branch(word, head, pieces, depth)
+        branch, end = _branch(word, head, tokens, depth)
         branches.append(branch)
         word, more = _split(end)
         if word == "end":
             return _first_of(branches, _constant(""))
         if not more:
-            return _first_of(branches, _parts(pieces, ends=("end",), depth=depth)[0])
+            return _first_of(branches, _parts(tokens, ends=("end",), depth=depth)[0])
         word, head = _split(more)
         if word not in _BLOCKS:
-            raise wrong(f"{{{{else {more}}}}} is not understood")
+            raise template_error(f"{{{{else {more}}}}} is not understood")
 
 
 def _first_of(branches: Sequence[_Branch], otherwise: Part) -> Part:
@@ -178,33 +178,33 @@ def _first_of(branches: Sequence[_Branch], otherwise: Part) -> Part:
     return choose
 
 
-def _branch(word: str, head: str, pieces: _Pieces, depth: int) -> tuple[_Branch, str]:
+def _branch(word: str, head: str, tokens: _Tokens, depth: int) -> tuple[_Branch, str]:
     """Return the branch's function, which yields None if its condition is false, and the action that ends it."""
-    setting = _SETTING.fullmatch(head)
-    names = [name.strip() for name in setting[1].split(",")] if setting else []
-    about = as_question(expression(setting[3] if setting else head))
-    body, end = _parts(pieces, ends=("else", "end"), depth=depth)
+    assignment = _ASSIGNMENT.fullmatch(head)
+    names = [name.strip() for name in assignment[1].split(",")] if assignment else []
+    subject = lenient(expression(assignment[3] if assignment else head))
+    body, end = _parts(tokens, ends=("else", "end"), depth=depth)
     if word == "range":
-        return _loop(about, names, body), end
+        return _loop(subject, names, body), end
 
     def ask(scope: Scope) -> str | None:
-        value = about(scope)
+        value = subject(scope)
         return body(scope.inner(value if word == "with" else scope.dot, dict.fromkeys(names, value))) if value else None
 
     return ask, end
 
 
-def _loop(about: Expression, names: Sequence[str], body: Part) -> _Branch:
+def _loop(subject: Expression, names: Sequence[str], body: Part) -> _Branch:
     def repeat(scope: Scope) -> str | None:
-        over = about(scope)
+        over = subject(scope)
         if not over:
             return None
         if isinstance(over, str) or not isinstance(over, Mapping | Sequence):
-            raise wrong(f"range cannot iterate over {text_of(over)}")
+            raise template_error(f"range cannot iterate over {text_of(over)}")
         items = sorted(over.items()) if isinstance(over, Mapping) else enumerate(over)
         texts = []
         for key, item in items:
-            scope.allowance.take()
+            scope.budget.spend()
             # One variable receives the element; with two, the first receives its key or index.
             given = (key, item) if len(names) > 1 else (item,)
             texts.append(body(scope.inner(item, dict(zip(names, given, strict=False)))))

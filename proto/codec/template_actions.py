@@ -45,10 +45,10 @@ def _closing(template: str, at: int) -> int:
     if comment:
         at = template.find("*/", comment.end())
         return template.find("}}", at) if at >= 0 else -1
-    while found := _QUOTE_OR_END.search(template, at):
-        if found[0] == "}}":
-            return found.start()
-        quoted = _QUOTED.match(template, found.start())
+    while match := _QUOTE_OR_END.search(template, at):
+        if match[0] == "}}":
+            return match.start()
+        quoted = _QUOTED.match(template, match.start())
         if quoted is None:
             return -1
         at = quoted.end()

@@ -9,7 +9,7 @@ from collections import ChainMap, deque
 from collections.abc import Callable, Mapping, Sequence, Sized
 from typing import Any, Final, NamedTuple
 
-from pyswarm.proto.codec.template_functions import FUNCTIONS, GIVEN, QUESTIONS, label_of
+from pyswarm.proto.codec.template_functions import CALLER_FUNCTIONS, FUNCTIONS, LENIENT_FUNCTIONS, label_of
 from pyswarm.proto.errors import InvalidArgument
 
 _TOKEN = re.compile(
@@ -18,7 +18,7 @@ _TOKEN = re.compile(
 _REMEDY = 'Use {{.Field}}, {{json .}}, {{index .Field "key"}}, {{if .Field}}…{{end}}, or --format json.'
 _CONSTANTS = {"true": True, "false": False, "nil": None}
 _DIGITS_MAX = 20
-_FREE = frozenset({"Labels", "Options", "Sysctls", "Attributes"})
+_USER_KEYED = frozenset({"Labels", "Options", "Sysctls", "Attributes"})
 """Mappings with user-defined keys, in which a missing key is not an error."""
 
 
@@ -33,19 +33,19 @@ _CALL_WORK = 300
 _ENTRY_WORK = 20
 
 
-class Allowance:
+class WorkBudget:
     """The remaining work budget of one rendering."""
 
     def __init__(self) -> None:
         self._left = WORK_MAX
 
-    def take(self, *values: Any) -> None:
+    def spend(self, *values: Any) -> None:
         self._left -= _CALL_WORK
         for value in values:
             if isinstance(value, Sized):
                 self._left -= len(value) * (1 if isinstance(value, str) else _ENTRY_WORK)
         if self._left < 0:
-            raise wrong("it goes on for too long")
+            raise template_error("it goes on for too long")
 
 
 class Scope(NamedTuple):
@@ -53,7 +53,7 @@ class Scope(NamedTuple):
 
     dot: Any
     variables: ChainMap[str, Any]
-    allowance: Allowance
+    budget: WorkBudget
 
     def inner(self, dot: Any, variables: dict[str, Any]) -> "Scope":
         return self._replace(dot=dot, variables=self.variables.new_child(variables))
@@ -66,7 +66,7 @@ class NoSuchField(InvalidArgument):
     """The value has no such field. Empty fields are omitted, so a condition may test for one."""
 
 
-def wrong(message: str) -> InvalidArgument:
+def template_error(message: str) -> InvalidArgument:
     return InvalidArgument(f"template: {message}", remedy=_REMEDY)
 
 
@@ -77,21 +77,21 @@ def expression(text: str) -> Expression:
     while position < end:
         token = _TOKEN.match(text, position)
         if token is None:
-            raise wrong(f"{text!r} is not understood")
+            raise template_error(f"{text!r} is not understood")
         tokens.append(token[1])
         position = token.end()
-    found = _pipeline(tokens, 0)
+    compiled = _pipeline(tokens, 0)
     if tokens:
-        raise wrong(f"{text!r} has a parenthesis too many")
-    return found
+        raise template_error(f"{text!r} has a parenthesis too many")
+    return compiled
 
 
-def as_question(asked: Expression) -> Expression:
+def lenient(inner: Expression) -> Expression:
     """Return an expression that yields None instead of failing if a field is missing."""
 
     def answer(scope: Scope) -> Any:
         try:
-            return asked(scope)
+            return inner(scope)
         except NoSuchField:
             return None
 
@@ -100,43 +100,45 @@ def as_question(asked: Expression) -> Expression:
 
 def check_depth(depth: int) -> None:
     if depth > DEPTH_MAX:
-        raise wrong(f"more than {DEPTH_MAX} blocks, parentheses or pipes within each other")
+        raise template_error(f"more than {DEPTH_MAX} blocks, parentheses or pipes within each other")
 
 
 def _pipeline(tokens: deque[str], depth: int) -> Expression:
     """Take `a | f | g b`: each command gets what the one before gave as its last argument."""
-    found = _command(tokens, (), depth)
+    compiled = _command(tokens, (), depth)
     while tokens and tokens[0] == "|":
         tokens.popleft()
         depth += 1
-        found = _command(tokens, (found,), depth)
-    return found
+        compiled = _command(tokens, (compiled,), depth)
+    return compiled
 
 
 def _command(tokens: deque[str], piped: Sequence[Expression], depth: int) -> Expression:
     check_depth(depth)
     if not tokens:
-        raise wrong("an action is empty")
-    name = tokens.popleft() if tokens[0] in (*FUNCTIONS, *GIVEN, ".Label") else ""
+        raise template_error("an action is empty")
+    name = tokens.popleft() if tokens[0] in (*FUNCTIONS, *CALLER_FUNCTIONS, ".Label") else ""
     operands: list[Expression] = []
     while tokens and tokens[0] != "|" and not tokens[0].startswith(")"):
         operands.append(_operand(tokens, depth))
     operands += piped
     if name == ".Label":
         return _applied(label_of, [_path(".Labels"), *operands], name)
-    if name in GIVEN:
-        return _given(name, operands)
+    if name in CALLER_FUNCTIONS:
+        return _caller_function(name, operands)
     if name:
-        return _applied(FUNCTIONS[name], [as_question(o) for o in operands] if name in QUESTIONS else operands, name)
+        return _applied(
+            FUNCTIONS[name], [lenient(o) for o in operands] if name in LENIENT_FUNCTIONS else operands, name
+        )
     if len(operands) != 1:
-        raise wrong("only a function has arguments")
+        raise template_error("only a function has arguments")
     return operands[0]
 
 
-def _given(name: str, operands: Sequence[Expression]) -> Expression:
+def _caller_function(name: str, operands: Sequence[Expression]) -> Expression:
     def apply(scope: Scope) -> Any:
         if name not in scope.variables:
-            raise wrong(f"there is no function {name}")
+            raise template_error(f"there is no function {name}")
         return _applied(scope.variables[name], operands, name)(scope)
 
     return apply
@@ -145,12 +147,12 @@ def _given(name: str, operands: Sequence[Expression]) -> Expression:
 def _applied(function: Callable[..., Any], operands: Sequence[Expression], name: str) -> Expression:
     def apply(scope: Scope) -> Any:
         values = [operand(scope) for operand in operands]
-        scope.allowance.take(*values)
+        scope.budget.spend(*values)
         try:
             result = function(*values)
         except (TypeError, ValueError, LookupError, AttributeError, ArithmeticError) as error:
-            raise wrong(f"{name} cannot be had of {values}") from error
-        scope.allowance.take(result)
+            raise template_error(f"{name} cannot be had of {values}") from error
+        scope.budget.spend(result)
         return result
 
     return apply
@@ -161,7 +163,7 @@ def _operand(tokens: deque[str], depth: int) -> Expression:
     if token == "(":
         inner = _pipeline(tokens, depth + 1)
         if not tokens:
-            raise wrong("a parenthesis is not closed")
+            raise template_error("a parenthesis is not closed")
         path = tokens.popleft().removeprefix(")")
         return lambda scope: _field(path, inner(scope))
     if token.startswith("`"):
@@ -170,19 +172,19 @@ def _operand(tokens: deque[str], depth: int) -> Expression:
         try:
             return _constant(json.loads(token, strict=False))
         except ValueError as error:
-            raise wrong(f"{token} is no text") from error
+            raise template_error(f"{token} is no text") from error
     if token[0] in ".$":
         return _path(token)
     if token in _CONSTANTS:
         return _constant(_CONSTANTS[token])
     if token[0] in "-0123456789":
         return _constant(_number(token))
-    raise wrong(f"there is no function {token}")
+    raise template_error(f"there is no function {token}")
 
 
 def _number(token: str) -> float:
     if len(token) > _DIGITS_MAX:
-        raise wrong(f"{token} is too long for a number")
+        raise template_error(f"{token} is too long for a number")
     return float(token) if "." in token else int(token)
 
 
@@ -199,7 +201,7 @@ def _path(token: str) -> Expression:
 
     def find(scope: Scope) -> Any:
         if variable not in scope.variables:
-            raise wrong(f"there is no variable {variable}")
+            raise template_error(f"there is no variable {variable}")
         return _field(path, scope.variables[variable])
 
     return find
@@ -208,7 +210,7 @@ def _path(token: str) -> Expression:
 def _field(path: str, value: Any) -> Any:
     before = ""
     for name in filter(None, path.split(".")):
-        if before in _FREE and isinstance(value, Mapping):
+        if before in _USER_KEYED and isinstance(value, Mapping):
             value = value.get(name)
         elif isinstance(value, Mapping) and name in value:
             value = value[name]

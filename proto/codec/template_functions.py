@@ -115,7 +115,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "gt": lambda value, other: value > other,
     "ge": lambda value, other: value >= other,
 }
-GIVEN = frozenset({"env", "secret", "config"})
+CALLER_FUNCTIONS = frozenset({"env", "secret", "config"})
 """Functions that the caller supplies, because their results are not part of the rendered value."""
-QUESTIONS = frozenset({"and", "or", "not", "eq", "ne"})
+LENIENT_FUNCTIONS = frozenset({"and", "or", "not", "eq", "ne"})
 """Functions whose arguments may name a field that is omitted because it is empty."""

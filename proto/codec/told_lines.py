@@ -12,7 +12,7 @@ _Output = tuple[str, str]
 """A task's id and the stream."""
 
 
-class ToldLines:
+class LogDeduplicator:
     def __init__(self) -> None:
         self._last: dict[_Output, tuple[float, int]] = {}
         self._to_skip: dict[_Output, tuple[float, int]] = {}
@@ -26,27 +26,27 @@ class ToldLines:
         """Return the time from which to reread a task: the earlier of its two streams' last timestamps."""
         return min((at for (task, _), (at, _) in self._last.items() if task == task_id), default=0.0)
 
-    def begin_again(self, task_id: str = "") -> None:
+    def restart(self, task_id: str = "") -> None:
         """Note that reading restarts, so that the next lines may be repeats: for one task, or for all."""
         self._to_skip.update({output: last for output, last in self._last.items() if task_id in ("", output[0])})
 
-    def fresh(self, message: LogMessage) -> LogMessage | None:
+    def filter_new(self, message: LogMessage) -> LogMessage | None:
         """Return the undelivered part of a message and mark it as delivered; None if all of it was delivered."""
-        pieces = pieces_of(message)
+        chunks = chunks_of(message)
         if not self._to_skip:
-            for piece in pieces:
-                self._note((message.task_id, piece.stream), piece.timestamp, piece.data.count(b"\n") + 1)
+            for chunk in chunks:
+                self._record((message.task_id, chunk.stream), chunk.timestamp, chunk.data.count(b"\n") + 1)
             return message
-        left = [kept for piece in pieces if (kept := self._fresh(message.task_id, piece)) is not None]
+        left = [kept for chunk in chunks if (kept := self._filter_chunk(message.task_id, chunk)) is not None]
         if not left:
             return None
         if not message.pieces:
             return message
         return LogMessage(task_id=message.task_id, node_id=message.node_id, details=message.details, pieces=left)
 
-    def _fresh(self, task_id: str, piece: LogPiece) -> LogPiece | None:
-        output, at = (task_id, piece.stream), piece.timestamp
-        lines = piece.data.count(b"\n") + 1
+    def _filter_chunk(self, task_id: str, chunk: LogPiece) -> LogPiece | None:
+        output, at = (task_id, chunk.stream), chunk.timestamp
+        lines = chunk.data.count(b"\n") + 1
         if output in self._to_skip:
             last_at, count = self._to_skip[output]
             if at < last_at:
@@ -55,35 +55,35 @@ class ToldLines:
                 self._to_skip[output] = (last_at, max(0, count - lines))
                 if lines <= count:
                     return None
-                piece = LogPiece(timestamp=at, stream=piece.stream, data=piece.data.split(b"\n", count)[-1])
+                chunk = LogPiece(timestamp=at, stream=chunk.stream, data=chunk.data.split(b"\n", count)[-1])
                 lines -= count
             else:
                 # Stop comparing once past the repeats, because a node's clock may be set back.
                 del self._to_skip[output]
-        self._note(output, at, lines)
-        return piece
+        self._record(output, at, lines)
+        return chunk
 
-    def _note(self, output: _Output, at: float, lines: int) -> None:
+    def _record(self, output: _Output, at: float, lines: int) -> None:
         last_at, count = self._last.get(output, (at, 0))
         self._last[output] = (at, count + lines if at == last_at else lines)
 
 
-def pieces_of(message: LogMessage) -> list[LogPiece]:
+def chunks_of(message: LogMessage) -> list[LogPiece]:
     """Return a message's chunks, whether or not the client requested chunked messages."""
     if message.pieces or message.note:
         return list(message.pieces)
     return [LogPiece(timestamp=message.timestamp, stream=message.stream, data=message.data)]
 
 
-def one_by_one(message: LogMessage) -> Iterator[LogMessage]:
+def split_into_lines(message: LogMessage) -> Iterator[LogMessage]:
     """Yield one message for each line of a chunked message."""
-    for piece in message.pieces:
-        for data in piece.data.split(b"\n"):
+    for chunk in message.pieces:
+        for data in chunk.data.split(b"\n"):
             yield LogMessage(
                 task_id=message.task_id,
                 node_id=message.node_id,
                 details=message.details,
-                timestamp=piece.timestamp,
-                stream=piece.stream,
+                timestamp=chunk.timestamp,
+                stream=chunk.stream,
                 data=data,
             )

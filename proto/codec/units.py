@@ -23,7 +23,7 @@ _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?|\.[0-9]+) ?([kmgtp]?)(?:i?b)?", re.IGN
 _CHARACTERS_MAX = 100
 """No valid value is longer, and parsing a number takes quadratic time."""
 _DIGITS_MAX = 20
-_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
+_EXPONENTS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _DURATION_MAX_SECONDS = Decimal(2**63) / 10**9
 _SIZE_MAX_BYTES = 2**63 - 1
 NANO_CPUS_PER_CPU = 10**9
@@ -79,7 +79,7 @@ def parse_bytes(text: str) -> int:
     match = _SIZE.fullmatch(text.strip()) if len(text) <= _CHARACTERS_MAX else None
     if match is None:
         raise InvalidArgument(f'"{text}" is not a size', remedy="Write bytes with a unit b, k, m, g or t: 512m.")
-    size = int(Decimal(match[1]) * 1024 ** _POWERS[match[2].lower()])
+    size = int(Decimal(match[1]) * 1024 ** _EXPONENTS[match[2].lower()])
     if size > _SIZE_MAX_BYTES:
         raise InvalidArgument(f'"{text}" is more than 8 EiB', remedy="Write a smaller size.")
     return size

@@ -227,22 +227,22 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
         yield Problem(f"endpoint mode {endpoint.mode!r} is unknown", "Endpoint modes are vip and dnsrr.")
     taken: set[tuple[str, int]] = set()
     for port in endpoint.ports:
-        told = f"{port.published_port}:{port.target_port}/{port.protocol}"
+        label = f"{port.published_port}:{port.target_port}/{port.protocol}"
         if port.protocol not in ("tcp", "udp", "sctp"):
-            yield Problem(f"port {told}: unknown protocol {port.protocol!r}", "Protocols are tcp, udp and sctp.")
+            yield Problem(f"port {label}: unknown protocol {port.protocol!r}", "Protocols are tcp, udp and sctp.")
         if not 1 <= port.target_port <= 65535:
-            yield Problem(f"port {told}: the target port is out of range", "Target ports are 1 to 65535.")
+            yield Problem(f"port {label}: the target port is out of range", "Target ports are 1 to 65535.")
         if not 0 <= port.published_port <= 65535:
-            yield Problem(f"port {told}: the published port is out of range", "Published ports are 1 to 65535.")
-        yield from _unset(f"port {told}: publish mode", port.publish_mode)
+            yield Problem(f"port {label}: the published port is out of range", "Published ports are 1 to 65535.")
+        yield from _unset(f"port {label}: publish mode", port.publish_mode)
         if port.publish_mode is PublishMode.HOST and not port.published_port:
             yield Problem(
-                f"port {told}: mode host names no port of the node",
+                f"port {label}: mode host names no port of the node",
                 "Name the published port, or leave out the mode to have one chosen.",
             )
         if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:
             yield Problem(
-                f"port {told}: ingress needs a virtual IP, which dnsrr does not have",
+                f"port {label}: ingress needs a virtual IP, which dnsrr does not have",
                 "Publish with mode host, or use endpoint mode vip.",
             )
         key = (port.protocol, port.published_port)

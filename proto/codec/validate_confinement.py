@@ -89,13 +89,13 @@ def tuning_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:
 
 def numbers_in(text: str) -> frozenset[int] | None:
     """Return the CPUs or memory nodes in `0-3,7`; None if it is no such list."""
-    found: set[int] = set()
+    numbers: set[int] = set()
     for part in dict.fromkeys(text.split(",", CPUS_MAX)):
         match = _SET.fullmatch(part)
         if match is None or not int(match[1]) <= int(match[2] or match[1]) < CPUS_MAX:
             return None
-        found.update(range(int(match[1]), int(match[2] or match[1]) + 1))
-    return frozenset(found)
+        numbers.update(range(int(match[1]), int(match[2] or match[1]) + 1))
+    return frozenset(numbers)
 
 
 def _cpu_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:

@@ -6,7 +6,7 @@ from typing import Final
 
 from pyswarm.proto.codec.capability_names import CAPABILITIES
 from pyswarm.proto.codec.image_reference import parse_reference
-from pyswarm.proto.codec.mount_target import is_kernels_place
+from pyswarm.proto.codec.mount_target import is_reserved_target
 from pyswarm.proto.codec.mount_text import PROPAGATIONS, is_tmpfs_option
 from pyswarm.proto.codec.placeholders import has_placeholder, placeholder_problems
 from pyswarm.proto.codec.problems import Problem, caught, negative
@@ -14,7 +14,7 @@ from pyswarm.proto.codec.signals import is_signal
 from pyswarm.proto.codec.validate_confinement import confinement_problems
 from pyswarm.proto.codec.validate_health import health_problems
 from pyswarm.proto.codec.validate_payload import reference_problems
-from pyswarm.proto.codec.validate_surroundings import surroundings_problems
+from pyswarm.proto.codec.validate_surroundings import host_settings_problems
 from pyswarm.proto.codec.volume_name import is_volume_name
 from pyswarm.proto.codec.volume_options import volume_problems
 from pyswarm.proto.errors import InvalidReference
@@ -67,7 +67,7 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
             yield Problem("conflicting options: hostname and the UTS mode", "Leave the hostname out: it is the node's.")
     yield from _mount_problems(spec.mounts, is_privileged=bool(spec.confinement and spec.confinement.privileged))
     yield from health_problems(spec)
-    yield from surroundings_problems(spec)
+    yield from host_settings_problems(spec)
     for secret in spec.secrets:
         yield from reference_problems(secret)
     for config in spec.configs:
@@ -92,7 +92,7 @@ def _mount_problems(mounts: tuple[Mount, ...], *, is_privileged: bool) -> Iterat
             )
         elif target == "/":
             yield Problem("a mount cannot replace the container's root", "Mount below /.")
-        elif is_kernels_place(target, is_bind=mount.type is MountType.BIND, is_privileged=is_privileged):
+        elif is_reserved_target(target, is_bind=mount.type is MountType.BIND, is_privileged=is_privileged):
             yield Problem(f"a mount may not have the target {target}", "Mount it elsewhere, as under /host.")
         elif target in targets:
             yield Problem(f"{target} is the target of two mounts", "Mount each path once.")

@@ -26,7 +26,7 @@ from pyswarm.proto.model.networks import (
 )
 from pyswarm.proto.model.spec import ClusterSpec
 
-TAKEN_NAMES: Final = (*BUILT_IN, INGRESS, "docker_gwbridge")
+RESERVED_NAMES: Final = (*BUILT_IN, INGRESS, "docker_gwbridge")
 
 NAME_CHARACTERS_MAX: Final = 128
 """Enough for the longest stack name followed by the name of one of its networks."""
@@ -42,7 +42,9 @@ SUBNET_SIZES: Final = range(8, 32 - HOST_BITS_MIN + 1)
 DATA_PATH_PORTS: Final = range(1024, 49152)
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
-_TWINS: Final = "Leave it out: each IPv6 address lies as far into its subnet as the IPv4 address that it goes with."
+_DERIVED_IPV6_REMEDY: Final = (
+    "Leave it out: each IPv6 address lies as far into its subnet as the IPv4 address that it goes with."
+)
 
 
 def validate_network(spec: NetworkSpec) -> None:
@@ -109,7 +111,7 @@ def _is_name(name: str) -> bool:
 def _name_problems(name: str) -> Iterator[Problem]:
     if not name:
         yield Problem("the network name is missing", "Give it a name.")
-    elif name.casefold() in TAKEN_NAMES:
+    elif name.casefold() in RESERVED_NAMES:
         yield Problem(f"{name} is the name of a pre-defined network", "Choose another name.")
     elif not _is_name(name):
         yield Problem(
@@ -166,13 +168,15 @@ def _subnets_problems(spec: NetworkSpec) -> Iterator[Problem]:
     if 6 in families and not spec.ipv6:
         yield Problem("it has a subnet for IPv6, and IPv6 is off", "Turn it on: --ipv6, or `enable_ipv6: true`.")
     if gateway_at.get(6, gateway_at[4]) != gateway_at[4]:
-        yield Problem("the gateway for IPv6 does not go with that for IPv4", _TWINS)
+        yield Problem("the gateway for IPv6 does not go with that for IPv4", _DERIVED_IPV6_REMEDY)
 
 
 def _check_parts(named: Subnet, subnet: AnySubnet) -> None:
     """Raise InvalidArgument for a range or an address that does not belong into its subnet."""
     if subnet.version == 6 and (named.ip_range or named.aux_addresses):
-        raise InvalidArgument(f"{subnet} has a range or auxiliary addresses, which are for IPv4", remedy=_TWINS)
+        raise InvalidArgument(
+            f"{subnet} has a range or auxiliary addresses, which are for IPv4", remedy=_DERIVED_IPV6_REMEDY
+        )
     if named.ip_range:
         within = parse_subnet(named.ip_range)
         if within.network_address not in subnet or within.prefixlen < subnet.prefixlen:

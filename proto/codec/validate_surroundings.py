@@ -25,7 +25,7 @@ OOM_SCORE_MAX: Final = 1000
 _NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,252}[A-Za-z0-9_])?")
 
 
-def surroundings_problems(spec: ContainerSpec) -> Iterator[Problem]:
+def host_settings_problems(spec: ContainerSpec) -> Iterator[Problem]:
     """Yield what is wrong with a container's DNS settings, extra hosts, sysctls, ulimits, OOM score and groups."""
     for server in spec.dns_servers:
         if not _is_address(server):
@@ -57,13 +57,13 @@ def surroundings_problems(spec: ContainerSpec) -> Iterator[Problem]:
 
 
 def _ulimit_problems(ulimits: Iterable[Ulimit]) -> Iterator[Problem]:
-    seen: set[str] = set()
+    names: set[str] = set()
     for limit in ulimits:
         if limit.name not in ULIMITS:
             yield Problem(f"there is no limit called {limit.name!r}", f"Limits are {', '.join(sorted(ULIMITS))}.")
-        if limit.name in seen:
+        if limit.name in names:
             yield Problem(f"the limit {limit.name} is set twice", "Set each limit once.")
-        seen.add(limit.name)
+        names.add(limit.name)
         if min(limit.soft, limit.hard) < -1:
             yield Problem(f"the limit {limit.name} is negative", "Give a number, or -1 for no limit.")
         elif limit.hard != -1 and (limit.soft == -1 or limit.soft > limit.hard):
@@ -94,13 +94,13 @@ def parse_ulimit(text: str) -> Ulimit:
 
 def parse_sysctls(texts: Iterable[str]) -> dict[str, str]:
     """Return `net.core.somaxconn=1024` texts as a mapping. Raises InvalidArgument."""
-    found = {}
+    sysctls = {}
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals:
             raise InvalidArgument(f"sysctl {text!r} has no value", remedy="Write NAME=VALUE.")
-        found[key.strip()] = value.strip()
-    return found
+        sysctls[key.strip()] = value.strip()
+    return sysctls
 
 
 def _is_address(text: str) -> bool:

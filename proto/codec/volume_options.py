@@ -22,7 +22,7 @@ VOLUMES_OF_LABEL: Final = "pyswarm.volumes-of."
 _KNOWN = ("type", "device", "o")
 _BINDS = frozenset({"bind", "rbind"})
 _WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
-_AS_NEEDED = (
+_OPTIONS_REMEDY = (
     "Write type=nfs,device=:/path,o=addr=SERVER, type=tmpfs,device=tmpfs or type=none,device=/directory,o=bind."
 )
 
@@ -45,7 +45,7 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
             yield Problem(f"the volume option {key} contains a NUL character", "Leave it out.")
     kind, device = options.get("type", ""), options.get("device", "")
     if any(key in options for key in _KNOWN) and not (kind and device):
-        yield Problem(f"the volume option {'type' if device else 'device'} is missing", _AS_NEEDED)
+        yield Problem(f"the volume option {'type' if device else 'device'} is missing", _OPTIONS_REMEDY)
         return
     is_bind = binds(options)
     if kind in ("nfs", "nfs4") and device.startswith(":") and "addr=" not in options.get("o", ""):
@@ -53,7 +53,7 @@ def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem
     if kind == "none" and not is_bind:
         yield Problem("a volume of the type none is no file system", "Add o=bind to have a directory of the node.")
     elif kind and not _WORD.fullmatch(kind) and not has_placeholder(kind):
-        yield Problem(f"{kind!r} is no type of file system", _AS_NEEDED)
+        yield Problem(f"{kind!r} is no type of file system", _OPTIONS_REMEDY)
     if is_bind and not device.startswith("/") and not has_placeholder(device):
         yield Problem(f"the volume's device {device!r} is no absolute path", "Give the directory's path, from / on.")
 
@@ -63,7 +63,7 @@ def binds(options: Mapping[str, str]) -> bool:
     return not _BINDS.isdisjoint(options.get("o", "").split(","))
 
 
-def stays_on_its_node(mount: Mount) -> bool:
+def is_node_local_volume(mount: Mount) -> bool:
     """Whether this is a named volume whose data exists only on the task's node.
 
     Remote file systems and plugin volumes are the same on every node. A host directory is the administrator's to

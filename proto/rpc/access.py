@@ -64,21 +64,21 @@ CLOSED = Rule()
 @cache
 def rules() -> Mapping[str, Rule]:
     """Return {"/package.Service/Method": rule} for every method of the protocol that states its access."""
-    found = {}
+    by_method = {}
     for module in _FILES:
         for service in module.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
                 options = method.GetOptions()
                 if options.HasExtension(options_pb2.access):
                     access = options.Extensions[options_pb2.access]
-                    found[f"/{service.full_name}/{method.name}"] = Rule(
+                    by_method[f"/{service.full_name}/{method.name}"] = Rule(
                         roles=frozenset(_ROLE_NAMES[name] for name in access.roles),
                         anonymous=access.anonymous,
                         local=access.local,
                         leader_only=options.Extensions[options_pb2.leader_only],
                         only_looks=options.idempotency_level == MethodOptions.NO_SIDE_EFFECTS,
                     )
-    return found
+    return by_method
 
 
 def rule_of(method: str) -> Rule:

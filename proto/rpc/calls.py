@@ -27,7 +27,7 @@ _NEVER_CONNECTED = "failed to connect to all addresses"
 
 _NO_SETTINGS = "timed out before receiving SETTINGS"
 
-_NOT_TAKEN_UP = ("tcp handshaker shutdown", "connect() timed out")
+_TCP_TIMEOUT_MESSAGES = ("tcp handshaker shutdown", "connect() timed out")
 """gRPC core's errors for a TCP connect that timed out (`tcp_connect_handshaker.cc`)."""
 
 
@@ -78,7 +78,7 @@ def _waited_for(details: str) -> Waiting | None:
     """Return the phase in which a call's connection timed out; None if the call failed for another reason."""
     if _NEVER_CONNECTED not in details:
         return None
-    if any(said in details for said in _NOT_TAKEN_UP):
+    if any(message in details for message in _TCP_TIMEOUT_MESSAGES):
         return Waiting.FOR_THE_MACHINE
     return Waiting.FOR_A_GREETING if _NO_SETTINGS in details or tls_reason(details) is HUNG_UP else None
 
@@ -171,7 +171,7 @@ class _UnaryCall:
 
 
 class _StreamedResponse(_Translating):
-    def _answers(self, call: Any) -> AsyncIterator[Any]:
+    def _responses(self, call: Any) -> AsyncIterator[Any]:
         self.under_way.lasting.add(call)
         return self._translated(call)
 
@@ -186,17 +186,17 @@ class _StreamedResponse(_Translating):
 
 class _UnaryStream(_StreamedResponse, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[type-arg]
     async def intercept_unary_stream(self, continuation: Any, details: Any, request: Any) -> Any:
-        return self._answers(await continuation(details, request))
+        return self._responses(await continuation(details, request))
 
 
 class _StreamStream(_StreamedResponse, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[type-arg]
     async def intercept_stream_stream(self, continuation: Any, details: Any, requests: Any) -> Any:
         call = await continuation(details, requests)
         hear_out(call)
-        return self._answers(call)
+        return self._responses(call)
 
 
-class _Answered:
+class _CompletedCall:
     """A call that has its response: gRPC wraps a bare one for unary requests, but not for streamed ones."""
 
     def __init__(self, response: Any) -> None:
@@ -221,7 +221,7 @@ class _StreamUnary(_Translating, grpc.aio.StreamUnaryClientInterceptor):  # type
         call = await continuation(details, requests)
         hear_out(call)
         with self.under_way.entered(call), self.translated_errors():
-            return _Answered(await call)
+            return _CompletedCall(await call)
 
 
 class SwarmChannel(grpc.aio.Channel):

@@ -14,7 +14,7 @@ from pyswarm.proto.roles import MANAGER_NAME
 from pyswarm.proto.rpc.calls import SwarmChannel, UnderWay, Waiting
 from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
 from pyswarm.proto.silence import CONNECT_SECONDS as FIRST_SECONDS
-from pyswarm.proto.silence import connect_seconds, greeting_seconds
+from pyswarm.proto.silence import connect_seconds, handshake_timeout_seconds
 
 T = TypeVar("T")
 
@@ -90,9 +90,9 @@ class ManagerPool:
         self._addresses = list(dict.fromkeys(addresses))
         self._credentials = credentials
         self._channel: grpc.aio.Channel | None = None
-        self._under_way = UnderWay()
+        self._in_flight = UnderWay()
         self._connect_seconds = FIRST_SECONDS
-        self._silent_since: float | None = None
+        self._unanswered_since: float | None = None
         """When an attempt was first left without any answer, on the loop's clock."""
         self._channel_address = ""
 
@@ -109,20 +109,20 @@ class ManagerPool:
         """Return the channel to the present manager, opening it when needed."""
         if self._channel is None or self._channel_address != self.address:
             self._connect_seconds = self._next_connect_seconds()
-            self._under_way = UnderWay()
-            self._channel = _open(self.address, self._credentials(), self._under_way, self._connect_seconds)
+            self._in_flight = UnderWay()
+            self._channel = _open(self.address, self._credentials(), self._in_flight, self._connect_seconds)
             self._channel_address = self.address
         return self._channel
 
     def _next_connect_seconds(self) -> float:
-        waited_for = self._under_way.waited_for
+        waited_for = self._in_flight.waited_for
         if waited_for is not Waiting.FOR_THE_MACHINE:
-            self._silent_since = None
+            self._unanswered_since = None
             is_busy = waited_for is Waiting.FOR_A_GREETING
-            return greeting_seconds(self._connect_seconds, self.period) if is_busy else FIRST_SECONDS
+            return handshake_timeout_seconds(self._connect_seconds, self.period) if is_busy else FIRST_SECONDS
         now = asyncio.get_running_loop().time()
-        self._silent_since = now if self._silent_since is None else self._silent_since
-        return connect_seconds(self._connect_seconds, silent_for=now - self._silent_since, period=self.period)
+        self._unanswered_since = now if self._unanswered_since is None else self._unanswered_since
+        return connect_seconds(self._connect_seconds, silent_for=now - self._unanswered_since, period=self.period)
 
     async def move_on(self, failed: str = "") -> None:
         """The manager `failed` (else the present one) does not answer: the next one is asked from now on.
@@ -137,7 +137,7 @@ class ManagerPool:
         """Drop the channel; the next use opens one with fresh credentials. Calls under way end as Unreachable."""
         channel, self._channel = self._channel, None
         if channel is not None:
-            await self._under_way.end()
+            await self._in_flight.end()
             await channel.close(None)
 
     def update(self, addresses: Iterable[str]) -> None:

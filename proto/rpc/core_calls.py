@@ -8,7 +8,7 @@ import grpc.aio
 
 def hear_out(call: Any) -> None:
     """Keep a failed write from replacing the real status of a call with streamed requests."""
-    call._cython_call = _HeardOut(call._cython_call)
+    call._cython_call = _StatusPreserving(call._cython_call)
 
 
 def let_go(call: Any) -> None:
@@ -19,10 +19,10 @@ def let_go(call: Any) -> None:
     once, and keep a slow manager from ever completing a handshake.
     """
     call.cancel()
-    call._cython_call = _Ended(call._cython_call)
+    call._cython_call = _EndedCall(call._cython_call)
 
 
-class _HeardOut:
+class _StatusPreserving:
     """Makes a failed write wait for the peer's final status.
 
     A write after the peer has ended the call fails, and gRPC then replaces the peer's status with "Internal error from
@@ -41,7 +41,7 @@ class _HeardOut:
             self._core.set_internal_error(reason)
 
 
-class _Ended:
+class _EndedCall:
     """Reports an ended call's outcome to late readers. Implements what `grpc.aio._call` needs of an `_AioCall`."""
 
     def __init__(self, core: Any) -> None:

@@ -51,7 +51,7 @@ class CoreLines:
         """Return the failures and the unknown records of a chunk, in order."""
         text = self._unfinished + piece
         whole, newline, self._unfinished = text.rpartition("\n")
-        return [found for record in _records(whole + newline) for found in self._judge(record)]
+        return [item for record in _records(whole + newline) for item in self._classify(record)]
 
     def finish(self) -> list[HandshakeFailure | str]:
         """Return what was still held back at the end of the stream."""
@@ -59,16 +59,16 @@ class CoreLines:
         rest, self._unfinished = self._unfinished, ""
         return [*held, *([rest] if rest else [])]
 
-    def _judge(self, record: str) -> list[HandshakeFailure | str]:
+    def _classify(self, record: str) -> list[HandshakeFailure | str]:
         head = _HEAD.match(record)
         if head is None:
             return [record]
         body = record[head.end() :]
         failure = _failure_in(body)
         if failure is not None:
-            said = next((held for held in self._held if held[0] in body), None)
-            if said is not None:
-                self._held.remove(said)
+            matching = next((held for held in self._held if held[0] in body), None)
+            if matching is not None:
+                self._held.remove(matching)
             return [failure]
         if body.startswith(_TLS_LAYER):
             return self._hold(body.removeprefix(_TLS_LAYER).strip(), record)
@@ -82,16 +82,16 @@ class CoreLines:
 
 def _records(text: str) -> list[str]:
     """Cut at the beginning of each record; one may span lines."""
-    cuts = [found.start() for found in _HEAD.finditer(text)]
+    cuts = [match.start() for match in _HEAD.finditer(text)]
     edges = [0, *[cut for cut in cuts if cut], len(text)]
     return [text[begin:end] for begin, end in pairwise(edges) if text[begin:end]]
 
 
 def _failure_in(body: str) -> HandshakeFailure | None:
-    found = _FAILED.match(body)
-    if found is None:
+    match = _FAILED.match(body)
+    if match is None:
         return None
-    report, args = found["report"], found["args"]
+    report, args = match["report"], match["args"]
     peer = _PEER.search(args)
     openssl = _OPENSSL.search(report)
     detail = openssl[1] if openssl else report.partition("\n")[0]

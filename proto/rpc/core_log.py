@@ -86,12 +86,12 @@ def _restore(real: TextIO, reader: threading.Thread) -> None:
 
 def _read(source: int, real: TextIO) -> None:
     lines, refusals = CoreLines(), Refusals()
-    while piece := os.read(source, 65536):
-        for found in lines.feed(piece.decode(errors="replace")):
-            if isinstance(found, HandshakeFailure):
-                refusals.add(found, now=time.monotonic())
+    while chunk := os.read(source, 65536):
+        for item in lines.feed(chunk.decode(errors="replace")):
+            if isinstance(item, HandshakeFailure):
+                refusals.add(item, now=time.monotonic())
             else:
-                real.write(found)
+                real.write(item)
     for rest in lines.finish():
         real.write(str(rest))
     os.close(source)

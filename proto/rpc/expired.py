@@ -1,6 +1,6 @@
 """Renew an expired certificate over the bootstrap port, since no mutual TLS handshake accepts it."""
 
-from pyswarm.proto.csr import vouch
+from pyswarm.proto.csr import sign_renewal
 from pyswarm.proto.rpc.client import open_channel
 from pyswarm.proto.rpc.tls import Certificates, pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
@@ -17,10 +17,10 @@ def bootstrap_address(api_address: str) -> str:
 async def renew_expired(api_address: str, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
     """Have the key in `csr_pem` certified, proving possession of the key of `expired`. Raises SwarmError."""
     request = ca_pb2.RenewExpiredCertificateRequest(
-        certificate_pem=expired.certificate.decode(), csr_pem=csr_pem, signature=vouch(csr_pem, expired.key)
+        certificate_pem=expired.certificate.decode(), csr_pem=csr_pem, signature=sign_renewal(csr_pem, expired.key)
     )
     async with open_channel(bootstrap_address(api_address), pinned_root_credentials(expired.root)) as channel:
-        answer: ca_pb2.RenewNodeCertificateResponse = await ca_pb2_grpc.BootstrapStub(channel).RenewExpiredCertificate(
-            request, timeout=RENEWAL_SECONDS
-        )
-        return answer
+        response: ca_pb2.RenewNodeCertificateResponse = await ca_pb2_grpc.BootstrapStub(
+            channel
+        ).RenewExpiredCertificate(request, timeout=RENEWAL_SECONDS)
+        return response

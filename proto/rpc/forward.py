@@ -54,7 +54,7 @@ class _Route:
         self.is_retired = False
         self.given_up: set[Any] = set()
         """Calls that were cancelled here before their response arrived."""
-        self._under_way: set[Any] = set()
+        self._in_flight: set[Any] = set()
         self._entered = 0
 
     async def retire(self) -> None:
@@ -65,20 +65,20 @@ class _Route:
         self._entered += 1
 
     def begin(self, call: Any) -> None:
-        self._under_way.add(call)
+        self._in_flight.add(call)
 
     async def leave(self, call: Any | None) -> None:
         """End the call, if it was begun: nothing happens to one that has ended."""
         if call is not None:
             call.cancel()
-            self._under_way.discard(call)
+            self._in_flight.discard(call)
             self.given_up.discard(call)
         self._entered -= 1
         await self._close_when_idle()
 
     def give_up(self) -> None:
-        self.given_up |= self._under_way
-        for call in self._under_way:
+        self.given_up |= self._in_flight
+        for call in self._in_flight:
             call.cancel()
 
     async def _close_when_idle(self) -> None:
@@ -102,16 +102,16 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._route: _Route | None = None
         self._changed = asyncio.Event()
         # A method has the same handler at every call, so it is wrapped once.
-        self._patient: dict[str, tuple[Any, Any]] = {}
+        self._retrying: dict[str, tuple[Any, Any]] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
         handler = await continuation(details)
         if handler is None or not rule_of(details.method).leader_only:
             return handler
         if not (handler.request_streaming or handler.response_streaming):
-            return self._served_by_who_leads(details.method, handler)
+            return self._unary_handler(details.method, handler)
         leads, _ = self._leadership()
-        return handler if leads else self._passing_on(details.method, handler)
+        return handler if leads else self._forwarding_handler(details.method, handler)
 
     async def follow(self, leaders: AsyncIterator[str | None]) -> None:
         """Give up the calls under way to a manager that is no longer taken for the leader, until `leaders` ends.
@@ -124,9 +124,9 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             self._changed = asyncio.Event()
             route = self._route
             if route is not None and route.address != address:
-                self._await_last_word(route)
+                self._schedule_give_up(route)
 
-    def _await_last_word(self, route: _Route) -> None:
+    def _schedule_give_up(self, route: _Route) -> None:
         asyncio.get_running_loop().call_later(LAST_WORD_SECONDS, self._give_up_unless_it_leads, route)
 
     def _give_up_unless_it_leads(self, route: _Route) -> None:
@@ -139,34 +139,34 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if route is not None:
             await route.channel.close(None)
 
-    def _passing_on(self, method: str, handler: Any) -> Any:
+    def _forwarding_handler(self, method: str, handler: Any) -> Any:
         if handler.request_streaming and handler.response_streaming:
             return grpc.stream_stream_rpc_method_handler(self._stream(method, "stream_stream"))
         if handler.request_streaming:
             return grpc.stream_unary_rpc_method_handler(self._single(method, "stream_unary"))
         return grpc.unary_stream_rpc_method_handler(self._stream(method, "unary_stream"))
 
-    def _served_by_who_leads(self, method: str, handler: Any) -> Any:
+    def _unary_handler(self, method: str, handler: Any) -> Any:
         """Return a handler that decides at each attempt whether to serve the call locally or forward it."""
-        known, patient = self._patient.get(method, (None, None))
+        known, retrying = self._retrying.get(method, (None, None))
         if known is not handler:
-            patient = grpc.unary_unary_rpc_method_handler(self._patiently(self._here_or_there(method, handler)))
-            self._patient[method] = (handler, patient)
-        return patient
+            retrying = grpc.unary_unary_rpc_method_handler(self._with_retries(self._serve_or_forward(method, handler)))
+            self._retrying[method] = (handler, retrying)
+        return retrying
 
-    def _here_or_there(self, method: str, handler: Any) -> Callable[[Any, Any], Awaitable[bytes]]:
-        hand_on = self._single(method, "unary_unary")
+    def _serve_or_forward(self, method: str, handler: Any) -> Callable[[Any, Any], Awaitable[bytes]]:
+        forward = self._single(method, "unary_unary")
         rule = rule_of(method)
-        is_wish = rule.local and not rule.only_looks
+        is_user_write = rule.local and not rule.only_looks
 
         async def behaviour(request: bytes, context: Any) -> bytes:
             leads, _ = self._leadership()
             if not leads:
-                return await hand_on(request, context)
-            asked = handler.request_deserializer(request)
-            if is_wish:
-                check_understood(asked)
-            return encode_response(handler, await handler.unary_unary(asked, context))
+                return await forward(request, context)
+            decoded = handler.request_deserializer(request)
+            if is_user_write:
+                check_understood(decoded)
+            return encode_response(handler, await handler.unary_unary(decoded, context))
 
         return behaviour
 
@@ -178,13 +178,15 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
         return behaviour
 
-    def _patiently(self, behaviour: Callable[[Any, Any], Awaitable[bytes]]) -> Callable[[Any, Any], Awaitable[bytes]]:
+    def _with_retries(
+        self, behaviour: Callable[[Any, Any], Awaitable[bytes]]
+    ) -> Callable[[Any, Any], Awaitable[bytes]]:
         """Retry a call during a leader change. That is safe: NoLeader and NotLeader mean that nothing was done.
 
         A call that was forwarded to this manager is not retried here: the forwarder retries it, perhaps elsewhere.
         """
 
-        async def patient(request: Any, context: Any) -> bytes:
+        async def retrying(request: Any, context: Any) -> bytes:
             loop = asyncio.get_running_loop()
             deadline = loop.time() + ELECTION_SECONDS
             while True:
@@ -199,7 +201,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                     async with asyncio.timeout(ASK_AGAIN_SECONDS):
                         await changed.wait()
 
-        return patient
+        return retrying
 
     def _stream(self, method: str, kind: str) -> Callable[[Any, Any], AsyncIterator[bytes]]:
         async def behaviour(request: Any, context: Any) -> AsyncIterator[bytes]:
@@ -226,7 +228,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         call = None
         try:
             if former is not None and former is not route:
-                self._await_last_word(former)
+                self._schedule_give_up(former)
                 await former.retire()
             call = getattr(route.channel, kind)(method)(request, metadata=sent, timeout=context.time_remaining())
             route.begin(call)
@@ -234,12 +236,14 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         except Unreachable as error:
             # The next call opens a fresh channel: with the certificate of today, and at once.
             await self._drop(route)
-            raise _cut_off(method, _fell_silent(address) if call in route.given_up else error) from error
+            raise _leader_unreachable(
+                method, _former_leader_timeout(address) if call in route.given_up else error
+            ) from error
         except asyncio.CancelledError as error:
             if call not in route.given_up:
                 raise  # the caller has gone
             await self._drop(route)
-            raise _cut_off(method, _fell_silent(address)) from error
+            raise _leader_unreachable(method, _former_leader_timeout(address)) from error
         except PermissionDenied as error:
             # The leader sees this manager as its peer: only here is it known who really called.
             log.warning("call refused", method=method, peer=caller.peer, by=address, reason=error.message)
@@ -260,11 +264,11 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         await route.retire()
 
 
-def _fell_silent(address: str) -> Unreachable:
+def _former_leader_timeout(address: str) -> Unreachable:
     return Unreachable(f"{address} fell silent, and does not lead any more")
 
 
-def _cut_off(method: str, error: Unreachable) -> Unavailable:
+def _leader_unreachable(method: str, error: Unreachable) -> Unavailable:
     """Return the error for a caller whose own manager works but cannot reach the leader.
 
     It also states whether the leader may have executed the call: not if it was never sent, or is read-only.

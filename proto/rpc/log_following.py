@@ -6,7 +6,7 @@ The stream is then requested again from shortly before the newest line, and dupl
 from collections.abc import AsyncIterator, Callable
 
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.told_lines import ToldLines
+from pyswarm.proto.codec.told_lines import LogDeduplicator
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.rpc.patience import Patience
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
@@ -19,14 +19,14 @@ Ask = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 async def follow_logs(ask: Ask, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and remarks until the tasks' service is gone. Raises Unavailable when no manager answers for long."""
-    told, patience = ToldLines(), Patience(may_be_silent=True)
+    deduplicator, retry = LogDeduplicator(), Patience(may_be_silent=True)
     wanted, has_begun, began_at = options, False, SYSTEM_CLOCK.now()
     while True:
         try:
             async for message in ask(wanted):
-                patience.answered()
+                retry.answered()
                 has_begun = True
-                fresh = message if message.note else told.fresh(message)
+                fresh = message if message.note else deduplicator.filter_new(message)
                 if fresh is not None:
                     yield fresh
             return
@@ -35,11 +35,11 @@ async def follow_logs(ask: Ask, options: LogOptions) -> AsyncIterator[LogMessage
                 raise
             return  # it was removed meanwhile
         except Unavailable as failure:
-            await patience.after(failure)
+            await retry.after(failure)
         # With tail=0 and no line received yet, the client still wants the lines written during the outage.
-        if told.latest or options.tail == 0:
-            told.begin_again()
+        if deduplicator.latest or options.tail == 0:
+            deduplicator.restart()
             wanted = LogOptions()
             wanted.CopyFrom(options)
-            again = told.latest - OVERLAP_SECONDS if told.latest else began_at
+            again = deduplicator.latest - OVERLAP_SECONDS if deduplicator.latest else began_at
             wanted.tail, wanted.since = -1, max(options.since, again)

@@ -23,11 +23,11 @@ async def in_time(messages: AsyncIterator[LogMessage], *, held_max: int = HELD_B
     held: list[tuple[float, int, LogMessage]] = []
     latest: dict[str, float] = {}
     numbers, size = count(), 0
-    async for several in messages:
-        for message in _apart(several):
-            moment = inf if message.note else max(_moment(message), latest.get(message.task_id, 0.0))
-            latest[message.task_id] = moment
-            heapq.heappush(held, (moment, next(numbers), message))
+    async for batch in messages:
+        for message in _split_by_timestamp(batch):
+            timestamp = inf if message.note else max(_timestamp(message), latest.get(message.task_id, 0.0))
+            latest[message.task_id] = timestamp
+            heapq.heappush(held, (timestamp, next(numbers), message))
             size += _cost(message)
         while size > held_max:
             message = heapq.heappop(held)[2]
@@ -37,16 +37,16 @@ async def in_time(messages: AsyncIterator[LogMessage], *, held_max: int = HELD_B
         yield heapq.heappop(held)[2]
 
 
-def _apart(message: LogMessage) -> Iterator[LogMessage]:
+def _split_by_timestamp(message: LogMessage) -> Iterator[LogMessage]:
     """Yield one message for each timestamp."""
     if len(message.pieces) <= 1:
         yield message
         return
-    for piece in message.pieces:
-        yield LogMessage(task_id=message.task_id, node_id=message.node_id, details=message.details, pieces=[piece])
+    for chunk in message.pieces:
+        yield LogMessage(task_id=message.task_id, node_id=message.node_id, details=message.details, pieces=[chunk])
 
 
-def _moment(message: LogMessage) -> float:
+def _timestamp(message: LogMessage) -> float:
     return message.pieces[0].timestamp if message.pieces else message.timestamp
 
 

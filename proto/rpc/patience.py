@@ -45,9 +45,9 @@ class Patience:
 
 async def patiently(wait: Callable[[], Awaitable[T]]) -> T:
     """Return the result of a long wait, which is retried when its daemon restarts. Raises Unavailable."""
-    patience = Patience(may_be_silent=True)
+    retry = Patience(may_be_silent=True)
     while True:
         try:
             return await wait()
         except Unavailable as failure:
-            await patience.after(failure)
+            await retry.after(failure)

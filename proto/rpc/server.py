@@ -81,7 +81,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         is_blacklisted: Callable[[str], bool] = lambda _: False,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        self._door = door
+        self._listener = door
         self._cluster_id = cluster_id
         self._is_blacklisted = is_blacklisted
         self._clock = clock
@@ -107,7 +107,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             return check
 
         async def failed(context: Any, error: Exception) -> None:
-            await _abort(method, context, error, is_local=self._door is Door.LOCAL)
+            await _abort(method, context, error, is_local=self._listener is Door.LOCAL)
 
         return wrap(handler, before=before, failed=failed)
 
@@ -115,33 +115,33 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         """Authorize the call. Return the caller, and a function that rechecks it during a stream."""
         peer = unquote(str(context.peer()))
         try:
-            shown = self._shown(context, peer)
-            caller = self._original(shown, context)
+            direct_caller = self._peer_identity(context, peer)
+            caller = self._original(direct_caller, context)
             rule = rule_of(method)
             if not rule.admits(caller):
                 raise PermissionDenied(
-                    f"{method} is not for {_named(caller)}: it is open to {rule}",
+                    f"{method} is not for {_describe_caller(caller)}: it is open to {rule}",
                     remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",
                 )
         except PermissionDenied as error:
-            log.warning("call refused", method=method, peer=peer, door=self._door.value, reason=error.message)
+            log.warning("call refused", method=method, peer=peer, door=self._listener.value, reason=error.message)
             raise
 
         def check() -> None:
             try:
-                self._check_present(shown)
-                self._check_present(caller)
+                self._check_membership(direct_caller)
+                self._check_membership(caller)
             except PermissionDenied as error:
-                log.warning("call ended", method=method, peer=peer, door=self._door.value, reason=error.message)
+                log.warning("call ended", method=method, peer=peer, door=self._listener.value, reason=error.message)
                 raise
 
         return caller if caller is not None else Caller(peer=peer), check
 
-    def _shown(self, context: Any, peer: str) -> Caller | None:
+    def _peer_identity(self, context: Any, peer: str) -> Caller | None:
         """Return who is at the other end of the connection."""
-        if self._door is Door.LOCAL:
+        if self._listener is Door.LOCAL:
             return Caller(is_local=True, peer=peer, cluster_id=self._cluster_id)
-        if self._door is Door.BOOTSTRAP:
+        if self._listener is Door.BOOTSTRAP:
             return None
         certificates = context.auth_context().get("x509_pem_cert")
         if not certificates:
@@ -150,7 +150,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         from pyswarm.proto.identity import expiry_of, identity_of, issued_at_of
 
         identity = identity_of(certificates[0])
-        shown = Caller(
+        direct_caller = Caller(
             identity.node_id,
             identity.role,
             identity.cluster_id,
@@ -158,24 +158,24 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             expires_at=expiry_of(certificates[0]),
             issued_at=issued_at_of(certificates[0]),
         )
-        self._check_present(shown)
-        return shown
+        self._check_membership(direct_caller)
+        return direct_caller
 
-    def _original(self, shown: Caller | None, context: Any) -> Caller | None:
+    def _original(self, direct_caller: Caller | None, context: Any) -> Caller | None:
         """Return who called first: when a manager passes a call on, the rule is about that one."""
-        if shown is None or shown.role is not Role.MANAGER:
-            return shown
+        if direct_caller is None or direct_caller.role is not Role.MANAGER:
+            return direct_caller
         metadata = dict(context.invocation_metadata())
         if FORWARDED_KEY not in metadata or CALLER_KEY not in metadata:
-            return shown
+            return direct_caller
         try:
             caller = msgspec.msgpack.decode(metadata[CALLER_KEY], type=Caller)
         except msgspec.MsgspecError as error:
             raise PermissionDenied(f"the forwarded caller cannot be read: {error}") from error
-        self._check_present(caller)
+        self._check_membership(caller)
         return caller
 
-    def _check_present(self, caller: Caller | None) -> None:
+    def _check_membership(self, caller: Caller | None) -> None:
         """Raise PermissionDenied for a node that is not, or not any more, one of the cluster's."""
         if caller is None or caller.is_local:
             return
@@ -190,7 +190,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             raise PermissionDenied(f"node {caller.node_id} was removed from the cluster", remedy=NodeRemoved.remedy)
 
 
-def _named(caller: Caller | None) -> str:
+def _describe_caller(caller: Caller | None) -> str:
     if caller is None:
         return "a caller without a certificate"
     return "the local administrator" if caller.is_local else f"a {caller.role.name.lower()}"
@@ -204,7 +204,7 @@ _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)
 """The handler for every unknown method. It admits no caller, so outsiders cannot learn which methods exist."""
 
 
-def _unforeseen(method: str, error: Exception) -> SwarmError:
+def _unexpected_error(method: str, error: Exception) -> SwarmError:
     """A full disk can fail any call that writes, and is no fault of ours."""
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         where = f"the disk of {error.filename}" if error.filename else "the node's disk (`pyswarm info` there names it)"
@@ -219,7 +219,7 @@ async def _abort(method: str, context: Any, error: Exception, *, is_local: bool)
     node_condition = node_condition_of(error) if is_local else ""
     if not isinstance(error, SwarmError):
         log.exception("call failed", method=method)
-        error = _unforeseen(method, error)
+        error = _unexpected_error(method, error)
     code, details, metadata = to_status(error)
     if node_condition:
         metadata += ((NODE_CONDITION_KEY, node_condition),)
@@ -232,11 +232,11 @@ def build_server(
     """Return a server behind `gate`; `interceptors` (the leader forwarder) come after it. Add ports, then start it."""
     server = grpc.aio.server(interceptors=[gate, *interceptors], options=OPTIONS)
     for add in add_servicers:
-        add(_FoundByName(server))
+        add(_GenericHandlersOnly(server))
     return server
 
 
-class _FoundByName:
+class _GenericHandlersOnly:
     """A server proxy that registers only generic handlers, which are looked up by name and awaited together.
 
     Generated code also registers each method. grpc.aio awaits each registered method in its own task, and passes all of
@@ -299,12 +299,12 @@ async def serve_unix(
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     server = build_server(Gate(Door.LOCAL, cluster_id=cluster_id), add_servicers, interceptors=interceptors)
-    aside = path.with_suffix(".starting")
+    temporary = path.with_suffix(".starting")
     with suppress(FileNotFoundError):
-        aside.unlink()
+        temporary.unlink()
     before = os.umask(0o177)
     try:
-        server.add_insecure_port(f"unix:{aside}")
+        server.add_insecure_port(f"unix:{temporary}")
     except RuntimeError as error:
         raise FailedPrecondition(
             f"cannot listen on {path}: {error}",
@@ -313,6 +313,6 @@ async def serve_unix(
     finally:
         os.umask(before)
     await server.start()
-    os.chmod(aside, 0o600)
-    os.rename(aside, path)
+    os.chmod(temporary, 0o600)
+    os.rename(temporary, path)
     return server

@@ -8,7 +8,7 @@ import pytest
 from lib.fake_supervisor import FakeSupervisor, serving_supervisor
 from lib.runtime_host import RuntimeHost
 
-from pyswarm.agent_runtime.ending import BECAUSE
+from pyswarm.agent_runtime.ending import SHUTDOWN_REASON
 
 pytestmark = pytest.mark.kernel
 
@@ -18,12 +18,12 @@ FINISHES = "trap 'echo finishing; exit 0' TERM; echo begun; while :; do sleep 10
 async def end_containers(host: RuntimeHost, seconds: float) -> None:
     command = ("-m", "pyswarm.agent_runtime.main", "--root", str(host.root), "--end-containers", str(seconds))
     process = await asyncio.create_subprocess_exec(sys.executable, *command, stderr=asyncio.subprocess.PIPE)
-    _, said = await asyncio.wait_for(process.communicate(), 60)
-    assert process.returncode == 0, said.decode()
+    _, stderr = await asyncio.wait_for(process.communicate(), 60)
+    assert process.returncode == 0, stderr.decode()
 
 
 @pytest.mark.parametrize("has_spawner", [True, False], ids=["with their spawner", "that outlived their spawner"])
-async def test_containers_without_daemons_are_told_to_stop_and_killed_after_their_grace(
+async def test_containers_without_daemons_get_the_stop_signal_and_are_killed_after_their_grace(
     host: RuntimeHost, has_spawner: bool
 ) -> None:
     await host.start("finishes", "sh", "-c", FINISHES)
@@ -41,13 +41,13 @@ async def test_containers_without_daemons_are_told_to_stop_and_killed_after_thei
     await host.gone(spawner)
     await host.start_daemon()
     ended = {name: await host.get(name) for name in ("finishes", "deaf")}
-    assert {each.error for each in ended.values()} == {BECAUSE}
+    assert {each.error for each in ended.values()} == {SHUTDOWN_REASON}
     if has_spawner:
         assert [ended[name].exit_code for name in ("finishes", "deaf")] == [0, 128 + signal.SIGKILL]
     assert await host.lines("finishes") == ["begun", "finishing"]
 
 
-async def test_no_grace_is_longer_than_the_time_there_is(host: RuntimeHost) -> None:
+async def test_the_grace_period_is_capped_by_the_shutdown_timeout(host: RuntimeHost) -> None:
     await host.start("deaf", "sleep", "1000000", stop_grace_period_seconds=600)
     await host.kill_daemon(signal.SIGTERM)
     await end_containers(host, 1)

@@ -29,7 +29,7 @@ class Later:
     monotonic = now
 
 
-async def test_an_image_leaves_an_hour_after_it_was_last_wanted_of_any_daemon(
+async def test_an_image_is_collected_an_hour_after_its_last_use_by_any_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     paths, clock = NodePaths(tmp_path), Later(24)
@@ -37,19 +37,19 @@ async def test_an_image_leaves_an_hour_after_it_was_last_wanted_of_any_daemon(
     async with faulty_registry(WEB) as registry:
         await store.pull(registry.reference, lambda _: None)
         inventory.wanted_images.add(WEB.id)
-        await room.Room(paths, store, inventory, ANY_DISK, clock).look()
+        await room.ImageGcMonitor(paths, store, inventory, ANY_DISK, clock).check()
 
         store = ImageStore(paths.runtime)
-        successor = room.Room(paths, store, inventory, ANY_DISK, clock)
-        await successor.look()
+        successor = room.ImageGcMonitor(paths, store, inventory, ANY_DISK, clock)
+        await successor.check()
         assert (await successor.forecast()).stays == {WEB.id: "used within the last hour"}
 
         clock.hours += 2
         has_gone = asyncio.Event()
         monkeypatch.setattr(inventory.events, "emit_for", lambda *_: has_gone.set())
-        monkeypatch.setattr(room, "LOOK_SECONDS", 0)
+        monkeypatch.setattr(room, "CHECK_INTERVAL_SECONDS", 0)
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(30):
-            keeping = tasks.create_task(successor.keep())
+            keeping = tasks.create_task(successor.run())
             await has_gone.wait()
             keeping.cancel()
 

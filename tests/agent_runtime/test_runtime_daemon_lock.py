@@ -5,7 +5,7 @@ import fcntl
 import sys
 from pathlib import Path
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.paths import NodePaths
 
@@ -21,8 +21,8 @@ async def test_a_daemon_that_is_refused_leaves_the_others_unfinished_work_alone(
             *(sys.executable, "-m", "pyswarm.agent_runtime.main", "--root", str(tmp_path)),
             stderr=asyncio.subprocess.PIPE,
         )
-        _, said = await asyncio.wait_for(process.communicate(), PATIENCE_SECONDS)
+        _, stderr = await asyncio.wait_for(process.communicate(), TIMEOUT_SECONDS)
 
     assert process.returncode == 1
-    assert "another runtime daemon" in said.decode()
+    assert "another runtime daemon" in stderr.decode()
     assert all(folder.exists() for folder in unfinished)

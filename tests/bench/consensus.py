@@ -51,8 +51,8 @@ class Bench:
         self.figures: Figures = {}
 
     @staticmethod
-    def _tell(what: str, found: str) -> None:
-        print(f"{what:26} {found}", flush=True)
+    def _print_row(what: str, result: str) -> None:
+        print(f"{what:26} {result}", flush=True)
 
     # -- writes, compared with etcd
 
@@ -110,7 +110,9 @@ class Bench:
                 for _ in range(self.options.rounds):
                     mine = self._call(ours, "call", ours.leader().options["api_addr"], outstanding)
                     rounds.append((mine, self._call(ours, "call", echo, outstanding)))
-                self._told(f"unary API, {outstanding} at once", rounds, f"p4_api_vs_echo_{outstanding}", "echo")
+                self._report_comparison(
+                    f"unary API, {outstanding} at once", rounds, f"p4_api_vs_echo_{outstanding}", "echo"
+                )
             self.figures["p4_api_vs_echo"] = self.figures["p4_api_vs_echo_16"]
             rounds = []
             for _ in range(self.options.rounds):
@@ -122,13 +124,13 @@ class Bench:
                 rounds.append((mine, peer.load(seconds=self.options.seconds, **asked)))
                 peer.pause()
                 ours.resume()
-            self._told("stream, 128 at once", rounds, "p4_stream_vs_etcd_128", "etcd")
+            self._report_comparison("stream, 128 at once", rounds, "p4_stream_vs_etcd_128", "etcd")
             peer.resume()
 
-    def _told(self, what: str, rounds: list[tuple[Figures, Figures]], key: str, peer: str) -> None:
+    def _report_comparison(self, what: str, rounds: list[tuple[Figures, Figures]], key: str, peer: str) -> None:
         ratio = statistics.median(m["rate"] / t["rate"] for m, t in rounds)
         mine, theirs = _median([m for m, _ in rounds]), _median([t for _, t in rounds])
-        self._tell(what, f"{_row(mine)}   {_row(theirs)} {ratio:5.2f}  ({peer})")
+        self._print_row(what, f"{_row(mine)}   {_row(theirs)} {ratio:5.2f}  ({peer})")
         self.figures[key] = round(ratio, 2)
         self.figures[key.replace("_vs_echo", "_per_second").replace("_vs_etcd", "_per_second")] = round(mine["rate"])
 
@@ -187,7 +189,7 @@ class Bench:
         with group(self.directory / "failover") as ours:
             took = sorted(consensus_failover.kills(ours, self.options.kills))
         p50, p99 = took[len(took) // 2], took[len(took) * 99 // 100]
-        self._tell(f"failover, {len(took)} kills", f"p50 {p50:.2f} s   p99 {p99:.2f} s   longest {took[-1]:.2f} s")
+        self._print_row(f"failover, {len(took)} kills", f"p50 {p50:.2f} s   p99 {p99:.2f} s   longest {took[-1]:.2f} s")
         self.figures |= {"failover_p50_s": round(p50, 3), "failover_p99_s": round(p99, 3), "failover_kills": len(took)}
 
     def calm(self) -> None:
@@ -195,7 +197,7 @@ class Bench:
         seconds = self.options.calm_seconds
         with group(self.directory / "calm") as ours:
             elections, rate = consensus_failover.elections_under_load(ours, seconds)
-        self._tell("processors taken", f"{elections} elections in {seconds:g} s, {rate:.0f} writes/s")
+        self._print_row("processors taken", f"{elections} elections in {seconds:g} s, {rate:.0f} writes/s")
         self.figures |= {"spurious_elections": elections, "calm_seconds": seconds}
 
     def snapshot(self) -> None:
@@ -203,7 +205,7 @@ class Bench:
         with group(self.directory / "snapshot", machine="store", settings=NO_SNAPSHOTS) as ours:
             found = consensus_snapshot.cost(ours, self.options.rounds)
         kept, tick = found["snapshot_rate_kept"], found["snapshot_tick_max_ms"]
-        self._tell("snapshot under load", f"keeps {kept:.0%} of the rate, longest step {tick:.1f} ms")
+        self._print_row("snapshot under load", f"keeps {kept:.0%} of the rate, longest step {tick:.1f} ms")
         self.figures |= found
 
 

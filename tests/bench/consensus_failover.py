@@ -48,13 +48,13 @@ def _fail_over(ours: Group) -> float:
     while time.monotonic() < end:
         for process in survivors:
             while not process.answers.empty():
-                told = process.answer()
-                if told.get("acknowledged_at", 0.0) > at:
+                response = process.answer()
+                if response.get("acknowledged_at", 0.0) > at:
                     leader.start()
                     leader.answer()
                     leader.tell("take over", writers=WRITERS)
                     ours.leading = process
-                    return float(told["acknowledged_at"]) - at
+                    return float(response["acknowledged_at"]) - at
         time.sleep(0.002)
     raise TimeoutError("nobody took over")
 

@@ -50,9 +50,9 @@ class Process:
             answers.put(json.loads(line))
         answers.put({"error": "the member's process has ended"})
 
-    def tell(self, do: str, **asked: Any) -> None:
+    def tell(self, do: str, **arguments: Any) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps({"do": do, **asked}) + "\n")
+        self._process.stdin.write(json.dumps({"do": do, **arguments}) + "\n")
         self._process.stdin.flush()
 
     def answer(self, seconds: float = WAIT_SECONDS) -> dict[str, Any]:
@@ -61,8 +61,8 @@ class Process:
             raise RuntimeError(found["error"])
         return found
 
-    def ask(self, do: str, **asked: Any) -> dict[str, Any]:
-        self.tell(do, **asked)
+    def ask(self, do: str, **arguments: Any) -> dict[str, Any]:
+        self.tell(do, **arguments)
         return self.answer()
 
     @property

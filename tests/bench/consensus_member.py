@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.main import run
-from pyswarm.manager.raft.disk.pace import Pace
+from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
@@ -43,7 +43,7 @@ from pyswarm.proto.v1 import control_pb2_grpc
 KEYS = 10_000
 KEY_BYTES = 16
 VALUE_AT = 1 + KEY_BYTES
-PIECE_BYTES = 64 * 1024
+CHUNK_BYTES = 64 * 1024
 NAMES = [b"%016d" % (number % KEYS) for number in range(2 * KEYS)]
 """The keys, repeated twice so that any run of them is one slice."""
 
@@ -72,28 +72,28 @@ class Map:
         return b""
 
     def snapshot(self) -> Iterable[bytes]:
-        return self._pieces(tuple(self.held.items()))
+        return self._chunks(tuple(self.held.items()))
 
     @staticmethod
-    def _pieces(held: tuple[tuple[bytes, bytes], ...]) -> Iterator[bytes]:
-        piece: list[bytes] = []
+    def _chunks(held: tuple[tuple[bytes, bytes], ...]) -> Iterator[bytes]:
+        chunk: list[bytes] = []
         size = 0
         for key, value in held:
-            piece += (len(value).to_bytes(4, "big"), key, value)
+            chunk += (len(value).to_bytes(4, "big"), key, value)
             size += len(value) + KEY_BYTES + 4
-            if size >= PIECE_BYTES:
-                yield b"".join(piece)
-                piece, size = [], 0
-        yield b"".join(piece)
+            if size >= CHUNK_BYTES:
+                yield b"".join(chunk)
+                chunk, size = [], 0
+        yield b"".join(chunk)
 
-    def restore(self, index: int, pieces: Iterable[bytes]) -> None:
+    def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         self.held = {}
-        for piece in pieces:
+        for chunk in chunks:
             at = 0
-            while at < len(piece):
+            while at < len(chunk):
                 value = at + 4 + KEY_BYTES
-                end = value + int.from_bytes(piece[at : at + 4], "big")
-                self.held[piece[at + 4 : value]] = piece[value:end]
+                end = value + int.from_bytes(chunk[at : at + 4], "big")
+                self.held[chunk[at + 4 : value]] = chunk[value:end]
                 at = end
 
 
@@ -105,7 +105,7 @@ def put(number: int, value: bytes, *, changes: int = 1) -> bytes:
     return bytes((changes,)) + value.join(NAMES[first : first + changes]) + value
 
 
-class Writing:
+class WriteTarget:
     """The target of one kind of write: `once` commits a write and returns when it is durable and applied."""
 
     def __init__(self, engine: RaftEngine, store: Store | None, *, objects: int = KEYS) -> None:
@@ -141,9 +141,11 @@ class Writing:
         await writer.write(updates)
 
 
-async def load(writing: Writing, *, outstanding: int, value_bytes: int, changes: int, seconds: float) -> dict[str, Any]:
+async def load(
+    target: WriteTarget, *, outstanding: int, value_bytes: int, changes: int, seconds: float
+) -> dict[str, Any]:
     """Write with `outstanding` writers for a while; return how many were committed and how long each took."""
-    await writing.prepare(value_bytes=value_bytes, changes=changes)
+    await target.prepare(value_bytes=value_bytes, changes=changes)
     # Not a list: freeing the millions of objects of a long run would block the event loop too.
     took = array("d")
     began = time.perf_counter()
@@ -153,7 +155,7 @@ async def load(writing: Writing, *, outstanding: int, value_bytes: int, changes:
     async def write(number: int) -> None:
         at = time.perf_counter()
         while at < end:
-            await writing.once(number, value, changes=changes)
+            await target.once(number, value, changes=changes)
             now = time.perf_counter()
             took.append(now - at)
             at = now
@@ -191,16 +193,16 @@ async def take_over(engine: RaftEngine, *, writers: int) -> None:
     """Write whenever this member leads, forever; report when the first write of each term was acknowledged."""
 
     async def write(number: int) -> None:
-        told_term = 0
+        reported_term = 0
         async for leadership in engine.watch_leadership():
             while leadership.is_leader:
                 try:
                     await engine.propose(put(number, bytes(256)))
                 except (NotLeader, Unavailable):
                     break
-                if number == 0 and told_term != leadership.term:
-                    told_term = leadership.term
-                    say({"acknowledged_at": time.monotonic(), "term": leadership.term})
+                if number == 0 and reported_term != leadership.term:
+                    reported_term = leadership.term
+                    respond({"acknowledged_at": time.monotonic(), "term": leadership.term})
                 number += writers
 
     async with asyncio.TaskGroup() as group:
@@ -208,17 +210,17 @@ async def take_over(engine: RaftEngine, *, writers: int) -> None:
             group.create_task(write(number))
 
 
-def say(answer: dict[str, Any]) -> None:
+def respond(answer: dict[str, Any]) -> None:
     print(json.dumps(answer), flush=True)
 
 
-class Watch:
+class StallMonitor:
     """Records the longest stall of this process's event loop, and the longest Raft step of its member."""
 
     def __init__(self, engine: RaftEngine) -> None:
         self._pause = self._step = 0.0
-        self._inner = engine._step.take
-        engine._step.take = self._take  # type: ignore[method-assign]
+        self._inner = engine._step.run_once
+        engine._step.run_once = self._take  # type: ignore[method-assign]
         self._loop = asyncio.get_running_loop()
         self._at = time.perf_counter()
         self._beat()
@@ -241,7 +243,7 @@ class Watch:
         self._step = max(self._step, time.perf_counter() - began)
 
 
-class HeldPace(Pace):
+class PausablePace(Throttle):
     """Lets the benchmark pause a snapshot in progress."""
 
     going = threading.Event()
@@ -257,7 +259,7 @@ class MemberProcess:
         self._store = Store() if options["machine"] == "store" else None
         self._member = _member(options)
         self._engine: RaftEngine
-        self._watch: Watch | None = None
+        self._watch: StallMonitor | None = None
 
     async def run(self) -> None:
         options, directory = self._options, Path(self._options["directory"])
@@ -280,7 +282,7 @@ class MemberProcess:
             group.create_task(self._engine.run())
             if self._store is not None:
                 await self._serve(self._store, certificates)
-            say({"ready": True})
+            respond({"ready": True})
             work: set[asyncio.Task[None]] = set()
             while line := await lines.readline():
                 task = group.create_task(self._answer(json.loads(line)))
@@ -302,45 +304,45 @@ class MemberProcess:
         # An unreferenced server is stopped.
         self._server = server
 
-    async def _answer(self, asked: dict[str, Any]) -> None:
+    async def _answer(self, request: dict[str, Any]) -> None:
         engine = self._engine
         try:
-            match asked.pop("do"):
+            match request.pop("do"):
                 case "status":
                     leadership = engine.leadership
-                    say({"leads": leadership.is_ready, "term": leadership.term, "index": engine.applied_index})
+                    respond({"leads": leadership.is_ready, "term": leadership.term, "index": engine.applied_index})
                 case "admit":
-                    await engine.add_member(_member(asked["member"]))
-                    say({})
+                    await engine.add_member(_member(request["member"]))
+                    respond({})
                 case "load":
-                    writing = Writing(engine, self._store, objects=asked.pop("objects", KEYS))
-                    say(await load(writing, **asked))
+                    target = WriteTarget(engine, self._store, objects=request.pop("objects", KEYS))
+                    respond(await load(target, **request))
                 case "fill":
-                    say(await fill(engine, **asked))
+                    respond(await fill(engine, **request))
                 case "reach":
-                    while engine.applied_index < asked["index"]:  # noqa: ASYNC110 - no event announces it
+                    while engine.applied_index < request["index"]:  # noqa: ASYNC110 - no event announces it
                         await asyncio.sleep(0.002)
-                    say({"index": engine.applied_index})
+                    respond({"index": engine.applied_index})
                 case "snapshot":
                     # Starts a snapshot; "watch" reports when it is written.
-                    engine._snapshots.job._new_pace = HeldPace
-                    engine._snapshots.want()
+                    engine._snapshots.job._new_throttle = PausablePace
+                    engine._snapshots.request()
                     engine._step.wake()
-                    say({})
+                    respond({})
                 case "go on":
-                    HeldPace.going.set()
-                    say({})
+                    PausablePace.going.set()
+                    respond({})
                 case "stand still":
-                    HeldPace.going.clear()
-                    say({})
+                    PausablePace.going.clear()
+                    respond({})
                 case "watch":
-                    self._watch = self._watch or Watch(engine)
+                    self._watch = self._watch or StallMonitor(engine)
                     header = engine._state.header
-                    say({"snapshot": header.index if header else 0, **self._watch.take()})
+                    respond({"snapshot": header.index if header else 0, **self._watch.take()})
                 case "take over":
-                    await take_over(engine, **asked)
+                    await take_over(engine, **request)
         except SwarmError as error:
-            say({"error": error.message})
+            respond({"error": error.message})
 
 
 def _member(options: dict[str, Any]) -> Member:

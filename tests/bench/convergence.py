@@ -35,7 +35,7 @@ from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 
 ENTRYPOINT = '["/bin/sh", "/entry.sh"]'
 TARGET = 0.1
-PATIENCE_SECONDS = 180.0
+TIMEOUT_SECONDS = 180.0
 
 
 class Ours:
@@ -55,20 +55,20 @@ class Ours:
             mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)),
         )
         request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec))
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             began = time.monotonic()
             made = await self._control.CreateService(request)
             await self._until_running(made.id, replicas)
             seconds = time.monotonic() - began
             await self._control.RemoveService(pb.RemoveServiceRequest(id=made.id))
-        self._lab.wait_until(self._is_empty, "the containers to go", timeout_seconds=PATIENCE_SECONDS)
+        self._lab.wait_until(self._is_empty, "the containers to go", timeout_seconds=TIMEOUT_SECONDS)
         return seconds
 
     def _is_empty(self) -> bool:
         return not any(self._containers.glob("[!.]*"))
 
     async def _until_running(self, service_id: str, replicas: int) -> None:
-        watch = self._control.Watch(pb.WatchRequest(kinds=["task"], service_id=service_id), timeout=PATIENCE_SECONDS)
+        watch = self._control.Watch(pb.WatchRequest(kinds=["task"], service_id=service_id), timeout=TIMEOUT_SECONDS)
         async for _ in watch:
             seen = await self._control.ListServices(pb.ListServicesRequest(ids=[service_id]))
             if seen.statuses[0].running == replicas:

@@ -22,13 +22,13 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, boot_dockerd, boot_ours, inside, lab_with_image
 
 from pyswarm.deploy.lab.machine import LabHost
-from pyswarm.proto.free_memory import LOOK_SECONDS
+from pyswarm.proto.free_memory import CHECK_SECONDS
 from pyswarm.proto.paths import NodePaths
 
 AIMS = {"run_vs_docker": 0.35, "run16_vs_docker": 0.2, "ps500_vs_docker": 0.5, "logs_vs_docker": 0.5, "engine_mib": 25}
 DOCKER = (DEBIANS_CLIENT, "--config", f"{WORK}/config", "--host", f"unix://{SOCKET}")
 LINE = "x" * 99
-PATIENCE_SECONDS = 1800.0
+TIMEOUT_SECONDS = 1800.0
 
 TIME = """
 import os, sys, time
@@ -65,7 +65,7 @@ with socket.socket(socket.AF_UNIX) as listener:
 
 
 def docker(host: LabHost, *words: str) -> str:
-    return host.run(*DOCKER, *words, timeout_seconds=PATIENCE_SECONDS).stdout
+    return host.run(*DOCKER, *words, timeout_seconds=TIMEOUT_SECONDS).stdout
 
 
 def timed(
@@ -73,7 +73,7 @@ def timed(
 ) -> list[float]:
     """Return the seconds of each repetition of `docker …`."""
     command = (sys.executable, "-S", "-c", TIME, str(repeats), str(at_once), *DOCKER[:-1], f"unix://{socket}", *words)
-    return [float(line) for line in host.run(*command, timeout_seconds=PATIENCE_SECONDS).stdout.split()]
+    return [float(line) for line in host.run(*command, timeout_seconds=TIMEOUT_SECONDS).stdout.split()]
 
 
 def compare(what: str, hosts: Sequence[LabHost], rounds: int, measure: Callable[[LabHost], list[float]]) -> float:
@@ -101,7 +101,7 @@ def fill(host: LabHost, containers: int) -> None:
     """Start sleeping containers. They are not measured, and are removed with the host."""
     script = 'count=$1; shift; seq "$count" | xargs -P 4 -I N "$@"'
     run = (*DOCKER, "run", "-d", "--name", "sleeper-N", IMAGE, "sleep", "86400")
-    host.run("sh", "-c", script, "sh", str(containers), *run, timeout_seconds=PATIENCE_SECONDS)
+    host.run("sh", "-c", script, "sh", str(containers), *run, timeout_seconds=TIMEOUT_SECONDS)
     assert len(docker(host, "ps", "-q").split()) == containers
 
 
@@ -124,7 +124,7 @@ def measure(hosts: Sequence[LabHost], rounds: int, containers: int, log_mb: int)
         fill(host, containers)
     ps = compare(f"docker ps, {containers} running", hosts, rounds, lambda host: timed(host, ["ps"], repeats=4))
     at_work, floor = engine_mib(hosts[0]), floor_of_ps(hosts, rounds)
-    time.sleep(2.5 * LOOK_SECONDS)
+    time.sleep(2.5 * CHECK_SECONDS)
     figures = dict(zip(AIMS, (one, sixteen, ps, logs, engine_mib(hosts[0])), strict=True))
     return figures | {"ps500_floor": floor, "engine_mib_at_work": at_work}
 

@@ -50,7 +50,7 @@ AFTER_BLIP_SECONDS = 3.0
 """A node that was declared down would have its tasks replaced by then."""
 
 LOOK_SECONDS = 0.05
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 class Bench:
@@ -74,7 +74,7 @@ class Bench:
 
     async def ask(self, call: Callable[[control_pb2_grpc.ControlStub], Awaitable[T]]) -> T:
         """Return the response of the first manager that answers."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while True:
             for control in self._controls.values():
                 try:
@@ -100,19 +100,19 @@ class Bench:
             and task.desired_state == TaskState.RUNNING
         }
 
-    async def until(self, look: Callable[[], Awaitable[T | None]], what: str) -> T:
+    async def until(self, check: Callable[[], Awaitable[T | None]], what: str) -> T:
         """Poll until there is a result; polling is the only way to observe it from outside."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while (found := await look()) is None:
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while (found := await check()) is None:
             if time.monotonic() > deadline:
-                raise TimeoutError(f"waited {PATIENCE_SECONDS:g} s for {what}")
+                raise TimeoutError(f"waited {TIMEOUT_SECONDS:g} s for {what}")
             await asyncio.sleep(LOOK_SECONDS)
         return found
 
     async def healthy(self) -> None:
         """Wait until every node is ready, every manager agrees on a leader, and every replica runs."""
 
-        async def look() -> bool | None:
+        async def check() -> bool | None:
             try:
                 infos = [await c.GetInfo(pb.GetInfoRequest(), timeout=2.0) for c in self._controls.values()]
             except SwarmError:
@@ -122,7 +122,7 @@ class Bench:
             is_whole = len(leaders) == 1 and "" not in leaders and states == {NodeState.READY}
             return True if is_whole and len(await self.running()) == REPLICAS else None
 
-        await self.until(look, "the cluster to be whole")
+        await self.until(check, "the cluster to be whole")
 
 
 async def write_for_ever(bench: Bench, number: int) -> None:

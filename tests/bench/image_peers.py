@@ -67,7 +67,7 @@ def _inside(count: int, megabytes: int, mbit: int) -> dict[str, float]:
             )
             stack.callback(machines[machine].kill)
         for machine, process in machines.items():
-            _hear(process)
+            _read_line(process)
             shaped = f"root tbf rate {mbit}mbit burst 256k latency 50ms"
             there = f"nsenter --target {process.pid} --net"
             _run(
@@ -78,20 +78,21 @@ def _inside(count: int, megabytes: int, mbit: int) -> dict[str, float]:
                 f"{there} ip link set eth0 up",
                 f"{there} tc qdisc add dev eth0 {shaped}",
             )
-            _say(process, "")
+            _write_line(process, "")
         for process in machines.values():
-            _hear(process)
+            _read_line(process)
 
         def seconds_of(names: list[str]) -> float:
             begun = time.monotonic()
             for node in names:
-                dealt = tree.deal(node, serves=True) if len(names) > 1 else ()
+                source_nodes = tree.assign_sources(node, serves=True) if len(names) > 1 else ()
                 sources = [
-                    pb.ImageSource(node_id=n, name=n, host=addresses[n], port=LAYERS_PORT, is_new=True) for n in dealt
+                    pb.ImageSource(node_id=n, name=n, host=addresses[n], port=LAYERS_PORT, is_new=True)
+                    for n in source_nodes
                 ]
-                _say(machines[node], assigned(maker, node, reference, sources).SerializeToString().hex())
+                _write_line(machines[node], assigned(maker, node, reference, sources).SerializeToString().hex())
             for node in names:
-                if remark := _hear(machines[node]):
+                if remark := _read_line(machines[node]):
                     print(f"{node}: {remark}", file=sys.stderr)
             return time.monotonic() - begun
 
@@ -125,11 +126,11 @@ def _processor_seconds(processes: Iterable["subprocess.Popen[str]"]) -> float:
     return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
 
 
-def _say(process: "subprocess.Popen[str]", line: str) -> None:
+def _write_line(process: "subprocess.Popen[str]", line: str) -> None:
     print(line, file=process.stdin, flush=True)
 
 
-def _hear(process: "subprocess.Popen[str]") -> str:
+def _read_line(process: "subprocess.Popen[str]") -> str:
     assert process.stdout is not None
     line = process.stdout.readline()
     assert line, "a machine has ended"
@@ -139,8 +140,8 @@ def _hear(process: "subprocess.Popen[str]") -> str:
 async def _machine(root: Path, address: str) -> None:
     """Print a line once the namespace exists, once up, and once the image is here; read one before the last two."""
 
-    async def turn(said: str = "") -> str:
-        print(said, flush=True)
+    async def turn(line: str = "") -> str:
+        print(line, flush=True)
         return await asyncio.to_thread(sys.stdin.readline)
 
     async def document(request: web.Request) -> web.StreamResponse:

@@ -129,10 +129,10 @@ def _transfers(makers: Makers, tool: Tool, times: Times) -> None:
     times.take("save", tool, "save", "-o", file, pulled)
     file.unlink()
     tool("tag", pulled, pushed)
-    aside = makers.storage.rename(makers.storage.with_name("aside"))
+    moved_storage = makers.storage.rename(makers.storage.with_name("aside"))
     times.take("push", tool, "push", *tool.plain, pushed)
     shutil.rmtree(makers.storage)
-    aside.rename(makers.storage)
+    moved_storage.rename(makers.storage)
     tool("image", "rm", pulled, pushed)
 
 

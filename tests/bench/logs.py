@@ -22,7 +22,7 @@ from pyswarm.deploy.lab.machine import LabHost
 
 TARGET_MB_PER_S = 50
 LINE = "x" * 99
-PATIENCE_SECONDS = 600.0
+TIMEOUT_SECONDS = 600.0
 
 READ = """
 import json, resource, subprocess, sys, time
@@ -55,7 +55,7 @@ def usage(host: LabHost, daemon: str) -> tuple[float, float]:
 
 
 def read(lab: Lab, *words: str) -> dict[str, float]:
-    done = lab.host("m1").run(sys.executable, "-c", READ, *words, timeout_seconds=PATIENCE_SECONDS)
+    done = lab.host("m1").run(sys.executable, "-c", READ, *words, timeout_seconds=TIMEOUT_SECONDS)
     return dict(json.loads(done.stdout))
 
 
@@ -65,12 +65,12 @@ def write(lab: Lab, image: str, name: str, lines: int) -> None:
         "service", "create", "-d", "--name", name, "--constraint", "node.role==worker",
         "--restart-condition", "none", "--log-opt", "max-size=-1",
         "--entrypoint", "/bin/sh", image, "-c", f"yes {LINE} | head -n {lines}",
-        timeout_seconds=PATIENCE_SECONDS,
+        timeout_seconds=TIMEOUT_SECONDS,
     )  # fmt: skip
     lab.wait_until(
         lambda: "Complete" in lab.manager_command("service", "ps", name, "--format", "{{.CurrentState}}"),
         "the log to be written",
-        timeout_seconds=PATIENCE_SECONDS,
+        timeout_seconds=TIMEOUT_SECONDS,
     )
 
 
@@ -88,14 +88,19 @@ def measure(lab: Lab, megabytes: int) -> dict[str, float]:
         write(lab, image, name, lines)
         for what, words in (("all", ()), ("tail", ("--tail", str(lines)))):
             before = {key: usage(*daemon)[1] for key, daemon in daemons.items()}
-            found = read(lab, "--raw", *words, name)
-            assert found["bytes"] == lines * 100, found
+            result = read(lab, "--raw", *words, name)
+            assert result["bytes"] == lines * 100, result
             after = {key: usage(*daemon) for key, daemon in daemons.items()}
-            speed = size / (found["seconds"] - found["first"])
+            speed = size / (result["seconds"] - result["first"])
             costs = {key: (peak, cpu - before[key]) for key, (peak, cpu) in after.items()}
-            costs["client"] = found["client_kb"] / 1024, found["cpu"]
-            told = ", ".join(f"{key} {peak:.0f} MB {1000 * cpu / size:.1f} ms/MB" for key, (peak, cpu) in costs.items())
-            print(f"{what:>4} of {size} MB: {speed:.0f} MB/s, first after {found['first']:.2f} s; {told}", flush=True)
+            costs["client"] = result["client_kb"] / 1024, result["cpu"]
+            cost_summary = ", ".join(
+                f"{key} {peak:.0f} MB {1000 * cpu / size:.1f} ms/MB" for key, (peak, cpu) in costs.items()
+            )
+            print(
+                f"{what:>4} of {size} MB: {speed:.0f} MB/s, first after {result['first']:.2f} s; {cost_summary}",
+                flush=True,
+            )
             figures[f"{what}_{size}_mb_per_s"] = round(speed, 1)
             figures |= {f"{what}_{size}_{key}_mb": round(peak) for key, (peak, _) in costs.items()}
     figures["target_mb_per_s"] = TARGET_MB_PER_S

@@ -28,7 +28,7 @@ import network_joining
 import network_rules
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, Talking
+from lib.talking import PORT, ConnectivityProbe
 from network_peer import Peer
 
 from pyswarm.deploy.lab.lab import running_lab
@@ -59,7 +59,7 @@ class Ours:
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         self.lab = stack.enter_context(running_lab("network", managers=1, workers=1, labs=folder / "labs"))
-        self.tasks = Talking(Cluster(self.lab))
+        self.tasks = ConnectivityProbe(Cluster(self.lab))
         self.pyswarm = self.tasks.cluster.pyswarm
         talker.push(self.lab)
         self.pyswarm("network", "create", "bench")
@@ -96,17 +96,17 @@ class Bench:
             side.create("near", 0)
             side.create("far", 1)
 
-    def _tell(self, key: str, value: float, aim: str, detail: str = "") -> None:
+    def _report(self, key: str, value: float, aim: str, detail: str = "") -> None:
         self.figures[key] = round(value, 3)
         print(f"{key:32} {value:9.3f}  {aim:10} {detail}", flush=True)
 
     def _ratio(self, key: str, one: Sequence[str], other: Sequence[str], aim: str) -> float:
         """Run two clients alternately, and report the ratio of the first one's figure to the second's."""
-        pairs = [(talker.said(one), talker.said(other)) for _ in range(PAIRS_A_ROUND * self._rounds)]
+        pairs = [(talker.result_of(one), talker.result_of(other)) for _ in range(PAIRS_A_ROUND * self._rounds)]
         unit = next(each for each in ("cpu_us", "p50_us", "gbit_s") if each in pairs[0][0])
         low, ratio, high = statistics.quantiles(first[unit] / second[unit] for first, second in pairs)
-        first, second = (statistics.median(said[unit] for said in side) for side in zip(*pairs, strict=True))
-        self._tell(key, ratio, aim, f"{first:.1f} and {second:.1f} {unit}; half of the pairs {low:.2f} to {high:.2f}")
+        first, second = (statistics.median(result[unit] for result in side) for side in zip(*pairs, strict=True))
+        self._report(key, ratio, aim, f"{first:.1f} and {second:.1f} {unit}; half of the pairs {low:.2f} to {high:.2f}")
         return float(ratio)
 
     def packets(self) -> None:
@@ -118,8 +118,8 @@ class Bench:
                 cpu.append(self._ratio(f"n1_cpu_{server}_{how}", *asking, "<= 1.05"))
             pouring = (side.inside("client", 0, "pour", addresses[side], "0.25") for side in sides)
             throughput.append(self._ratio(f"n1_throughput_{server}", *pouring, ">= 0.9"))
-        self._tell("n1_cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
-        self._tell("n1_throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
+        self._report("n1_cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
+        self._report("n1_throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
 
     def balancing(self) -> None:
         ours, lab = self.ours, self.ours.lab
@@ -135,14 +135,16 @@ class Bench:
             self._ratio(key, *(ours.inside("client", 0, "ask", to, "80", *words) for to in addresses), aim)
             asking = (talker.outside(lab, "ask", lab.host(name).address, str(PORT), *words) for name in HOSTS)
             mesh.append(self._ratio(f"n3_mesh_{how}", *asking, "<= 2"))
-        self._tell("n3_mesh_vs_local", max(mesh), "<= 2", "the worse of these")
+        self._report("n3_mesh_vs_local", max(mesh), "<= 2", "the worse of these")
         change, of_a_chain = network_rules.change_ms(), network_rules.change_of_a_chain_ms()
-        self._tell("n4_change_ms", change, "<= 2", "1,000 services of 10 backends")
-        self._tell("n4_vs_chains", change / of_a_chain, "<= 0.2", f"with a chain for each service {of_a_chain:.1f} ms")
+        self._report("n4_change_ms", change, "<= 2", "1,000 services of 10 backends")
+        self._report(
+            "n4_vs_chains", change / of_a_chain, "<= 0.2", f"with a chain for each service {of_a_chain:.1f} ms"
+        )
 
     def joining(self) -> None:
         on_network, plain = network_joining.joining_ms()
-        self._tell("n8_join_ms", on_network - plain, "<= 1.5", f"{on_network:.1f} ms, without a network {plain:.1f}")
+        self._report("n8_join_ms", on_network - plain, "<= 1.5", f"{on_network:.1f} ms, without a network {plain:.1f}")
 
     def names(self) -> None:
         sides = (self.ours, self.peer)
@@ -158,10 +160,12 @@ class Bench:
                 (task,) = (each for each in self.ours.tasks.cluster.running("comer") if each.id != stays)
                 came.append(known_at - float(self.ours.pyswarm("container", "logs", task.id, on=task.host)))
                 went.append(_seconds_until_gone(self.ours, until))
-        self._tell("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
+        self._report("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
         if theirs := self._docker_forgets_in():
             mine, other = statistics.median(went), statistics.median(theirs)
-            self._tell("n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
+            self._report(
+                "n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`"
+            )
 
     def _docker_forgets_in(self) -> list[float]:
         """Return the seconds of each round, up to one in which Docker's other node does not follow."""
@@ -183,13 +187,15 @@ class Bench:
         with talker.meanwhile(talker.outside(lab, "load", lab.host("m1").address, str(PORT + 1), "1000")) as report:
             for _ in range(self._rounds):
                 ours.pyswarm("service", "update", "--force", "--quiet", "rolling")
-        self._tell("n6_failed_requests", report["failed"], "0", f"of {report['requests']}; {report['first']}")
+        self._report("n6_failed_requests", report["failed"], "0", f"of {report['requests']}; {report['first']}")
         ours.pyswarm("service", "rm", "rolling")
         ours.create("dealt", 1, 0)
         ours.pyswarm("service", "create", "-d", "--name", "plain", "--replicas", "0", talker.IMAGE)
         pairs = [[self._seconds_to_stop(name) for name in ("dealt", "plain")] for _ in range(2 * self._rounds)]
-        dealt, plain = map(statistics.median, zip(*pairs, strict=True))
-        self._tell("n6_extra_stop_p50_s", dealt - plain, "<= 0.3", f"{dealt:.2f} s, without a network {plain:.2f} s")
+        on_network, plain = map(statistics.median, zip(*pairs, strict=True))
+        self._report(
+            "n6_extra_stop_p50_s", on_network - plain, "<= 0.3", f"{on_network:.2f} s, without a network {plain:.2f} s"
+        )
 
     def _seconds_to_stop(self, service: str) -> float:
         self.ours.scale(service, 1)
@@ -206,15 +212,15 @@ class Bench:
     def daemons(self) -> None:
         host, cluster = self.ours.lab.host("w1"), self.ours.tasks.cluster
         time.sleep(REST_SECONDS)
-        self._tell("n9_names_mib", _pss_mib(host, "worker.names.main"), "<= 12")
+        self._report("n9_names_mib", _pss_mib(host, "worker.names.main"), "<= 12")
         for role, name in zip(("manager", "worker"), HOSTS, strict=True):
-            self._tell(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
+            self._report(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
         with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:
             for name in islice(cycle(("pyswarm-names", "pyswarm-worker")), self._kills):
                 pid = daemon_pid(host, name)
                 host.run("kill", "-KILL", str(pid))
                 cluster.until(lambda name=name, pid=pid: daemon_pid(host, name) != pid, f"another {name}")
-        self._tell("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {self._kills} kills")
+        self._report("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {self._kills} kills")
 
 
 def _pss_mib(host: LabHost, pattern: str) -> float:
@@ -226,12 +232,12 @@ def _pss_mib(host: LabHost, pattern: str) -> float:
 @contextmanager
 def _watching(command: Sequence[str]) -> Iterator[Until]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as watcher:
-        told = watcher.stdout
-        assert told is not None
+        output = watcher.stdout
+        assert output is not None
 
         def until(count: int) -> float:
-            while select.select([told], [], [], NAME_SECONDS_MAX)[0]:
-                if (line := json.loads(told.readline()))["addresses"] == count:
+            while select.select([output], [], [], NAME_SECONDS_MAX)[0]:
+                if (line := json.loads(output.readline()))["addresses"] == count:
                     return float(line["at"])
             raise TimeoutError(f"the name has not had {count} addresses for {NAME_SECONDS_MAX} s")
 

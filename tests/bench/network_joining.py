@@ -19,15 +19,15 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.network_machine import Machine
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.names import demand
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import News
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 CONTAINERS = 50
 """Of each kind, in turn."""
@@ -38,7 +38,7 @@ NETWORK = NetworkSettings("bench", "10.0.0.0/20", "10.0.0.1")
 def joining_ms() -> tuple[float, float]:
     """Return the medians for a container on a network, and for one on none."""
     # There is no pyswarmd here to start the DNS server, which happens only once.
-    supervisor = patch.object(demand, "tell_supervisor", return_value={"ok": True})
+    supervisor = patch.object(demand, "notify_supervisor", return_value={"ok": True})
     with tempfile.TemporaryDirectory() as directory, supervisor:
         machine = Machine(Path(directory) / "machine")
         try:
@@ -50,20 +50,23 @@ def joining_ms() -> tuple[float, float]:
 
 
 async def _seconds(paths: NodePaths) -> list[tuple[float, float]]:
-    networks = Networks(paths, USUAL, DataPath())
+    networks = Networks(paths, DEFAULT_SETTINGS, DataPath())
 
-    async def join(wish: Wish) -> float:
+    async def join(request: NetworkRequest) -> float:
         began = time.process_time()
-        await networks.join(wish)
+        await networks.join(request)
         return time.process_time() - began
 
     try:
         await networks.start({})
         async with asyncio.TaskGroup() as group:
-            keeping = group.create_task(networks.keep())
-            networks.take(News(place=OwnPlace(1, 4789), networks=(NetworkNews("bench", NETWORK),)))
-            places = (Place("bench", "bench", f"10.0.0.{2 + n}") for n in range(CONTAINERS))
-            pairs = [(await join(Wish(f"on{n}", (on,))), await join(Wish(f"off{n}"))) for n, on in enumerate(places)]
+            keeping = group.create_task(networks.run())
+            networks.take(NetworkUpdate(place=OwnPlace(1, 4789), networks=(NetworkNews("bench", NETWORK),)))
+            places = (NetworkAddress("bench", "bench", f"10.0.0.{2 + n}") for n in range(CONTAINERS))
+            pairs = [
+                (await join(NetworkRequest(f"on{n}", (on,))), await join(NetworkRequest(f"off{n}")))
+                for n, on in enumerate(places)
+            ]
             keeping.cancel()
     finally:
         await networks.remove_everything()

@@ -30,11 +30,11 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.builders import a_cluster, a_revision, a_task
 from lib.network_news import a_peer_node, a_service_on, an_overlay
-from lib.scale.lines import Leader, Line, leader_of, time_passes
+from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.serving.network_watch import WHOLE_KEPT_SECONDS
+from pyswarm.manager.dispatcher.serving.network_watch import FULL_STATE_CACHE_SECONDS
 from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
@@ -66,14 +66,16 @@ class Agents:
     def __init__(self, leader: Leader) -> None:
         self.messages = self.bytes = self.receipts = 0
         self._leader = leader
-        self._lines: dict[str, Line] = {}
+        self._lines: dict[str, AgentSession] = {}
 
     async def open(self) -> None:
         for node in self._leader.store.view.nodes():
-            self._lines[node.id] = await self._leader.open(node.id, lambda message, id=node.id: self._hear(id, message))
+            self._lines[node.id] = await self._leader.open(
+                node.id, lambda message, id=node.id: self._receive(id, message)
+            )
         await time_passes(SETTLE_SECONDS)
 
-    def _hear(self, node_id: str, message: pb.AssignmentsMessage) -> None:
+    def _receive(self, node_id: str, message: pb.AssignmentsMessage) -> None:
         self.messages += 1
         self.bytes += len(message.SerializeToString())
         if message.wants_receipt and not message.is_continued:
@@ -110,14 +112,14 @@ async def allocated_mb(size: Size, *, has_networks: bool) -> tuple[float, float]
             await Agents(leader).open()
             gc.collect()
             peak = tracemalloc.get_traced_memory()[0]
-            await time_passes(2 * WHOLE_KEPT_SECONDS)
+            await time_passes(2 * FULL_STATE_CACHE_SECONDS)
             gc.collect()
             return peak / 1e6, tracemalloc.get_traced_memory()[0] / 1e6
     finally:
         tracemalloc.stop()
 
 
-def lives(tasks: list[Task], rng: random.Random) -> Iterator[Task]:
+def task_lifecycles(tasks: list[Task], rng: random.Random) -> Iterator[Task]:
     """Yield changes that are sent to nodes: one task after the other stops and ends, and another replaces it."""
     for task in rng.sample(tasks, len(tasks)):
         stopped = replace(task, desired_state=TaskState.SHUTDOWN)
@@ -128,14 +130,14 @@ def lives(tasks: list[Task], rng: random.Random) -> Iterator[Task]:
         yield following
 
 
-async def telling(size: Size) -> dict[str, float]:
+async def measure_updates(size: Size) -> dict[str, float]:
     async with leader_of(objects_of(size, has_networks=True)) as leader:
         set_up_collector()
         agents, began = Agents(leader), time.process_time()
         await leader.lead()
         await agents.open()
         opened = {"opening_cpu_s": round(time.process_time() - began, 2), "opening_mb": round(agents.bytes / 1e6, 1)}
-        changes = lives(list(leader.store.view.tasks()), random.Random(1))
+        changes = task_lifecycles(list(leader.store.view.tasks()), random.Random(1))
         agents.messages = agents.bytes = agents.receipts = 0
         began = time.process_time()
         for _ in range(round(size.seconds * size.changes_per_second)):
@@ -156,11 +158,11 @@ async def measure(size: Size) -> dict[str, float]:
     peak, memory = (
         more - less for more, less in zip(await allocated_mb(size, has_networks=True), without, strict=True)
     )
-    told = await telling(size)
+    update_costs = await measure_updates(size)
     print(f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})")
     print(
-        f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are {told['messages_per_s']} "
-        f"messages a second and {told['core']:.1%} of a core (aim: {AIM_CORE:.0%})"
+        f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are {update_costs['messages_per_s']} "
+        f"messages a second and {update_costs['core']:.1%} of a core (aim: {AIM_CORE:.0%})"
     )
     sizes = {
         "n9_endpoints": size.endpoints,
@@ -168,7 +170,7 @@ async def measure(size: Size) -> dict[str, float]:
         "n9_peak_mb": round(peak, 1),
         "n10_agents": size.agents,
     }
-    return sizes | {f"n10_{name}": value for name, value in told.items()}
+    return sizes | {f"n10_{name}": value for name, value in update_costs.items()}
 
 
 def main() -> None:

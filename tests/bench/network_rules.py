@@ -23,7 +23,7 @@ from lib.overlay_nodes import Node, Nodes, endpoint
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.views import News, after
+from pyswarm.worker.network.views import NetworkUpdate, apply_updates
 
 SERVICES, BACKENDS = 1_000, 10
 CHANGES = 400
@@ -38,21 +38,21 @@ def change_ms() -> float:
     services = [
         NetworkService(f"service{n}", virtual_address=str(IPv4Address("10.0.255.254") - n)) for n in range(SERVICES)
     ]
-    news = [
+    updates = [
         NetworkNews("large", endpoints=(endpoint(each.address, 2, each.service_id, is_serving=is_serving),))
         for each in endpoints[:: 2 * len(endpoints) // CHANGES]
         for is_serving in (False, True)
     ]
     with tempfile.TemporaryDirectory() as directory, closing(Nodes(Path(directory))) as nodes:
-        nodes.tell(NetworkNews("large", NETWORK, tuple(endpoints), tuple(services), (nodes[2].peer,)), only=[1])
-        return 1000 * statistics.median(nodes.run(_seconds(nodes[1], news)))
+        nodes.send_update(NetworkNews("large", NETWORK, tuple(endpoints), tuple(services), (nodes[2].peer,)), only=[1])
+        return 1000 * statistics.median(nodes.run(_seconds(nodes[1], updates)))
 
 
-async def _seconds(node: Node, news: list[NetworkNews]) -> list[float]:
+async def _seconds(node: Node, updates: list[NetworkNews]) -> list[float]:
     taken = []
-    for each in news:
+    for each in updates:
         began = time.perf_counter()
-        node.views, changes = after(node.views, [News(networks=(each,))])
+        node.views, changes = apply_updates(node.views, [NetworkUpdate(networks=(each,))])
         await node.overlay.follow(node.views, changes)
         taken.append(time.perf_counter() - began)
     return taken
@@ -63,13 +63,13 @@ def change_of_a_chain_ms() -> float:
     with tempfile.TemporaryDirectory() as directory:
         pin = Path(directory, "peer")
         try:
-            return 1000 * statistics.median(namespaces.furnish(pin, _seconds_of_chains))
+            return 1000 * statistics.median(namespaces.create_and_run(pin, _seconds_of_chains))
         finally:
             namespaces.remove(pin)
 
 
 def _seconds_of_chains() -> list[float]:
-    def dealing(service: int, backends: int) -> str:
+    def balancing_rule(service: int, backends: int) -> str:
         first = IPv4Address("10.0.0.2") + service * BACKENDS
         slots = ", ".join(f"{slot} : {first + slot}" for slot in range(backends))
         return f"add rule peer service{service} dnat to numgen random mod {backends} map {{ {slots} }}"
@@ -82,11 +82,11 @@ def _seconds_of_chains() -> list[float]:
             add rule peer dealing ip daddr vmap @vips""")
         for n in range(SERVICES):
             rules.run(f"""add chain peer service{n}
-                {dealing(n, BACKENDS)}
+                {balancing_rule(n, BACKENDS)}
                 add element peer vips {{ {IPv4Address("10.0.255.254") - n} : goto service{n} }}""")
         for n in range(0, SERVICES, 2 * SERVICES // CHANGES):
             for backends in (BACKENDS - 1, BACKENDS):
-                script = f"flush chain peer service{n}\n{dealing(n, backends)}"
+                script = f"flush chain peer service{n}\n{balancing_rule(n, backends)}"
                 began = time.perf_counter()
                 rules.run(script)
                 taken.append(time.perf_counter() - began)

@@ -98,7 +98,7 @@ class Ours:
         assert ended.exit_code == 0, ended
         await self.host.remove(name)
 
-    async def life(self, *args: str) -> None:
+    async def lifecycle(self, *args: str) -> None:
         name, config = self.name(), pb.ContainerConfig(image="rootfs", args=args or oci_peers.TRUE, limits=_LIMITS)
         request = pb.RunContainerRequest(id=name, config=config, remove=True)
         ended = await self.host.stub.RunContainer(request)
@@ -134,14 +134,14 @@ class Ours:
         return [self.host.daemon.pid, spawner]
 
 
-async def whole_lives(ours: Ours, in_python: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> Times:
+async def full_lifecycles(ours: Ours, in_python: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> Times:
     times = Times()
     for number in range(-3, effort.rounds):  # the first warm up everybody's caches
         began = time.perf_counter()
-        await ours.life()
+        await ours.lifecycle()
         times.took("pyswarm", began)
         began = time.perf_counter()
-        await in_python.life()
+        await in_python.lifecycle()
         times.took("python only", began)
         for peer in peers:
             if isinstance(peer, oci_peers.CommandLine) or (number >= 0 and number % effort.slow_every == 0):
@@ -158,12 +158,12 @@ async def bursts(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) ->
     seconds: dict[str, float] = {}
     counts: dict[str, int] = {}
 
-    async def burst(name: str, count: int, life: Callable[[int], Awaitable[None]]) -> None:
+    async def burst(name: str, count: int, lifecycle: Callable[[int], Awaitable[None]]) -> None:
         left = iter(range(count))
 
         async def worker(lane: int) -> None:
             for _ in left:
-                await life(lane)
+                await lifecycle(lane)
 
         began = time.perf_counter()
         await asyncio.gather(*(worker(lane) for lane in range(WORKERS)))
@@ -171,7 +171,7 @@ async def bursts(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) ->
         counts[name] = counts.get(name, 0) + count
 
     for number in range(effort.bursts):
-        await burst("pyswarm", 160, lambda _: ours.life())
+        await burst("pyswarm", 160, lambda _: ours.lifecycle())
         for peer in peers:
             if isinstance(peer, oci_peers.CommandLine):
                 await burst(peer.name, 96, lambda lane, peer=peer: asyncio.to_thread(peer.run, f"{peer.name}-{lane}"))
@@ -201,7 +201,7 @@ async def starts_of_created(ours: Ours, peers: Sequence[oci_peers.Peer], effort:
     return times
 
 
-async def in_a_crowd(ours: Ours, effort: Effort) -> tuple[Times, dict[str, float]]:
+async def with_many_running(ours: Ours, effort: Effort) -> tuple[Times, dict[str, float]]:
     """Time create and start while others run, and measure the memory that each running container adds to
     our processes.
     """
@@ -256,7 +256,7 @@ async def lives(bench: Bench) -> dict[str, float]:
     print(
         f"{'whole life':12} {'n':>5} {'p10 ms':>9} {'median':>9} {'p99':>9} " + "".join(f"{'/' + x:>9}" for x in names)
     )
-    times = await whole_lives(bench.ours, bench.in_python, bench.peers, bench.effort)
+    times = await full_lifecycles(bench.ours, bench.in_python, bench.peers, bench.effort)
     for key in ("pyswarm", "python only", *names):
         print(times.row(key, names), flush=True)
     labels = {
@@ -301,7 +301,7 @@ async def logs(bench: Bench) -> dict[str, float]:
 
 
 async def crowds(bench: Bench) -> dict[str, float]:
-    times, memory = await in_a_crowd(bench.ours, bench.effort)
+    times, memory = await with_many_running(bench.ours, bench.effort)
     print("\ncreate and start while others run")
     for key in times:
         print(times.row(key, ("0",)), flush=True)
@@ -349,7 +349,7 @@ async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[st
             for kind in (oci_peers.Podman, oci_peers.Docker):
                 peers.append(kind(folder, layer, parent))
                 stack.callback(peers[-1].close)
-        await ours.life(*oci_peers.CONFINED)
+        await ours.lifecycle(*oci_peers.CONFINED)
         for peer in peers:
             peer.run(f"{peer.name}-check", oci_peers.CONFINED)
         bench = Bench(ours, in_python, peers, effort, folder)

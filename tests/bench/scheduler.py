@@ -28,7 +28,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.placing import Placing
+from pyswarm.manager.leader.placing import SchedulerLoop
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create
@@ -97,7 +97,7 @@ async def _run(nodes: int, tasks: int, is_constrained: bool) -> tuple[float, flo
     gc.collect()
     set_up_collector()
     _, commits = store.view_and_watch({"task"}, limit=1_000_000)
-    placing = Placing(store=store, writer=writer, clock=SYSTEM_CLOCK)
+    placing = SchedulerLoop(store=store, writer=writer, clock=SYSTEM_CLOCK)
     began, spent = time.perf_counter(), time.process_time()
     assigned = 0
     async with asyncio.TaskGroup() as group:

@@ -35,7 +35,7 @@ from pyswarm.proto.model.states import TaskState
 CHANGES_PER_ENTRY = 500
 SERVICES = 1_000
 NODES = 5_000
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 
 
 def main() -> None:
@@ -136,8 +136,8 @@ def _fill(tasks: int, file: Path) -> dict[str, float | str]:
     started = time.perf_counter()
     size = 0
     with file.open("wb") as out:
-        for piece in store.snapshot():
-            size += out.write(piece)
+        for chunk in store.snapshot():
+            size += out.write(chunk)
     written = time.perf_counter() - started
     return {
         "create_us_per_change": round(create / tasks * 1e6, 2),
@@ -155,7 +155,7 @@ def _fill(tasks: int, file: Path) -> dict[str, float | str]:
 def _restore(file: Path) -> dict[str, float | str]:
     store = Store()
     started = time.perf_counter()
-    store.restore(2**62, _pieces(file))
+    store.restore(2**62, _chunks(file))
     took = time.perf_counter() - started
     return {
         "restore_s": round(took, 2),
@@ -165,10 +165,10 @@ def _restore(file: Path) -> dict[str, float | str]:
     }
 
 
-def _pieces(file: Path) -> Iterator[bytes]:
+def _chunks(file: Path) -> Iterator[bytes]:
     with file.open("rb") as source:
-        while piece := source.read(PIECE_BYTES):
-            yield piece
+        while chunk := source.read(CHUNK_BYTES):
+            yield chunk
 
 
 async def _fanout(watchers: int) -> dict[str, float | str]:
@@ -197,8 +197,8 @@ async def _fanout(watchers: int) -> dict[str, float | str]:
         store.view_and_watch(selectors=(Selector("task", "node", f"n{n % NODES:024d}"),))[1] for n in range(watchers)
     ]
     watched = rounds()
-    told = [len(await subscription.next_batch()) for subscription in subscriptions]
-    assert sum(told) == watchers, f"{sum(told)} events were delivered, not {watchers}"
+    event_counts = [len(await subscription.next_batch()) for subscription in subscriptions]
+    assert sum(event_counts) == watchers, f"{sum(event_counts)} events were delivered, not {watchers}"
     return {
         "fanout_commit_alone_us": round(alone, 1),
         "fanout_commit_watched_us": round(watched, 1),

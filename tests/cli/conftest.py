@@ -24,7 +24,7 @@ def _nothing_is_ignored() -> Iterator[None]:
 
 
 @dataclass(frozen=True)
-class Said:
+class CommandResult:
     """What a command printed, and its exit status."""
 
     status: int
@@ -38,21 +38,21 @@ class CommandLine:
     def __init__(self, root: Path) -> None:
         self.paths = NodePaths(root)
 
-    def run(self, *words: str, input: str | bytes | None = None, **environment: str) -> Said:
+    def run(self, *words: str, input: str | bytes | None = None, **environment: str) -> CommandResult:
         done = CliRunner().invoke(cli, ["--root", str(self.paths.root), *words], input=input, env=environment)
         if done.exception is not None and not isinstance(done.exception, SystemExit):
             raise done.exception
-        return Said(done.exit_code, done.stdout, done.stderr)
+        return CommandResult(done.exit_code, done.stdout, done.stderr)
 
     def ok(self, *words: str, input: str | bytes | None = None, **environment: str) -> str:
-        said = self.run(*words, input=input, **environment)
-        assert said.status == 0, said
-        return said.out
+        result = self.run(*words, input=input, **environment)
+        assert result.status == 0, result
+        return result.out
 
     def fails(self, *words: str, **environment: str) -> str:
-        said = self.run(*words, **environment)
-        assert said.status == 1, said
-        return said.err
+        result = self.run(*words, **environment)
+        assert result.status == 1, result
+        return result.err
 
 
 @pytest.fixture

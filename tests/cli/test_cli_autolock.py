@@ -49,15 +49,15 @@ def test_init_prints_the_key_of_a_cluster_that_is_locked_from_the_beginning(
     pyswarm: Any, pyswarmd: FakeSupervisor, control: FakeControl
 ) -> None:
     autolocked(control)
-    said = pyswarm.ok("init", "--autolock", "--advertise-addr", "10.0.0.1")
-    assert said.endswith(f"follow the instructions.\n\n{HOW_TO_UNLOCK.format(KEY)}")
+    result = pyswarm.ok("init", "--autolock", "--advertise-addr", "10.0.0.1")
+    assert result.endswith(f"follow the instructions.\n\n{HOW_TO_UNLOCK.format(KEY)}")
     assert pyswarmd.asked[-1]["autolock"] is True
 
 
 @pytest.mark.parametrize("words", [["--autolock"], ["--autolock=true"], ["--autolock", "true"]])
 def test_update_turns_the_lock_on_and_prints_the_key_once(pyswarm: Any, control: FakeControl, words: list[str]) -> None:
-    said = pyswarm.ok("swarm", "update", *words)
-    assert said == f"Swarm updated.\n\n{HOW_TO_UNLOCK.format(format_unlock_key(control.cluster.unlock_key))}"
+    result = pyswarm.ok("swarm", "update", *words)
+    assert result == f"Swarm updated.\n\n{HOW_TO_UNLOCK.format(format_unlock_key(control.cluster.unlock_key))}"
     assert pyswarm.ok("update", "--autolock", "--task-history-limit", "3") == "Swarm updated.\n"
     assert control.cluster.spec == ClusterSpec(task_history_retention_limit=3, autolock=True)
 
@@ -74,10 +74,10 @@ def test_update_turns_the_lock_off_and_leaves_the_rest(pyswarm: Any, control: Fa
     assert pyswarm.fails("unlock-key").startswith("Error: no unlock key is set")
 
 
-def test_update_writes_over_what_it_has_seen_only(pyswarm: Any, control: FakeControl) -> None:
+def test_update_rejects_a_concurrent_change(pyswarm: Any, control: FakeControl) -> None:
     control.cluster = replace(control.cluster, version=41)
     pyswarm.ok("update", "--cert-expiry", "48h")
-    asked = control.asked(pb.UpdateClusterRequest)
+    asked = control.last_request(pb.UpdateClusterRequest)
     assert (asked.version, asked.spec.node_cert_expiry_seconds, asked.spec.autolock) == (41, 172800.0, False)
 
 
@@ -105,36 +105,36 @@ def test_unlock_prompts_on_a_terminal_without_an_echo(
     pyswarm: Any, pyswarmd: FakeSupervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(unlock_commands, "_is_terminal", lambda: True)
-    said = pyswarm.ok("unlock", input=f"{KEY}\n")
-    assert "Enter unlock key" in said
-    assert KEY not in said
+    result = pyswarm.ok("unlock", input=f"{KEY}\n")
+    assert "Enter unlock key" in result
+    assert KEY not in result
     assert pyswarmd.asked[-1]["key"] == KEY
 
 
-def test_what_is_no_key_is_refused_before_anybody_is_asked(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
-    said = pyswarm.run("unlock", input="hunter2\n")
-    assert said.status == 1
-    assert said.err.startswith("Error: this is not an unlock key")
-    assert "hunter2" not in said.err
+def test_a_malformed_key_is_rejected_before_any_request(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+    result = pyswarm.run("unlock", input="hunter2\n")
+    assert result.status == 1
+    assert result.err.startswith("Error: this is not an unlock key")
+    assert "hunter2" not in result.err
     assert pyswarmd.asked == []
 
 
 def test_a_wrong_key_is_an_error_with_a_remedy(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     refusal = {"ok": False, "code": "locked", "message": "the unlock key does not open it", "remedy": "Give another."}
     pyswarmd.answers["unlock"] = [refusal]
-    said = pyswarm.run("unlock", input=KEY)
-    assert (said.status, said.err) == (1, "Error: the unlock key does not open it\nGive another.\n")
+    result = pyswarm.run("unlock", input=KEY)
+    assert (result.status, result.err) == (1, "Error: the unlock key does not open it\nGive another.\n")
 
 
-def test_a_locked_manager_is_told_with_its_remedy(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_info_reports_a_locked_manager_with_its_remedy(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     pyswarmd.answers["status"] = [{**STATUS, "locked": True}]
     remedy = "Run `pyswarm unlock` on this node and give the unlock key."
     assert pyswarm.fails("node", "ls") == (
         f"Error: this node's manager is locked: it needs to be unlocked before it can be used\n{remedy}\n"
     )
-    said = pyswarm.ok("info")
-    assert "Swarm:              locked\n" in said
-    assert remedy in said
+    result = pyswarm.ok("info")
+    assert "Swarm:              locked\n" in result
+    assert remedy in result
 
 
 def test_a_manager_that_does_not_run_is_not_called_locked(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:

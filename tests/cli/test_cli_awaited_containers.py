@@ -71,7 +71,7 @@ class Node(runtime_pb2_grpc.RuntimeServicer):
 
 @pytest.fixture
 def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    monkeypatch.setattr(container_awaited, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(container_awaited, "POLL_SECONDS", 0)
     made = Node(Journal(journal_file(pyswarm.paths).parent))
     made.reach(TaskState.PREPARING)
     with serving(pyswarm.paths.runtime_socket, partial(runtime_pb2_grpc.add_RuntimeServicer_to_server, made)):
@@ -85,8 +85,8 @@ def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 def test_a_task_that_pulls_its_image_is_waited_for(pyswarm: Any, node: Node, words: tuple[str, ...]) -> None:
     node.steps = [partial(node.reach, TaskState.READY, pb.CREATED)] * 2
     node.steps += [partial(node.reach, TaskState.STARTING, pb.CONTAINER_RUNNING)]
-    said = pyswarm.run("container", *words)
-    assert (said.status, said.out, said.err) == (0, "0\n", f"Waiting for task {NAME} to start.\n")
+    result = pyswarm.run("container", *words)
+    assert (result.status, result.out, result.err) == (0, "0\n", f"Waiting for task {NAME} to start.\n")
 
 
 def test_a_container_that_is_created_is_waited_for_until_it_runs(pyswarm: Any, node: Node) -> None:
@@ -95,11 +95,11 @@ def test_a_container_that_is_created_is_waited_for_until_it_runs(pyswarm: Any, n
     assert pyswarm.ok("container", "exec", NAME, "true") == "0\n"
 
 
-def test_a_name_that_is_nobodys_fails_at_once(pyswarm: Any, node: Node) -> None:
+def test_an_unknown_name_fails_immediately(pyswarm: Any, node: Node) -> None:
     assert pyswarm.fails("container", "exec", "web.2.task2", "true").startswith("Error: no such container")
 
 
-def test_who_waits_hears_why_the_task_was_rejected(pyswarm: Any, node: Node) -> None:
+def test_waiting_reports_why_the_task_was_rejected(pyswarm: Any, node: Node) -> None:
     node.steps = [partial(node.reach, TaskState.REJECTED, err="no such image: web:9")]
     assert "gets none: no such image: web:9" in pyswarm.fails("container", "exec", NAME, "true")
 
@@ -111,12 +111,12 @@ def test_a_task_that_shall_stop_or_is_removed_is_waited_for_no_longer(pyswarm: A
     assert "Waiting" not in pyswarm.fails("container", "exec", NAME, "true")
 
 
-def test_waiting_has_an_end(pyswarm: Any, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_times_out(pyswarm: Any, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(container_awaited, "WAITING_SECONDS_MAX", 0)
     assert "`pyswarm why task1`" in pyswarm.fails("container", "exec", NAME, "true")
 
 
-def test_tasks_are_called_as_the_agent_calls_them_and_half_a_line_is_passed_over(pyswarm: Any, node: Node) -> None:
+def test_task_names_match_the_agents_and_a_partial_journal_line_is_ignored(pyswarm: Any, node: Node) -> None:
     of_global = replace(TASK, task=a_task("task2", slot=0, node="n1"))
     node.journal.write(of_global)
     with journal_file(pyswarm.paths).open("ab") as file:

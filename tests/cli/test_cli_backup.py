@@ -24,7 +24,7 @@ def test_a_key_file_is_made_once_and_opens_every_backup(pyswarm: Any, tmp_path: 
     assert sorted(path.name for path in tmp_path.iterdir() if path.is_file()) == ["key", "one", "two"]
 
 
-def test_a_key_is_told_before_its_backup_replaces_an_older_one(
+def test_the_key_is_printed_before_an_older_backup_is_replaced(
     pyswarm: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(_: BackupWriter) -> int:
@@ -33,9 +33,9 @@ def test_a_key_is_told_before_its_backup_replaces_an_older_one(
     monkeypatch.setattr(BackupWriter, "finish", full)
     with live_manager(pyswarm.paths.manager_socket) as live:
         live.add(a_node("n1"))
-        said = pyswarm.run("backup", str(tmp_path / "one"))
-    assert said.status == 1
-    assert "PYSWARM-BACKUP-1-" in said.out
+        result = pyswarm.run("backup", str(tmp_path / "one"))
+    assert result.status == 1
+    assert "PYSWARM-BACKUP-1-" in result.out
 
 
 def test_a_file_that_holds_no_key_is_refused(pyswarm: Any, tmp_path: Path) -> None:
@@ -46,7 +46,7 @@ def test_a_file_that_holds_no_key_is_refused(pyswarm: Any, tmp_path: Path) -> No
     assert "this is not the key of a backup" in pyswarm.fails("backup", *words[:2], str(tmp_path / "other"))
 
 
-def test_a_backup_takes_the_place_of_neither_its_key_nor_a_device(pyswarm: Any, tmp_path: Path) -> None:
+def test_a_backup_replaces_neither_its_key_file_nor_a_device(pyswarm: Any, tmp_path: Path) -> None:
     key_file, pipe, link = tmp_path / "key", tmp_path / "pipe", tmp_path / "link"
     link.symlink_to("key")
     os.mkfifo(pipe)
@@ -57,8 +57,8 @@ def test_a_backup_takes_the_place_of_neither_its_key_nor_a_device(pyswarm: Any, 
         assert "is the key file" in pyswarm.fails("backup", "--key-file", str(key_file), str(key_file))
         assert "is the key file" in pyswarm.fails("backup", "--key-file", str(link), str(key_file))
         for place in (str(pipe), "-", str(tmp_path)):
-            said = pyswarm.fails("backup", "--key-file", str(key_file), place)
-            assert f"{place} is not a regular file" in said
+            result = pyswarm.fails("backup", "--key-file", str(key_file), place)
+            assert f"{place} is not a regular file" in result
     assert key_file.read_text() == key
     assert pipe.is_fifo()
 
@@ -73,9 +73,7 @@ def test_a_backup_is_written_through_a_link(pyswarm: Any, tmp_path: Path) -> Non
     assert (tmp_path / "one").is_file()
 
 
-def test_a_key_file_that_finds_no_room_is_not_left_empty(
-    pyswarm: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_disk_leaves_no_empty_key_file(pyswarm: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from lib.builders import a_node, a_service
 from lib.fake_control import serving
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.clock import SystemClock
 from pyswarm.proto.codec.detach_keys import DetachKeys, parse_keys
-from pyswarm.proto.codec.docker.events import event_json, passes
+from pyswarm.proto.codec.docker.events import event_json, matches_filters
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -44,7 +44,7 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
 
     async def StopContainer(self, request: Any, context: Any) -> pb.Container:
         self.calls.append(request)
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await self.stopping.wait()
         return pb.Container()
 
@@ -162,8 +162,8 @@ def test_ls_shows_health_as_docker_does(pyswarm: Any, runtime: FakeRuntime, stat
     assert pyswarm.ok("container", "ls", "--format", "{{.Status}}") == f"Up About a minute ({shown})\n"
     assert pyswarm.ok("container", "ls", "-q", "--filter", f"health={status}") == "abcdefghijkl\n"
     assert pyswarm.ok("container", "ls", "-aq", "--filter", "health=none") == "abcold\n"
-    (told,) = json.loads(pyswarm.ok("container", "inspect", "abcdef"))
-    assert told["State"]["Health"]["Status"] == status
+    (output,) = json.loads(pyswarm.ok("container", "inspect", "abcdef"))
+    assert output["State"]["Health"]["Status"] == status
     runtime.containers[0].state = pb.CONTAINER_PAUSED
     assert pyswarm.ok("container", "ls", "--format", "{{.Status}}") == "Up About a minute (Paused)\n"
 
@@ -238,7 +238,7 @@ def test_inspect_answers_what_scripts_ask_docker(pyswarm: Any, runtime: FakeRunt
         ('{{range .Mounts}}{{.Type}}:{{.Source}}:{{.Destination}} {{end}}{{index .Config.Labels "a"}}', "bind:/s:/t b"),
     ],
 )
-def test_inspect_tells_of_one_that_has_ended(pyswarm: Any, runtime: FakeRuntime, template: str, shown: str) -> None:
+def test_inspect_shows_an_exited_container(pyswarm: Any, runtime: FakeRuntime, template: str, shown: str) -> None:
     old = runtime.containers[1]
     old.config.labels["a"] = "b"
     old.config.mounts.add(type=types_pb2.BIND, source="/s", target="/t")
@@ -264,15 +264,15 @@ def test_stats_of_all_outlive_a_container_that_is_removed_meanwhile(pyswarm: Any
 def test_the_beginning_of_an_id_is_enough_when_it_is_the_only_one(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert json.loads(pyswarm.ok("container", "inspect", "abcd"))[0]["Config"]["Image"] == "web:1"
     assert pyswarm.ok("container", "inspect", "-f", "{{.Config.Image}}", "abcd") == "web:1\n"
-    said = pyswarm.run("container", "inspect", "abc")
-    assert (said.status, "Give one of: abcdefghijklmnopqrstuvwxy, abcold." in said.err) == (1, True)
-    said = pyswarm.run("container", "inspect", "none")
-    assert (said.status, said.out.strip(), "no such container: none" in said.err) == (1, "[]", True)
+    result = pyswarm.run("container", "inspect", "abc")
+    assert (result.status, "Give one of: abcdefghijklmnopqrstuvwxy, abcold." in result.err) == (1, True)
+    result = pyswarm.run("container", "inspect", "none")
+    assert (result.status, result.out.strip(), "no such container: none" in result.err) == (1, "[]", True)
 
 
-def test_acting_on_several_tells_each_that_went_well_and_fails_for_the_rest(pyswarm: Any, runtime: FakeRuntime) -> None:
-    said = pyswarm.run("container", "kill", "-s", "HUP", "abcd", "abcold")
-    assert (said.status, said.out, "not running" in said.err) == (1, "abcd\n", True)
+def test_acting_on_several_prints_each_success_and_fails_for_the_rest(pyswarm: Any, runtime: FakeRuntime) -> None:
+    result = pyswarm.run("container", "kill", "-s", "HUP", "abcd", "abcold")
+    assert (result.status, result.out, "not running" in result.err) == (1, "abcd\n", True)
     assert [call.signal for call in runtime.calls] == ["HUP", "HUP"]
     pyswarm.ok("container", "stop", "-t", "3", "abcd")
     pyswarm.ok("container", "stop", "--timeout=4", "abcd")
@@ -286,8 +286,8 @@ def test_acting_on_several_tells_each_that_went_well_and_fails_for_the_rest(pysw
 
 
 def test_logs_keep_the_streams_apart(pyswarm: Any, runtime: FakeRuntime) -> None:
-    said = pyswarm.run("container", "logs", "-n", "5", "abcd")
-    assert (said.out, said.err) == ("out\n", "err\n")
+    result = pyswarm.run("container", "logs", "-n", "5", "abcd")
+    assert (result.out, result.err) == ("out\n", "err\n")
     assert runtime.calls[0].tail == 5
 
 
@@ -324,29 +324,29 @@ def test_top_is_ps(pyswarm: Any, runtime: FakeRuntime) -> None:
 
 
 def test_exec_exits_as_the_program_does(pyswarm: Any, runtime: FakeRuntime) -> None:
-    said = pyswarm.run("container", "exec", "-u", "web", "-w", "/tmp", "-e", "A=b", "abcd", "ls", "-l", "--all")
-    assert (said.status, said.err) == (9, "done\n")
+    result = pyswarm.run("container", "exec", "-u", "web", "-w", "/tmp", "-e", "A=b", "abcd", "ls", "-l", "--all")
+    assert (result.status, result.err) == (9, "done\n")
     start = runtime.calls[0]
     assert (list(start.args), start.user, start.dir, list(start.env)) == (["ls", "-l", "--all"], "web", "/tmp", ["A=b"])
     assert start.container == "abcdefghijklmnopqrstuvwxy"
-    said = pyswarm.run("container", "exec", "abcd", "missing")
-    assert (said.status, 'executable "missing" not found' in said.err) == (127, True)
+    result = pyswarm.run("container", "exec", "abcd", "missing")
+    assert (result.status, 'executable "missing" not found' in result.err) == (127, True)
     assert pyswarm.run("container", "exec", "-d", "abcd", "daemon").status == 0
 
 
 def test_exec_in_no_container_is_an_error(pyswarm: Any, runtime: FakeRuntime) -> None:
-    said = pyswarm.run("container", "exec", "none", "true")
-    assert (said.status, "no such container" in said.err) == (1, True)
+    result = pyswarm.run("container", "exec", "none", "true")
+    assert (result.status, "no such container" in result.err) == (1, True)
 
 
-def test_detach_keys_are_found_wherever_the_typing_is_cut() -> None:
+def test_detach_keys_are_detected_across_chunk_boundaries() -> None:
     keys = DetachKeys(parse_keys("ctrl-p,ctrl-q"))
-    assert keys.pass_on(b"ab") == (b"ab", False)
-    assert keys.pass_on(b"c\x10") == (b"c", False)
-    assert keys.pass_on(b"d") == (b"\x10d", False)
-    assert keys.pass_on(b"\x10") == (b"", False)
-    assert keys.pass_on(b"\x10") == (b"\x10", False)
-    assert keys.pass_on(b"\x11rest") == (b"", True)
+    assert keys.feed(b"ab") == (b"ab", False)
+    assert keys.feed(b"c\x10") == (b"c", False)
+    assert keys.feed(b"d") == (b"\x10d", False)
+    assert keys.feed(b"\x10") == (b"", False)
+    assert keys.feed(b"\x10") == (b"\x10", False)
+    assert keys.feed(b"\x11rest") == (b"", True)
 
 
 @pytest.mark.parametrize("text", ["", "ctrl-", "ctrl-pp", "ab", "ctrl-1"])
@@ -355,11 +355,11 @@ def test_detach_keys_that_are_none_are_refused(text: str) -> None:
         parse_keys(text)
 
 
-def test_events_of_health_are_had_by_their_common_name_or_their_own() -> None:
+def test_health_events_match_by_prefix_or_full_name() -> None:
     event = pb.ContainerEvent(action="health_status: healthy", id="a", attributes={"name": "a", "image": "i"})
-    assert passes(event_json(event), Filters({"event": ("health_status",)}))
-    assert passes(event_json(event), Filters({"event": ("health_status: healthy",)}))
-    assert not passes(
+    assert matches_filters(event_json(event), Filters({"event": ("health_status",)}))
+    assert matches_filters(event_json(event), Filters({"event": ("health_status: healthy",)}))
+    assert not matches_filters(
         event_json(event),
         Filters(
             {
@@ -373,11 +373,11 @@ def test_events_of_health_are_had_by_their_common_name_or_their_own() -> None:
     )
 
 
-def test_events_are_told_as_docker_does_and_filtered(pyswarm: Any, runtime: FakeRuntime) -> None:
-    told = pyswarm.ok("container", "events", "--since", "1", "--until", "5").splitlines()
+def test_events_are_printed_in_dockers_format_and_filtered(pyswarm: Any, runtime: FakeRuntime) -> None:
+    output = pyswarm.ok("container", "events", "--since", "1", "--until", "5").splitlines()
     assert (runtime.calls[-1].since, runtime.calls[-1].until) == (1.0, 5.0)
-    assert len(told) == 3
-    assert told[1].endswith(" container die abcd (exitCode=137, image=web:1, name=shop_web.1.x, tier=front)")
+    assert len(output) == 3
+    assert output[1].endswith(" container die abcd (exitCode=137, image=web:1, name=shop_web.1.x, tier=front)")
     (only,) = pyswarm.ok(
         *("container", "events", "--format", "json", "--filter", "event=die", "--filter", "event=create"),
         *("--filter", "label=tier=front"),
@@ -390,12 +390,12 @@ def test_events_are_told_as_docker_does_and_filtered(pyswarm: Any, runtime: Fake
     assert pyswarm.ok("container", "events", "--format", "{{.Action}}").split() == ["oom", "die", "create"]
 
 
-def test_prune_removes_what_has_ended_alone(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_prune_removes_only_stopped_containers(pyswarm: Any, runtime: FakeRuntime) -> None:
     runtime.containers.append(pb.Container(id="next", config=CONFIG, state=pb.CREATED))
     for others in ("until=100", "label=tier"):
         assert pyswarm.ok("container", "prune", "-f", "--filter", others) == "Total reclaimed space: 0B\n"
-    said = "Deleted Containers:\nabcold\n\nTotal reclaimed space: 3kB\n"
-    assert pyswarm.ok("container", "prune", "-f", "--filter", "until=101") == said
+    result = "Deleted Containers:\nabcold\n\nTotal reclaimed space: 3kB\n"
+    assert pyswarm.ok("container", "prune", "-f", "--filter", "until=101") == result
     assert [request.id for request in runtime.calls] == ["abcold"]
 
 
@@ -411,7 +411,7 @@ def test_ls_shows_what_containers_take_up_and_finds_those_of_a_volume(pyswarm: A
     assert "no such container: nope" in pyswarm.fails("ps", "--filter", "since=nope")
 
 
-def test_inspect_tells_what_a_container_has_from_its_image(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_inspect_includes_defaults_from_the_image(pyswarm: Any, runtime: FakeRuntime) -> None:
     asked = ("inspect", "-f", "{{.Config.Env}} {{.Config.WorkingDir}} {{.Config.User}}", "abcd")
     runtime.containers[0].config.env.append("A=2")
     runtime.containers[0].config.user = "7"
@@ -421,7 +421,7 @@ def test_inspect_tells_what_a_container_has_from_its_image(pyswarm: Any, runtime
     assert pyswarm.ok(*asked) == '["A=2"]  7\n'
 
 
-def test_inspect_finds_whatever_goes_by_a_name(pyswarm: Any, runtime: FakeRuntime, control: Any) -> None:
+def test_inspect_finds_objects_of_any_type(pyswarm: Any, runtime: FakeRuntime, control: Any) -> None:
     control.add(a_service("web"), a_node("n1", hostname="m1"))
     assert pyswarm.ok("inspect", "-f", "{{.State.Status}}", "abcold") == "exited\n"
     assert pyswarm.ok("inspect", "-f", "{{.ID}}", "--type", "service", "web") == "web\n"
@@ -437,8 +437,8 @@ def test_inspect_finds_whatever_goes_by_a_name(pyswarm: Any, runtime: FakeRuntim
     ],
 )
 def test_what_only_docker_can_do_is_refused_by_name(pyswarm: Any, words: list[str], why: str) -> None:
-    said = pyswarm.run(*words)
-    assert (said.status, why in said.err) == (125, True), said.err
+    result = pyswarm.run(*words)
+    assert (result.status, why in result.err) == (125, True), result.err
 
 
 def test_a_program_is_given_the_variables_of_a_file(pyswarm: Any, runtime: FakeRuntime, tmp_path: Path) -> None:

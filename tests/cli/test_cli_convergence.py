@@ -6,35 +6,35 @@ import pytest
 from lib.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.bars import bars, news
+from pyswarm.cli.progress.bars import bars, change_lines
 from pyswarm.cli.progress.convergence import (
     UNPLACED_SECONDS_MAX,
     Convergence,
-    Finding,
     Goal,
-    Memory,
     Observation,
     ServiceProgress,
     Slot,
-    judge,
+    Timers,
+    Verdict,
+    evaluate,
 )
 from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateState
 
 GOAL = Goal("web", "web")
-NOTHING = Memory()
+NOTHING = Timers()
 
 
-def look(
+def evaluate_at(
     service: Service | None,
     *tasks: Task,
     desired: int = 2,
     now: float = 0,
-    memory: Memory = NOTHING,
+    memory: Timers = NOTHING,
     goal: Goal = GOAL,
-) -> Finding:
-    return judge(goal, Observation(service, desired, tasks), memory, now)
+) -> Verdict:
+    return evaluate(goal, Observation(service, desired, tasks), memory, now)
 
 
 def running(*slots: int, **of_task: Any) -> list[Task]:
@@ -50,72 +50,72 @@ def failed(slot: int, count: int, **of_task: Any) -> list[Task]:
 
 def test_a_service_converges_once_all_its_tasks_ran_for_the_monitor_period() -> None:
     web = a_service("web", replicas=2)
-    first = look(web, *running(1), now=10)
-    assert (first.progress.outcome, first.progress.done, first.look_again_at) == (Convergence.WORKING, 1, None)
-    second = look(web, *running(1, 2), now=11, memory=first.memory)
+    first = evaluate_at(web, *running(1), now=10)
+    assert (first.progress.outcome, first.progress.done, first.recheck_at) == (Convergence.WORKING, 1, None)
+    second = evaluate_at(web, *running(1, 2), now=11, memory=first.memory)
     assert second.progress.note == "Waiting 5 seconds to verify that tasks are stable..."
-    assert second.look_again_at == 12
-    third = look(web, *running(1, 2), now=15.9, memory=second.memory)
-    assert third.look_again_at == 16
-    last = look(web, *running(1, 2), now=16, memory=third.memory)
+    assert second.recheck_at == 12
+    third = evaluate_at(web, *running(1, 2), now=15.9, memory=second.memory)
+    assert third.recheck_at == 16
+    last = evaluate_at(web, *running(1, 2), now=16, memory=third.memory)
     assert (last.progress.outcome, last.progress.note) == (Convergence.CONVERGED, "Service web converged")
 
 
 def test_a_service_that_waits_for_others_is_given_up_when_they_cannot_come() -> None:
     held = replace(a_service("web", replicas=2), hold=Hold("waits until db is healthy"))
-    seen = look(held, now=1000)
-    assert (seen.progress.note, seen.look_again_at) == ("waits until db is healthy", None)
-    assert news(None, seen.progress) == ["web: 0/2 running", "web: waits until db is healthy"]
-    other = look(replace(held, hold=Hold("waits until cache has started")), now=1000)
-    assert news(seen.progress, other.progress) == ["web: waits until cache has started"]
+    verdict = evaluate_at(held, now=1000)
+    assert (verdict.progress.note, verdict.recheck_at) == ("waits until db is healthy", None)
+    assert change_lines(None, verdict.progress) == ["web: 0/2 running", "web: waits until db is healthy"]
+    other = evaluate_at(replace(held, hold=Hold("waits until cache has started")), now=1000)
+    assert change_lines(verdict.progress, other.progress) == ["web: waits until cache has started"]
     lost = replace(held, hold=Hold("waits until db is healthy; db has 0 replicas", "Give it some."))
-    first = look(lost, now=1000, memory=seen.memory)
-    assert (first.progress.outcome, first.look_again_at) == (Convergence.WORKING, 1003)
-    assert look(held, now=1001, memory=first.memory).memory == NOTHING, "it was mended"
-    last = look(lost, now=1003, memory=first.memory)
+    first = evaluate_at(lost, now=1000, memory=verdict.memory)
+    assert (first.progress.outcome, first.recheck_at) == (Convergence.WORKING, 1003)
+    assert evaluate_at(held, now=1001, memory=first.memory).memory == NOTHING, "it was mended"
+    last = evaluate_at(lost, now=1003, memory=first.memory)
     assert (last.progress.outcome, last.progress.remedy) == (Convergence.FAILED, "Give it some.")
 
 
-def test_what_runs_against_a_wish_is_told_where_nothing_had_to_be_replaced() -> None:
-    told = "no task had to be replaced; 1 task runs more than the limit of 1 per node allows; `…` places them anew"
-    status = UpdateStatus(UpdateState.COMPLETED, started_at=5.0, completed_at=5.0, message=told)
+def test_spec_violations_are_reported_when_no_task_was_replaced() -> None:
+    message = "no task had to be replaced; 1 task runs more than the limit of 1 per node allows; `…` places them anew"
+    status = UpdateStatus(UpdateState.COMPLETED, started_at=5.0, completed_at=5.0, message=message)
     web = replace(a_service("web", replicas=2), update_status=status)
-    seen = look(web, *running(1, 2), now=10)
-    assert seen.progress.outcome is Convergence.CONVERGED
-    assert seen.progress.note == f"Service web converged; {told.partition('; ')[2]}"
+    verdict = evaluate_at(web, *running(1, 2), now=10)
+    assert verdict.progress.outcome is Convergence.CONVERGED
+    assert verdict.progress.note == f"Service web converged; {message.partition('; ')[2]}"
 
 
-def test_a_task_that_fails_meanwhile_starts_the_period_anew() -> None:
+def test_a_task_failure_restarts_the_monitor_period() -> None:
     web = a_service("web", replicas=2)
-    stable = look(web, *running(1, 2), now=10)
-    broken = look(web, *running(1), *failed(2, 1), now=12, memory=stable.memory)
-    assert broken.memory == Memory()
-    assert look(web, *running(1, 2), now=16, memory=broken.memory).progress.outcome is Convergence.WORKING
+    stable = evaluate_at(web, *running(1, 2), now=10)
+    broken = evaluate_at(web, *running(1), *failed(2, 1), now=12, memory=stable.memory)
+    assert broken.memory == Timers()
+    assert evaluate_at(web, *running(1, 2), now=16, memory=broken.memory).progress.outcome is Convergence.WORKING
 
 
 def test_a_task_of_an_older_version_does_not_count() -> None:
     web = a_service("web", replicas=1, spec_version=2)
-    assert look(web, *running(1, spec_version=1), desired=1).progress.done == 0
+    assert evaluate_at(web, *running(1, spec_version=1), desired=1).progress.done == 0
     both = [*running(1, spec_version=1), a_task("new", service=web, slot=1, state=TaskState.STARTING)]
-    (slot,) = look(web, *both, desired=1).progress.slots
+    (slot,) = evaluate_at(web, *both, desired=1).progress.slots
     assert slot == Slot("1", TaskState.STARTING, False)
 
 
 def test_a_replacement_that_waits_for_its_delay_is_not_done() -> None:
     waiting = a_task("t1", state=TaskState.RUNNING, desired=TaskState.READY)
-    assert look(a_service("web"), waiting, desired=1).progress.done == 0
+    assert evaluate_at(a_service("web"), waiting, desired=1).progress.done == 0
 
 
 def test_scaling_to_nothing_is_done_at_once() -> None:
     stopping = a_task("t1", desired=TaskState.REMOVE)
-    assert look(a_service("web", replicas=0), stopping, desired=0).progress.outcome is Convergence.CONVERGED
+    assert evaluate_at(a_service("web", replicas=0), stopping, desired=0).progress.outcome is Convergence.CONVERGED
 
 
 def test_a_task_that_ends_well_and_is_not_restarted_is_done() -> None:
     job = a_service("web", restart=RestartPolicy(RestartCondition.ON_FAILURE))
     ended = a_task("t1", state=TaskState.COMPLETE, desired=TaskState.SHUTDOWN)
-    assert look(job, ended, desired=1).progress.done == 1
-    assert look(a_service("web"), ended, desired=1).progress.done == 0
+    assert evaluate_at(job, ended, desired=1).progress.done == 1
+    assert evaluate_at(a_service("web"), ended, desired=1).progress.done == 0
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_a_task_that_ends_well_and_is_not_restarted_is_done() -> None:
 )
 def test_tasks_that_keep_failing_end_the_wait(restart: RestartPolicy, failures: int, gives_up: bool) -> None:
     web = a_service("web", restart=restart)
-    verdict = look(web, *running(1), *failed(2, failures, err="boom"))
+    verdict = evaluate_at(web, *running(1), *failed(2, failures, err="boom"))
     assert (verdict.progress.outcome is Convergence.FAILED) == gives_up
     if gives_up:
         assert verdict.progress.note.startswith("task web.2 failed ")
@@ -138,57 +138,60 @@ def test_tasks_that_keep_failing_end_the_wait(restart: RestartPolicy, failures: 
         assert verdict.progress.remedy == "See `pyswarm service ps --no-trunc web` and `pyswarm service logs web`."
 
 
-def test_the_exit_status_and_lack_of_memory_are_told() -> None:
+def test_the_exit_status_and_oom_kill_are_reported() -> None:
     tasks = failed(1, 3)
     status = replace(tasks[2].status, container_status=ContainerStatus(exit_code=137, oom_killed=True))
-    verdict = look(a_service("web"), *tasks[:2], replace(tasks[2], status=status))
+    verdict = evaluate_at(a_service("web"), *tasks[:2], replace(tasks[2], status=status))
     assert verdict.progress.note == "task web.1 failed 3 times: task: non-zero exit (137): out of memory"
 
 
 def test_failures_of_before_and_of_an_older_version_do_not_count() -> None:
     web = a_service("web", spec_version=2)
     old = failed(1, 3, spec_version=1)
-    assert look(web, *old, desired=1).progress.outcome is Convergence.WORKING
+    assert evaluate_at(web, *old, desired=1).progress.outcome is Convergence.WORKING
     before = failed(1, 3, service=web)
     goal = Goal("web", "web", dead_before=frozenset(task.id for task in before))
-    assert look(web, *before, desired=1, goal=goal).progress.outcome is Convergence.WORKING
+    assert evaluate_at(web, *before, desired=1, goal=goal).progress.outcome is Convergence.WORKING
 
 
-def test_what_broke_before_the_request_is_no_news_of_it() -> None:
+def test_failures_before_the_request_are_not_reported() -> None:
     web = a_service("web", replicas=1, spec_version=2)
     old = [replace(t, status=replace(t.status, err="no such image")) for t in failed(1, 1, spec_version=1)]
     new = a_task("new", service=web, slot=1, state=TaskState.STARTING)
     goal = Goal("web", "web", dead_before=frozenset(t.id for t in old))
-    assert [slot.error for slot in look(web, *old, new, desired=1, goal=goal).progress.slots] == [""]
-    assert [slot.error for slot in look(web, *old, new, desired=1).progress.slots] == ["no such image"]
+    assert [slot.error for slot in evaluate_at(web, *old, new, desired=1, goal=goal).progress.slots] == [""]
+    assert [slot.error for slot in evaluate_at(web, *old, new, desired=1).progress.slots] == ["no such image"]
 
 
-def test_tasks_that_are_still_to_be_replaced_are_not_said_to_stand_still() -> None:
+def test_tasks_awaiting_replacement_are_not_reported_as_stalled() -> None:
     web = a_service("web", replicas=2, spec_version=2)
     old, new = running(1, spec_version=1), running(2, spec_version=2)
-    assert (look(web, *old, *new).progress.done, look(web, *old, *new).progress.aim) == (1, "updated")
-    assert look(web, *new).progress.aim == "running"
+    assert (evaluate_at(web, *old, *new).progress.done, evaluate_at(web, *old, *new).progress.target_state) == (
+        1,
+        "updated",
+    )
+    assert evaluate_at(web, *new).progress.target_state == "running"
     back = replace(web, update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=1))
-    assert look(back, *old, *new).progress.aim == "rolled back"
-    assert look(back, *old, *new).progress.note == "rolling back"
+    assert evaluate_at(back, *old, *new).progress.target_state == "rolled back"
+    assert evaluate_at(back, *old, *new).progress.note == "rolling back"
 
 
 def test_failures_of_a_slot_that_runs_now_do_not_count() -> None:
-    assert look(a_service("web"), *failed(1, 4), *running(1), desired=1).progress.outcome is Convergence.WORKING
+    assert evaluate_at(a_service("web"), *failed(1, 4), *running(1), desired=1).progress.outcome is Convergence.WORKING
 
 
 def test_a_task_that_no_node_suits_is_waited_for_a_while() -> None:
     web = a_service("web")
     stuck = a_task("t1", state=TaskState.PENDING, err="no suitable node: 3 lack memory")
-    first = look(web, stuck, desired=1, now=100)
+    first = evaluate_at(web, stuck, desired=1, now=100)
     assert (first.progress.outcome, first.progress.note) == (Convergence.WORKING, "no suitable node: 3 lack memory")
-    assert first.look_again_at == 100 + UNPLACED_SECONDS_MAX
-    last = look(web, stuck, desired=1, now=100 + UNPLACED_SECONDS_MAX, memory=first.memory)
+    assert first.recheck_at == 100 + UNPLACED_SECONDS_MAX
+    last = evaluate_at(web, stuck, desired=1, now=100 + UNPLACED_SECONDS_MAX, memory=first.memory)
     assert (last.progress.outcome, last.progress.note) == (Convergence.FAILED, "no suitable node: 3 lack memory")
 
 
 def test_a_service_that_is_removed_meanwhile_ends_the_wait() -> None:
-    verdict = look(None)
+    verdict = evaluate_at(None)
     assert (verdict.progress.outcome, verdict.progress.note) == (Convergence.FAILED, "service web was removed")
 
 
@@ -204,16 +207,16 @@ def test_a_service_that_is_removed_meanwhile_ends_the_wait() -> None:
         (UpdateState.ROLLBACK_PAUSED, True, Convergence.FAILED),
     ],
 )
-def test_an_update_ends_as_the_cluster_says(state: UpdateState, is_rollback: bool, outcome: Convergence) -> None:
+def test_the_outcome_follows_the_update_status(state: UpdateState, is_rollback: bool, outcome: Convergence) -> None:
     web = replace(a_service("web"), update_status=UpdateStatus(state, started_at=50))
-    verdict = look(web, *running(1), desired=1, goal=Goal("web", "web", is_rollback=is_rollback))
+    verdict = evaluate_at(web, *running(1), desired=1, goal=Goal("web", "web", is_rollback=is_rollback))
     assert verdict.progress.outcome is outcome
 
 
-def test_the_status_of_an_earlier_update_says_nothing() -> None:
+def test_the_status_of_an_earlier_update_is_ignored() -> None:
     status = UpdateStatus(UpdateState.PAUSED, started_at=50)
     web = replace(a_service("web"), update_status=status)
-    verdict = look(web, *running(1), desired=1, goal=Goal("web", "web", baseline=status))
+    verdict = evaluate_at(web, *running(1), desired=1, goal=Goal("web", "web", baseline=status))
     assert verdict.progress.outcome is Convergence.WORKING
 
 
@@ -223,8 +226,8 @@ def test_tasks_that_a_paused_update_leaves_as_they_are_are_not_waited_for() -> N
     web = replace(a_service("web", spec_version=2), update_status=status)
     goal = Goal("web", "web", baseline=status)
     old, fresh = running(1, spec_version=1), running(2, service=web)
-    assert look(web, *old, goal=goal).progress.outcome is Convergence.WORKING, "the second one is still to come"
-    progress = look(web, *old, *fresh, goal=goal).progress
+    assert evaluate_at(web, *old, goal=goal).progress.outcome is Convergence.WORKING, "the second one is still to come"
+    progress = evaluate_at(web, *old, *fresh, goal=goal).progress
     assert (progress.outcome, progress.note) == (Convergence.FAILED, "the update is paused: task t9 failed")
     assert progress.remedy == "Resume it: `pyswarm service update --resume web`."
 
@@ -241,21 +244,21 @@ def job_task(slot: int, state: TaskState, *, run: int = 2) -> Task:
 def test_a_job_is_followed_until_its_run_is_over() -> None:
     tasks = [job_task(slot, TaskState.COMPLETE, run=1) for slot in (1, 2, 3)]
     tasks += [job_task(1, TaskState.COMPLETE), job_task(2, TaskState.RUNNING)]
-    progress = look(sums(JobState.RUNNING), *tasks).progress
+    progress = evaluate_at(sums(JobState.RUNNING), *tasks).progress
     assert (progress.outcome, progress.done, progress.desired) == (Convergence.WORKING, 1, 3)
-    assert news(None, progress)[0] == "web: 1/3 complete"
-    over = look(sums(JobState.COMPLETE), *(job_task(slot, TaskState.COMPLETE) for slot in (1, 2, 3))).progress
+    assert change_lines(None, progress)[0] == "web: 1/3 complete"
+    over = evaluate_at(sums(JobState.COMPLETE), *(job_task(slot, TaskState.COMPLETE) for slot in (1, 2, 3))).progress
     assert (over.outcome, over.done, over.note) == (Convergence.CONVERGED, 3, "job complete")
 
 
 def test_what_a_global_job_completes_between_two_reads_is_counted_once() -> None:
     service = replace(sums(JobState.RUNNING), spec=a_service_spec("sums", job=GlobalJob()))
     tasks = [replace(job_task(0, TaskState.COMPLETE), id=f"t{n}", node_id=f"n{n}") for n in range(5)]
-    assert look(service, *tasks, desired=2).progress.desired == 5
+    assert evaluate_at(service, *tasks, desired=2).progress.desired == 5
 
 
-def test_a_job_that_gave_up_says_why() -> None:
-    progress = look(sums(JobState.FAILED, "task t ended: exit 1"), job_task(1, TaskState.FAILED)).progress
+def test_a_failed_job_reports_its_reason() -> None:
+    progress = evaluate_at(sums(JobState.FAILED, "task t ended: exit 1"), job_task(1, TaskState.FAILED)).progress
     assert (progress.outcome, progress.note) == (Convergence.FAILED, "the job failed: task t ended: exit 1")
 
 
@@ -288,35 +291,40 @@ def test_bars_fit_the_terminal() -> None:
     assert bars([crowd], width=80, height=50) == ["overall progress: 5 out of 50 tasks"]
 
 
-def test_news_tells_only_what_changed() -> None:
+def test_change_lines_report_only_what_changed() -> None:
     start = ServiceProgress("web", 0, 2, (Slot("1", None, False),))
-    assert news(None, start) == ["web: 0/2 running"]
-    assert news(start, start) == []
+    assert change_lines(None, start) == ["web: 0/2 running"]
+    assert change_lines(start, start) == []
     broken = ServiceProgress("web", 1, 2, (Slot("1", TaskState.FAILED, False, "boom"),))
-    assert news(start, broken) == ["web: 1/2 running", "web.1: boom"]
-    assert news(broken, broken) == []
+    assert change_lines(start, broken) == ["web: 1/2 running", "web.1: boom"]
+    assert change_lines(broken, broken) == []
     waits = [ServiceProgress("web", 2, 2, (), f"Waiting {n} seconds to verify…") for n in (5, 4)]
-    assert news(broken, waits[0]) == ["web: 2/2 running", "web: Waiting 5 seconds to verify…"]
-    assert news(*waits) == []
+    assert change_lines(broken, waits[0]) == ["web: 2/2 running", "web: Waiting 5 seconds to verify…"]
+    assert change_lines(*waits) == []
     done = ServiceProgress("web", 2, 2, (), "Service web converged", Convergence.CONVERGED)
-    assert news(waits[1], done) == ["verify: Service web converged"]
+    assert change_lines(waits[1], done) == ["verify: Service web converged"]
 
 
-def test_an_update_that_replaces_no_task_is_over_when_the_managers_say_so() -> None:
+def test_an_update_that_replaces_no_task_ends_when_the_managers_complete_it() -> None:
     web = a_service("web", replicas=2, spec_version=2)
     older = running(1, 2, spec_version=1)
-    assert look(web, *older).progress.done == 0
+    assert evaluate_at(web, *older).progress.done == 0
     status = UpdateStatus(UpdateState.COMPLETED, started_at=5.0)
-    verdict = look(replace(web, update_status=status), *older)
+    verdict = evaluate_at(replace(web, update_status=status), *older)
     assert (verdict.progress.outcome, verdict.progress.done) == (Convergence.CONVERGED, 2)
     earlier = Goal("web", "web", baseline=status)
-    assert look(replace(web, update_status=status), *older, goal=earlier).progress.done == 0, "that was another update"
+    assert evaluate_at(replace(web, update_status=status), *older, goal=earlier).progress.done == 0, (
+        "that was another update"
+    )
 
 
-def test_who_sees_only_the_end_of_a_rollback_is_told_what_went_wrong() -> None:
+def test_the_cause_is_reported_if_only_the_end_of_a_rollback_is_observed() -> None:
     web = a_service("web", replicas=1, spec_version=3)
     status = UpdateStatus(UpdateState.ROLLBACK_COMPLETED, started_at=1, message="rollback completed")
     back = replace(web, update_status=status)
     broken = [replace(t, status=replace(t.status, err="no such image")) for t in failed(1, 1, spec_version=2)]
-    told = look(back, *running(1, spec_version=3), *broken, desired=1).progress
-    assert (told.outcome, told.note) == (Convergence.FAILED, "the update failed and was rolled back: no such image")
+    progress = evaluate_at(back, *running(1, spec_version=3), *broken, desired=1).progress
+    assert (progress.outcome, progress.note) == (
+        Convergence.FAILED,
+        "the update failed and was rolled back: no such image",
+    )

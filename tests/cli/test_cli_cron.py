@@ -20,7 +20,7 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
 
 
 def backup(manager: LiveManager) -> Service:
-    found = manager.seen.service_by_name("backup")
+    found = manager.snapshot.service_by_name("backup")
     assert found is not None
     return found
 
@@ -30,13 +30,13 @@ def create(pyswarm: Any, *flags: str) -> str:
     return out
 
 
-def test_a_scheduled_job_is_created_without_running_and_tells_when_it_will(pyswarm: Any, manager: LiveManager):
+def test_a_scheduled_job_is_created_without_running_and_shows_its_next_run(pyswarm: Any, manager: LiveManager):
     create(pyswarm, "--cron-time-zone", "Europe/Berlin", "--cron-concurrency", "replace", "--cron-keep-failed", "5")
     assert backup(manager).spec.schedule == CronSchedule(
         "0 3 1 1 *", "Europe/Berlin", Concurrency.REPLACE, keep_failed=5
     )
     assert backup(manager).spec.mode.name == "replicated-job"
-    assert not list(manager.seen.tasks())
+    assert not list(manager.snapshot.tasks())
     shown = pyswarm.ok("service", "inspect", "--pretty", "backup")
     assert "Next Run:" in shown
     assert "-01-01T02:00:00" in shown
@@ -44,7 +44,7 @@ def test_a_scheduled_job_is_created_without_running_and_tells_when_it_will(pyswa
     assert listed == "replicated job 0/0 (0/1 completed)\n"
 
 
-def test_a_forced_update_runs_it_now_and_inspect_tells_how_it_went(pyswarm: Any, manager: LiveManager):
+def test_a_forced_update_runs_it_now_and_inspect_shows_the_result(pyswarm: Any, manager: LiveManager):
     create(pyswarm)
     for _ in range(2):
         number = backup(manager).job_status.iteration + 1
@@ -76,9 +76,9 @@ def test_a_schedule_is_suspended_changed_and_ended(pyswarm: Any, manager: LiveMa
         (("--cron-concurrency", "allow"), "there is no schedule to change"),
     ],
 )
-def test_a_schedule_that_cannot_be_is_refused(pyswarm: Any, manager: LiveManager, flags: tuple[str, ...], told: str):
+def test_an_invalid_schedule_is_rejected(pyswarm: Any, manager: LiveManager, flags: tuple[str, ...], told: str):
     assert told in pyswarm.fails("service", "create", "-d", "--name", "x", *flags, "r/x:1")
-    assert not list(manager.seen.services())
+    assert not list(manager.snapshot.services())
 
 
 def test_a_stack_has_scheduled_jobs(pyswarm: Any, manager: LiveManager, tmp_path: Any):
@@ -89,7 +89,7 @@ def test_a_stack_has_scheduled_jobs(pyswarm: Any, manager: LiveManager, tmp_path
     )
     assert "0 tasks would start" in pyswarm.ok("stack", "plan", "-c", str(path), "shop")
     pyswarm.ok("stack", "deploy", "-q", "-c", str(path), "shop")
-    service = manager.seen.service_by_name("shop_backup")
+    service = manager.snapshot.service_by_name("shop_backup")
     assert service is not None
     assert service.spec.schedule == CronSchedule(
         "0 3 1 1 *", "Asia/Kolkata", Concurrency.ALLOW, 3600.0, keep_completed=1, suspended=True

@@ -37,7 +37,7 @@ def settings(tmp_path: Path) -> Iterator[Settings]:
         os.waitpid(pid, 0)
 
 
-def test_pyswarmd_is_started_once_in_a_session_of_its_own(settings: Settings) -> None:
+def test_pyswarmd_is_started_once_in_a_new_session(settings: Settings) -> None:
     asyncio.run(ensure_running(settings))
     asyncio.run(ensure_running(settings))
     (pid,) = started_for(settings.paths.root)
@@ -45,7 +45,9 @@ def test_pyswarmd_is_started_once_in_a_session_of_its_own(settings: Settings) ->
     assert (settings.paths.logs / "pyswarmd.log").exists()
 
 
-def test_a_pyswarmd_that_ends_at_once_is_told_with_its_log(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_immediate_exit_of_pyswarmd_is_reported_with_its_log(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "executable", "/bin/false")
     with pytest.raises(Unavailable) as caught:
         asyncio.run(ensure_running(settings))
@@ -75,7 +77,7 @@ async def nobody_answers(*_: object, **options: object) -> None:
         ),
     ],
 )
-def test_a_unit_that_does_not_come_up_is_told_with_where_to_look(
+def test_a_unit_that_fails_to_start_is_reported_with_a_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, systemctl: str, unit_seconds: float, message: str
 ) -> None:
     (tmp_path / "pyswarmd.service").touch()

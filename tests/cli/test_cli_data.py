@@ -17,24 +17,26 @@ from pyswarm.proto.model.states import NodeState
 def manager(pyswarm: Any) -> Iterator[LiveManager]:
     with live_manager(pyswarm.paths.manager_socket) as live:
         live.add(a_node("n1"), a_node("n2"))
-        assert live.seen.cluster is not None
-        live.write(Update(replace(live.seen.cluster, format=FORMAT)))
+        assert live.snapshot.cluster is not None
+        live.write(Update(replace(live.snapshot.cluster, format=FORMAT)))
         yield live
 
 
 def test_a_lost_node_with_data_is_waited_for_until_the_service_can_do_without(pyswarm: Any, manager: LiveManager):
     pyswarm.ok("service", "create", "-d", "--name", "db", "--mount", "type=volume,source=data,target=/data", "r/db:1")
     manager.until(lambda: len(manager.running("db")) == 1)
-    home = manager.running("db")[0].node_id
-    manager.node_is(home, NodeState.DOWN)
-    manager.until(lambda: any("has its volumes" in t.status.err for t in manager.seen.tasks()))
-    told = pyswarm.ok("service", "ps", "--no-trunc", "db")
-    assert f"waits for node {home}, which has its volumes and is down" in told
-    assert "with --volume-policy empty it starts without them" in told
+    data_node = manager.running("db")[0].node_id
+    manager.node_is(data_node, NodeState.DOWN)
+    manager.until(lambda: any("has its volumes" in t.status.err for t in manager.snapshot.tasks()))
+    output = pyswarm.ok("service", "ps", "--no-trunc", "db")
+    assert f"waits for node {data_node}, which has its volumes and is down" in output
+    assert "with --volume-policy empty it starts without them" in output
     why = pyswarm.ok("why", "db")
-    assert f"Bring node {home} back" in why
+    assert f"Bring node {data_node} back" in why
     assert "`pyswarm service update --volume-policy empty db`" in why
     pyswarm.ok("service", "update", "-d", "--volume-policy", "empty", "db")
-    manager.until(lambda: [t.node_id for t in manager.running("db") if t.is_wanted] == [{"n1": "n2", "n2": "n1"}[home]])
+    manager.until(
+        lambda: [t.node_id for t in manager.running("db") if t.is_wanted] == [{"n1": "n2", "n2": "n1"}[data_node]]
+    )
     assert "Volume Policy:      empty" in pyswarm.ok("service", "inspect", "--pretty", "db")
     assert pyswarm.ok("service", "inspect", "-f", "{{.Spec.VolumePolicy}}", "db") == "empty\n"

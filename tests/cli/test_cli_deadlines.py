@@ -8,8 +8,8 @@ from lib.fake_control import FakeControl
 from msgspec.structs import replace
 
 from pyswarm.cli.commands import moving
-from pyswarm.cli.progress.bars import bars, news
-from pyswarm.cli.progress.convergence import Convergence, Finding, Goal, Memory, Observation, ServiceProgress, judge
+from pyswarm.cli.progress.bars import bars, change_lines
+from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.tasks import task_rows
@@ -29,12 +29,12 @@ class Follower:
 
     def __init__(self, service: Service, desired: int = 1) -> None:
         self.service, self.desired = service, desired
-        self.finding = Finding(ServiceProgress("web", 0, 0), Memory())
+        self.finding = Verdict(ServiceProgress("web", 0, 0), Timers())
         self.clocks: Clocks | None = None
 
     def at(self, now: float, *tasks: Task, unfinished: frozenset[str] = frozenset()) -> ServiceProgress:
         observation = Observation(self.service, self.desired, tasks, {"n1": "w1", "n2": "w2"})
-        finding = judge(Goal("web", "web"), observation, self.finding.memory, now)
+        finding = evaluate(Goal("web", "web"), observation, self.finding.memory, now)
         self.finding, self.clocks = apply_deadline(finding, observation, self.clocks, now, unfinished=unfinished)
         return self.finding.progress
 
@@ -57,7 +57,7 @@ def test_a_first_deploy_ends_at_the_deadline_with_the_error_of_the_one_node_that
     follower = Follower(a_service("web", is_global=True), desired=2)
     tasks = task(RUNNING, slot=0), task(PREPARING, id="t2", slot=0, node="n2", err="cannot reach registry r")
     assert follower.at(0, *tasks).outcome is WORKING
-    assert follower.finding.look_again_at == 600
+    assert follower.finding.recheck_at == 600
     last = follower.at(600, *tasks)
     assert (last.outcome, last.note) == (
         FAILED,
@@ -143,14 +143,14 @@ def test_an_update_delay_longer_than_the_deadline_is_shown_and_waited_for():
     assert follower.at(3600, *tasks).outcome is WORKING
 
 
-def test_a_task_without_room_until_its_predecessor_stops_is_neither_an_error_nor_given_up():
+def test_a_task_without_capacity_until_its_predecessor_stops_is_neither_an_error_nor_given_up():
     follower = Follower(updating(), desired=2)
     old = task(RUNNING, "stopping: running its pre-stop hook, for up to 90 s", desired=SHUTDOWN)
     new = task(TaskState.PENDING, id="t2", node="", spec_version=2, err="no suitable node (host-mode port in use)")
     follower.at(0, old, new)
     progress = follower.at(60, old, new)
     assert progress.outcome is WORKING
-    assert news(None, progress)[1:] == [
+    assert change_lines(None, progress)[1:] == [
         "web.1: waiting for the previous task to stop: running its pre-stop hook, for up to 90 s"
     ]
 
@@ -159,22 +159,24 @@ def test_a_pull_is_shown_with_its_bytes_once_for_each_change():
     follower = Follower(WEB)
     first, second = follower.at(0, pulling(120)), follower.at(2, pulling(130))
     assert bars([first], width=100, height=20)[1] == "1/1: preparing pulling web:1: 120 of 260 MB"
-    assert news(first, second) == ["web.1: pulling web:1: 130 of 260 MB"]
-    assert news(second, follower.at(3, pulling(130))) == []
+    assert change_lines(first, second) == ["web.1: pulling web:1: 130 of 260 MB"]
+    assert change_lines(second, follower.at(3, pulling(130))) == []
 
 
 def test_the_waits_of_many_slots_are_summed_up():
     progress = Follower(WEB, desired=50).at(0, *(pulling(7, id=f"t{slot}", slot=slot) for slot in range(1, 51)))
     assert bars([progress], width=100, height=20)[1:] == ["50 of them: pulling web:1: 7 of 260 MB"]
-    assert len(news(None, progress)) == 2
+    assert len(change_lines(None, progress)) == 2
 
 
 def test_a_health_check_in_its_start_period_is_shown_as_a_wait_without_its_output():
     follower = Follower(WEB)
     starting = task(TaskState.STARTING, "starting: waiting for its health check (start period 60 s); last output: FAIL")
-    assert news(None, follower.at(0, starting)) == ["web: 0/1 running"]
-    assert follower.finding.look_again_at == 2
-    assert news(None, follower.at(2, starting))[1:] == ["web.1: waiting for its health check (start period 60 s)"]
+    assert change_lines(None, follower.at(0, starting)) == ["web: 0/1 running"]
+    assert follower.finding.recheck_at == 2
+    assert change_lines(None, follower.at(2, starting))[1:] == [
+        "web.1: waiting for its health check (start period 60 s)"
+    ]
 
 
 @pytest.mark.parametrize(

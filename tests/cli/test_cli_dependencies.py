@@ -32,9 +32,11 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
 
 @pytest.fixture
 def upgraded(manager: LiveManager) -> LiveManager:
-    assert manager.seen.cluster is not None
-    manager.write(Update(replace(manager.seen.cluster, format=FORMAT)))
-    manager.write(*(Update(with_overlay(node, number)) for number, node in enumerate(manager.seen.nodes(), start=1)))
+    assert manager.snapshot.cluster is not None
+    manager.write(Update(replace(manager.snapshot.cluster, format=FORMAT)))
+    manager.write(
+        *(Update(with_overlay(node, number)) for number, node in enumerate(manager.snapshot.nodes(), start=1))
+    )
     return manager
 
 
@@ -49,27 +51,27 @@ def test_a_plan_shows_the_order_and_a_deploy_keeps_it(pyswarm: Any, upgraded: Li
     plan = pyswarm.ok("stack", "plan", "-c", file, "shop")
     assert "    starts once shop_db is healthy and shop_first has completed\n    shop_web.1  -> n" in plan
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-c", file, "shop")
-    ended = [task.status.timestamp for task in upgraded.seen.tasks() if task.state is TaskState.COMPLETE]
+    ended = [task.status.timestamp for task in upgraded.snapshot.tasks() if task.state is TaskState.COMPLETE]
     assert [at < task.status.timestamp for at in ended for task in upgraded.running("shop_web")] == [True, True]
     inspected = pyswarm.ok("service", "inspect", "--pretty", "shop_web")
     assert "shop_db (healthy)" in inspected
     assert "Nothing would change." in pyswarm.ok("stack", "plan", "-c", file, "shop")
 
 
-def test_what_waits_says_so_where_people_look(pyswarm: Any, upgraded: LiveManager, file: str) -> None:
+def test_a_waiting_service_shows_what_it_waits_for(pyswarm: Any, upgraded: LiveManager, file: str) -> None:
     upgraded.stuck.add("r/db:1")
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
     why = "waits until shop_db is healthy and shop_first has completed"
-    upgraded.until(lambda: any(task.status.err == why for task in upgraded.seen.tasks()))
+    upgraded.until(lambda: any(task.status.err == why for task in upgraded.snapshot.tasks()))
     assert why in pyswarm.ok("stack", "ps", "--no-trunc", "shop")
     assert "`pyswarm why shop_db`" in pyswarm.ok("why", "shop_web")
 
 
 def test_a_deploy_fails_when_a_service_can_never_start(pyswarm: Any, upgraded: LiveManager, file: str) -> None:
     Path(file).write_text(SHOP.replace('"r/db:1", deploy: {', '"r/db:1", deploy: {replicas: 0, '))
-    said = pyswarm.fails("stack", "deploy", "--resolve-image", "never", "-c", file, "shop")
-    assert "shop_db has 0 replicas" in said
-    assert "`pyswarm service scale shop_db=1`" in said
+    error = pyswarm.fails("stack", "deploy", "--resolve-image", "never", "-c", file, "shop")
+    assert "shop_db has 0 replicas" in error
+    assert "`pyswarm service scale shop_db=1`" in error
 
 
 def test_while_an_older_manager_is_there_all_start_at_once(pyswarm: Any, manager: LiveManager, file: str) -> None:
@@ -79,9 +81,9 @@ def test_while_an_older_manager_is_there_all_start_at_once(pyswarm: Any, manager
     manager.stuck.add("r/db:1")
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
     manager.until(lambda: len(manager.running("shop_web")) == 2)
-    jobs = [t for t in manager.seen.tasks() if t.desired_state is TaskState.COMPLETE]
-    assert manager.seen.cluster is not None
-    manager.write(Update(replace(manager.seen.cluster, format=FORMAT)))
+    jobs = [t for t in manager.snapshot.tasks() if t.desired_state is TaskState.COMPLETE]
+    assert manager.snapshot.cluster is not None
+    manager.write(Update(replace(manager.snapshot.cluster, format=FORMAT)))
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
     assert len(manager.running("shop_web")) == 2
-    assert [t.id for t in manager.seen.tasks() if t.desired_state is TaskState.COMPLETE] == [t.id for t in jobs]
+    assert [t.id for t in manager.snapshot.tasks() if t.desired_state is TaskState.COMPLETE] == [t.id for t in jobs]

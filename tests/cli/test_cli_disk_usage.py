@@ -77,7 +77,7 @@ def _runtime(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
-def test_df_is_dockers_table_of_what_could_be_given_back(pyswarm: Any) -> None:
+def test_df_prints_dockers_table_of_reclaimable_space(pyswarm: Any) -> None:
     assert pyswarm.ok("system", "df").splitlines() == [
         "TYPE            TOTAL     ACTIVE    SIZE      RECLAIMABLE",
         "Images          2         1         2MB       500kB (25%)",
@@ -88,17 +88,19 @@ def test_df_is_dockers_table_of_what_could_be_given_back(pyswarm: Any) -> None:
     assert pyswarm.ok("system", "df", "--format", "{{.Type}}: {{.Reclaimable}}").startswith("Images: 500kB (25%)\n")
 
 
-def test_df_tells_beside_its_table_when_old_images_leave(pyswarm: Any) -> None:
-    said = pyswarm.run("system", "df").err
-    assert "The disk is 60% full. Old images leave at 85% (images.remove-above-percent in config.toml), in 25MB" in said
-    assert "1 can, with 500kB" in said
+def test_df_reports_when_old_images_are_garbage_collected(pyswarm: Any) -> None:
+    note = pyswarm.run("system", "df").err
+    assert "The disk is 60% full. Old images leave at 85% (images.remove-above-percent in config.toml), in 25MB" in note
+    assert "1 can, with 500kB" in note
 
 
-def test_df_of_everything_tells_what_images_share_and_who_has_a_volume(pyswarm: Any) -> None:
-    told = pyswarm.ok("system", "df", "-v").split("\n\n")
+def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> None:
+    sections = pyswarm.ok("system", "df", "-v").split("\n\n")
     kinds = ("Images", "Containers", "Local Volumes", "Build cache", "Old images")
-    assert told[::2] == [f"{kind} space usage:" for kind in kinds]
-    images, containers, volumes, cache, old = ([line.split() for line in table.splitlines()] for table in told[1::2])
+    assert sections[::2] == [f"{kind} space usage:" for kind in kinds]
+    images, containers, volumes, cache, old = (
+        [line.split() for line in table.splitlines()] for table in sections[1::2]
+    )
     assert [" ".join(line[4:]) for line in old[1:]] == [
         "leaves as number 1, frees 500kB",
         "stays: needed by a container",

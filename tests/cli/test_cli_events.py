@@ -20,18 +20,18 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
         live.until(lambda: len(live.running("web")) == 2)
         pyswarm.ok("node", "update", "--availability", "pause", "n1")
         pyswarm.ok("service", "rm", "web")
-        live.until(lambda: not list(live.seen.tasks()))
+        live.until(lambda: not list(live.snapshot.tasks()))
         yield live
 
 
-def told(pyswarm: Any, *filters: str) -> list[dict[str, Any]]:
+def events_of(pyswarm: Any, *filters: str) -> list[dict[str, Any]]:
     flags = [word for text in filters for word in ("--filter", text)]
     out = pyswarm.ok("events", "--since", "1h", "--until", "0s", "--format", "json", *flags)
     return [json.loads(line) for line in out.splitlines()]
 
 
-def test_the_past_is_told_in_order_and_then_it_ends(pyswarm: Any, manager: LiveManager):
-    events = told(pyswarm, "type=service")
+def test_past_events_are_printed_in_order_and_then_it_exits(pyswarm: Any, manager: LiveManager):
+    events = events_of(pyswarm, "type=service")
     assert [event["Action"] for event in events] == ["create", "update", "remove"]
     assert events[1]["Actor"]["Attributes"] == {"name": "web", "replicas.old": "1", "replicas.new": "2"}
     assert [e["Index"] for e in events] == sorted(e["Index"] for e in events)
@@ -39,7 +39,7 @@ def test_the_past_is_told_in_order_and_then_it_ends(pyswarm: Any, manager: LiveM
 
 
 def test_a_task_is_followed_from_state_to_state(pyswarm: Any, manager: LiveManager):
-    events = told(pyswarm, "type=task", "name=web.1")
+    events = events_of(pyswarm, "type=task", "name=web.1")
     states = [e["Actor"]["Attributes"].get("state.new") for e in events]
     assert [state for state in states if state] == ["assigned", "running", "shutdown"]
     assert events[0]["Actor"]["Attributes"]["state"] == "pending"
@@ -58,11 +58,11 @@ def test_a_task_is_followed_from_state_to_state(pyswarm: Any, manager: LiveManag
         (["type=secret"], 0),
     ],
 )
-def test_filters_narrow_what_is_told(pyswarm: Any, manager: LiveManager, filters: list[str], count: int):
-    assert len(told(pyswarm, *filters)) == count
+def test_filters_narrow_the_events(pyswarm: Any, manager: LiveManager, filters: list[str], count: int):
+    assert len(events_of(pyswarm, *filters)) == count
 
 
-def test_people_read_lines_and_templates(pyswarm: Any, manager: LiveManager):
+def test_events_are_printed_as_lines_and_by_templates(pyswarm: Any, manager: LiveManager):
     out = pyswarm.ok("events", "--since", "1h", "--until", "0s", "--filter", "type=node", "--filter", "event=update")
     assert "Z node update n1 (availability.new=pause, availability.old=active, name=n1)" in out
     template = pyswarm.ok(
@@ -71,12 +71,12 @@ def test_people_read_lines_and_templates(pyswarm: Any, manager: LiveManager):
     assert template.splitlines() == ["service create", "service update", "service remove"]
 
 
-def test_a_filter_or_type_that_there_is_not_is_refused(pyswarm: Any, manager: LiveManager):
+def test_an_unknown_filter_or_type_is_rejected(pyswarm: Any, manager: LiveManager):
     assert "invalid filter" in pyswarm.fails("events", "--filter", "colour=red")
     assert "there are no events of volume" in pyswarm.fails("events", "--until", "0s", "--filter", "type=volume")
 
 
-def test_it_ends_when_a_moment_to_come_has_come(pyswarm: Any, manager: LiveManager):
+def test_it_exits_when_a_future_until_is_reached(pyswarm: Any, manager: LiveManager):
     import time
 
     soon = time.time() + 0.3

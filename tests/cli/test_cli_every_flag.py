@@ -75,8 +75,8 @@ def test_what_is_added_can_be_taken_out_again(pyswarm: Any, control: Any, flag: 
     assert updated("rm", ITS_NAME.get(flag, WHAT_IS_ADDED[flag])) == service.spec
 
 
-def test_a_flag_that_cannot_be_honoured_says_so(pyswarm: Any, control: Any) -> None:
-    said = pyswarm.run("service", "create", "--credential-spec", "file://x", "web:1")
-    assert said.status == 125
-    assert "--credential-spec is not supported. It is for Windows containers only" in said.err
+def test_an_unsupported_flag_is_rejected_with_a_reason(pyswarm: Any, control: Any) -> None:
+    result = pyswarm.run("service", "create", "--credential-spec", "file://x", "web:1")
+    assert result.status == 125
+    assert "--credential-spec is not supported. It is for Windows containers only" in result.err
     assert control.services == {}

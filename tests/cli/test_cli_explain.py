@@ -34,7 +34,7 @@ def test_why_explains_a_task_a_service_and_a_node(pyswarm: Any, manager: LiveMan
     pyswarm.ok("service", "create", "-d", "--name", "web", "--replicas", "2", "r/web:1")
     manager.until(lambda: len(manager.running("web")) == 2)
     pyswarm.ok("service", "create", "-d", "--name", "far", "--constraint", "node.labels.disk==tape", "r/far:1")
-    manager.until(lambda: any(t.status.err for t in manager.seen.tasks()))
+    manager.until(lambda: any(t.status.err for t in manager.snapshot.tasks()))
     task = pyswarm.ok("why", "web.1")
     assert "running on n" in task
     assert "2 replicas are wanted (index " in task
@@ -46,19 +46,19 @@ def test_why_explains_a_task_a_service_and_a_node(pyswarm: Any, manager: LiveMan
     node = pyswarm.ok("why", "n2")
     assert "Node n2 (n2): ready, availability active" in node
     assert "far.1 waits for a node; refused here by constraints" in node
-    told = json.loads(pyswarm.ok("why", "--format", "json", "far"))
-    assert told["groups"][0]["nodes"] == ["n1", "n2"]
+    output = json.loads(pyswarm.ok("why", "--format", "json", "far"))
+    assert output["groups"][0]["nodes"] == ["n1", "n2"]
     assert "no task, service or node is called nobody" in pyswarm.fails("why", "nobody")
     pyswarm.ok("service", "create", "-d", "--name", "shop_web", "--label", f"{STACK_LABEL}=shop", "r/web:1")
     assert "It is a stack: `pyswarm stack ps shop`" in pyswarm.fails("why", "shop")
 
 
-def test_a_plan_tells_what_a_deploy_would_do_and_does_nothing(pyswarm: Any, manager: LiveManager, tmp_path: Path):
+def test_a_plan_shows_what_a_deploy_would_do_and_changes_nothing(pyswarm: Any, manager: LiveManager, tmp_path: Path):
     text = pyswarm.ok("stack", "plan", "-c", stack_file(tmp_path), "shop")
     assert "Service shop_web: create" in text
     assert "shop_web.2  -> n" in text
     assert text.rstrip().endswith("3 tasks would start; 0 would stop. Nothing has been done.")
-    assert not list(manager.seen.services())
+    assert not list(manager.snapshot.services())
     pyswarm.ok("stack", "deploy", "-d", "-c", stack_file(tmp_path), "shop")
     manager.until(lambda: len(manager.running("shop_web")) == 2 and len(manager.running("shop_db")) == 1)
     assert "Nothing would change." in pyswarm.ok("stack", "plan", "-c", stack_file(tmp_path), "shop")
@@ -66,8 +66,8 @@ def test_a_plan_tells_what_a_deploy_would_do_and_does_nothing(pyswarm: Any, mana
     assert "task_template.container_spec.image: r/web:1 -> r/web:2" in changed
     assert "Service shop_db is" not in changed
     assert "3 tasks would start; 2 would stop" in changed
-    told = json.loads(pyswarm.ok("stack", "plan", "--format", "json", "-c", stack_file(tmp_path, 2), "shop"))
-    assert told["services"][0]["change"]["action"] == "updated"
+    output = json.loads(pyswarm.ok("stack", "plan", "--format", "json", "-c", stack_file(tmp_path, 2), "shop"))
+    assert output["services"][0]["change"]["action"] == "updated"
 
 
 def test_a_rollback_brings_the_stack_back_and_follows_it(pyswarm: Any, manager: LiveManager, tmp_path: Path):
@@ -79,6 +79,6 @@ def test_a_rollback_brings_the_stack_back_and_follows_it(pyswarm: Any, manager: 
     out = pyswarm.ok("stack", "rollback", "shop")
     assert "Updating service shop_web" in out
     assert len(manager.running("shop_web")) == 2
-    service = manager.seen.service_by_name("shop_web")
+    service = manager.snapshot.service_by_name("shop_web")
     assert service is not None
     assert service.spec.task_template.container_spec.image == "r/web:1"

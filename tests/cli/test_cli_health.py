@@ -80,7 +80,5 @@ def test_an_update_changes_what_it_names_and_takes_out_what_it_empties(pyswarm: 
         (("--pre-stop-cmd", "'open"), "no closing quotation"),
     ],
 )
-def test_what_cannot_be_is_refused_before_it_is_asked_for(
-    pyswarm: Any, control: Any, flags: tuple[str, ...], said: str
-):
+def test_invalid_flags_are_rejected_before_any_request(pyswarm: Any, control: Any, flags: tuple[str, ...], said: str):
     assert said in pyswarm.fails("service", "create", "-d", "--name", "web", *flags, "web:1")

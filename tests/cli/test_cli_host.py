@@ -35,10 +35,10 @@ def test_what_acts_here_refuses_another_host(pyswarm: Any, words: str) -> None:
     words = words.format(folder=pyswarm.paths.root / "certificates")
     here = FakeSupervisor({})
     with serving_supervisor(pyswarm.paths.supervisor_socket, here):
-        said = pyswarm.run("--host", "10.0.0.1:2377", *words.split(), input=f"{KEY}\n")
-    assert said.status == (125 if "run" in words.split() else 1), said
-    assert "acts on the machine where it is typed, not on 10.0.0.1:2377" in said.err
-    assert "ssh 10.0.0.1 pyswarm" in said.err
+        result = pyswarm.run("--host", "10.0.0.1:2377", *words.split(), input=f"{KEY}\n")
+    assert result.status == (125 if "run" in words.split() else 1), result
+    assert "acts on the machine where it is typed, not on 10.0.0.1:2377" in result.err
+    assert "ssh 10.0.0.1 pyswarm" in result.err
     assert here.asked == []
 
 

@@ -133,10 +133,10 @@ def test_ls_of_a_name(pyswarm: Any, runtime: FakeRuntime, words: list[str], foun
     assert pyswarm.ok("image", "list", "--format", "{{.Repository}}:{{.Tag}}", *words).split() == found
 
 
-def test_inspect_has_dockers_members(pyswarm: Any, runtime: FakeRuntime) -> None:
-    (told,) = json.loads(pyswarm.ok("image", "inspect", "registry:5000/web:1"))
-    assert told["RepoTags"] == ["registry:5000/web:1", "registry:5000/web:latest"]
-    assert told["RepoDigests"] == [f"registry:5000/web@{WEB.digest}"]
+def test_inspect_has_dockers_fields(pyswarm: Any, runtime: FakeRuntime) -> None:
+    (inspected,) = json.loads(pyswarm.ok("image", "inspect", "registry:5000/web:1"))
+    assert inspected["RepoTags"] == ["registry:5000/web:1", "registry:5000/web:latest"]
+    assert inspected["RepoDigests"] == [f"registry:5000/web@{WEB.digest}"]
     assert pyswarm.ok("image", "inspect", "-f", "{{.Size}}", "aaaa") == "4270000\n"
     assert pyswarm.ok("inspect", "-f", "{{.Config.Cmd}} {{.RootFS.Layers}}", "aaaa") == '["serve"] ["sha256:1"]\n'
     assert "no such image: nope" in pyswarm.fails("image", "inspect", "nope")
@@ -162,7 +162,7 @@ def test_ls_in_json_and_ids_alone(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("image", "ls", "-q", "--no-trunc").splitlines()[0] == WEB.id
 
 
-def test_pull_tells_each_step_once(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_pull_prints_each_step_once(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("image", "pull", "registry:5000/web:1") == (
         "resolving\n"
         "123456789abc: downloading (1kB)\n"
@@ -191,7 +191,7 @@ def test_pull_asks_for_the_platform_that_is_named(pyswarm: Any, runtime: FakeRun
         (["rm", "used"], "Error: image used is used by a container\nUse --force.\n"),
     ],
 )
-def test_what_goes_wrong_is_told(pyswarm: Any, runtime: FakeRuntime, words: list[str], message: str) -> None:
+def test_errors_are_reported(pyswarm: Any, runtime: FakeRuntime, words: list[str], message: str) -> None:
     assert pyswarm.fails("image", *words).startswith(message)
 
 
@@ -206,14 +206,14 @@ def test_load_sends_the_whole_archive(pyswarm: Any, runtime: FakeRuntime, tmp_pa
     assert runtime.loaded.endswith(b"more")
 
 
-def test_load_says_how_to_name_what_has_a_tag_alone(pyswarm: Any, runtime: FakeRuntime) -> None:
-    said = pyswarm.run("load", input=b"layout")
-    assert said.err == (
+def test_load_explains_how_to_name_an_image_with_only_a_tag(pyswarm: Any, runtime: FakeRuntime) -> None:
+    result = pyswarm.run("load", input=b"layout")
+    assert result.err == (
         "The archive has only the tag stable for it. Name it: pyswarm image tag aaaaaaaaaaaa NAME:stable\n"
     )
 
 
-def test_save_writes_an_archive_that_is_whole_or_not_there(pyswarm: Any, runtime: FakeRuntime, tmp_path: Path) -> None:
+def test_save_writes_the_archive_atomically(pyswarm: Any, runtime: FakeRuntime, tmp_path: Path) -> None:
     assert pyswarm.ok("save", "web", "app") == "the images web app"
     assert pyswarm.ok("image", "save", "-o", str(tmp_path / "a.tar"), "web") == ""
     assert (tmp_path / "a.tar").read_bytes() == b"the images web"
@@ -236,7 +236,7 @@ def test_history_is_dockers_table(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert line.splitlines()[-1] == "1970-01-01T00:01:40Z 4200000 /bin/sh -c #(nop) ADD file:abc in / "
 
 
-def test_push_says_what_docker_says(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_push_prints_dockers_output(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("push", "registry:5000/web") == (
         "Using default tag: latest\n"
         "The push refers to repository [registry:5000/web]\n"
@@ -251,12 +251,12 @@ def test_push_says_what_docker_says(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert "--all-tags goes with a repository" in pyswarm.fails("push", "-a", "web:1")
 
 
-def test_tag_says_nothing_as_in_docker(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_tag_prints_nothing_as_in_docker(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("tag", "aaaa", "app:1") == pyswarm.ok("image", "tag", "web", "lab.example/app") == ""
     assert runtime.tagged == [("aaaa", "app:1"), ("web", "lab.example/app")]
 
 
-def test_rm_says_what_it_removed(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_rm_prints_what_it_removed(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("image", "rm", "-f", "used") == f"Untagged: used\nDeleted: {WEB.id}\n"
 
 
@@ -271,7 +271,7 @@ def test_prune_removes_what_has_no_name_or_no_use(pyswarm: Any, runtime: FakeRun
     assert pyswarm.ok("image", "prune", "-af") == "Total reclaimed space: 0B\n"
 
 
-def test_a_node_without_a_runtime_says_so(pyswarm: Any) -> None:
+def test_a_missing_runtime_is_reported(pyswarm: Any) -> None:
     assert pyswarm.fails("image", "ls").startswith("Error: this node's runtime does not run\n")
 
 

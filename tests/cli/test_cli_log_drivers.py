@@ -37,5 +37,7 @@ def test_a_driver_is_given_changed_and_shown(pyswarm: Any, control: Any):
         (("--log-opt", "max-sise=1m"), "unknown log opt 'max-sise' for json-file log driver"),
     ],
 )
-def test_what_nobody_can_carry_out_is_refused_by_name(pyswarm: Any, control: Any, flags: tuple[str, ...], said: str):
+def test_unsupported_drivers_and_options_are_rejected_by_name(
+    pyswarm: Any, control: Any, flags: tuple[str, ...], said: str
+):
     assert said in pyswarm.fails(*CREATE, *flags, "web:1")

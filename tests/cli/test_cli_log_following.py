@@ -34,36 +34,36 @@ class Managers:
         raise end
 
 
-async def told(managers: Managers, options: LogOptions) -> list[str]:
+async def followed(managers: Managers, options: LogOptions) -> list[str]:
     return [message.data.decode() async for message in follow_logs(managers.ask, options)]
 
 
-async def test_what_was_told_is_not_told_again_and_nothing_is_left_out():
+async def test_no_line_is_repeated_or_lost():
     before = [line("a", 100), line("b", 101), line("c", 101), line("x", 90, stream="stderr")]
     missed = [line("d", 101), line("e", 102), line("y", 95, task="t2")]
     managers = Managers((before, CHANGED), ([*before, *missed], CHANGED), ([*missed, line("f", 103)], GONE))
-    assert await told(managers, LogOptions(follow=True, tail=5)) == ["a", "b", "c", "x", "d", "e", "y", "f"]
+    assert await followed(managers, LogOptions(follow=True, tail=5)) == ["a", "b", "c", "x", "d", "e", "y", "f"]
     assert [(o.tail, o.since) for o in managers.asked] == [(5, 0), (-1, 91), (-1, 92)]
 
 
-async def test_lines_after_a_clock_was_set_back_are_told():
+async def test_lines_after_a_clock_was_set_back_are_delivered():
     managers = Managers(([line("a", 100)], CHANGED), ([line("a", 100), line("b", 101), line("c", 50)], GONE))
-    assert await told(managers, LogOptions(follow=True)) == ["a", "b", "c"]
+    assert await followed(managers, LogOptions(follow=True)) == ["a", "b", "c"]
 
 
-async def test_who_wants_only_new_lines_gets_those_that_were_written_while_nobody_answered(
+async def test_tail_0_includes_lines_written_during_an_outage(
     monkeypatch: pytest.MonkeyPatch,
 ):
     monkeypatch.setattr(log_following, "SYSTEM_CLOCK", FakeClock(100))
     managers = Managers(([], CHANGED), ([line("a", 101)], GONE))
-    assert await told(managers, LogOptions(follow=True, tail=0)) == ["a"]
+    assert await followed(managers, LogOptions(follow=True, tail=0)) == ["a"]
     assert [(o.tail, o.since) for o in managers.asked] == [(0, 0), (-1, 100)]
 
 
 @pytest.mark.parametrize(
     ("seconds", "calls"), [(3600, 10), (25, 4)], ids=["that stood for an hour", "that never came about"]
 )
-async def test_a_silent_stream_is_given_up_only_if_nobody_answers(
+async def test_an_idle_stream_is_abandoned_only_if_no_manager_responds(
     monkeypatch: pytest.MonkeyPatch, seconds: int, calls: int
 ):
     clock, asked = FakeClock(), []
@@ -84,4 +84,4 @@ async def test_a_silent_stream_is_given_up_only_if_nobody_answers(
 
 async def test_a_service_that_is_not_there_is_an_error():
     with pytest.raises(NotFound):
-        await told(Managers(([], GONE)), LogOptions(follow=True))
+        await followed(Managers(([], GONE)), LogOptions(follow=True))

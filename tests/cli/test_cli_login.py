@@ -19,7 +19,7 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
         return pb.CheckLoginResponse()
 
 
-def test_logins_are_kept_as_docker_keeps_them_for_nobody_else_to_read(pyswarm: Any) -> None:
+def test_logins_are_stored_in_dockers_format_and_readable_only_by_the_owner(pyswarm: Any) -> None:
     pyswarm.ok("login", "-u", "me", "--password-stdin", "registry.example:5000", input="secret\n")
     pyswarm.ok("login", "-u", "me", input="other\n")
     file = pyswarm.paths.registry_logins

@@ -57,15 +57,15 @@ def pyswarmd(pyswarm: Any) -> Iterator[FakeSupervisor]:
 
 
 def test_init_prints_dockers_text(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
-    said = pyswarm.run("init", "--advertise-addr", "10.0.0.1", "--cert-expiry", "48h", "--dispatcher-heartbeat", "2s")
-    assert said.status == 0
-    assert said.out == (
+    result = pyswarm.run("init", "--advertise-addr", "10.0.0.1", "--cert-expiry", "48h", "--dispatcher-heartbeat", "2s")
+    assert result.status == 0
+    assert result.out == (
         "Swarm initialized: current node (n1) is now a manager.\n\n"
         "To add a worker to this swarm, run the following command:\n\n"
         "    pyswarm join --token SWMTKN-1-d-worker 10.0.0.1:2377\n\n"
         "To add a manager to this swarm, run 'pyswarm join-token manager' and follow the instructions.\n"
     )
-    assert said.err == "making the root CA\n"
+    assert result.err == "making the root CA\n"
     assert pyswarmd.asked[-1] == {
         "op": "init",
         "advertise_addr": "10.0.0.1",
@@ -78,7 +78,7 @@ def test_init_prints_dockers_text(pyswarm: Any, pyswarmd: FakeSupervisor, contro
     }
 
 
-def test_init_and_join_pass_on_what_is_said_of_networks(
+def test_init_and_join_pass_on_the_network_flags(
     pyswarm: Any, pyswarmd: FakeSupervisor, control: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for command in (init_command, join_command):
@@ -95,18 +95,18 @@ def test_init_and_join_pass_on_what_is_said_of_networks(
     assert born["data_path_addr"] == pyswarmd.asked[-1]["data_path_addr"] == ETH1.address
 
 
-def test_docker_swarm_hands_work(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
+def test_commands_also_work_under_swarm(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
     assert "Swarm initialized" in pyswarm.ok("swarm", "init", "--advertise-addr", "10.0.0.1")
     assert pyswarm.ok("swarm", "join-token", "-q", "worker") == "SWMTKN-1-d-worker\n"
 
 
-def test_a_refusal_of_pyswarmd_is_told_with_its_remedy(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_an_error_of_pyswarmd_is_reported_with_its_remedy(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     refusal = {"ok": False, "code": "failed-precondition", "message": "already part of a cluster", "remedy": "Leave."}
     pyswarmd.answers["init"] = [refusal]
     assert pyswarm.fails("init", "--advertise-addr", "10.0.0.1") == "Error: already part of a cluster\nLeave.\n"
 
 
-def test_a_pyswarmd_that_hangs_up_is_told(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_a_disconnect_of_pyswarmd_is_reported(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     pyswarmd.answers["leave"] = [{"progress": "stopping"}]
     assert pyswarm.fails("leave") == (
         "stopping\nError: pyswarmd closed the connection without an answer\nSee its log, then try again.\n"
@@ -147,13 +147,13 @@ def test_join_asks_with_the_whole_address(pyswarm: Any, pyswarmd: FakeSupervisor
 def test_what_cannot_work_is_refused_before_pyswarmd_is_started(
     pyswarm: Any, words: list[str], status: int, message: str
 ) -> None:
-    said = pyswarm.run(*words)
-    assert said.status == status
-    assert message in said.err
+    result = pyswarm.run(*words)
+    assert result.status == status
+    assert message in result.err
     assert not pyswarm.paths.logs.exists()
 
 
-def test_join_token_tells_how_to_join(pyswarm: Any, control: Any) -> None:
+def test_join_token_prints_the_join_command(pyswarm: Any, control: Any) -> None:
     manager = replace(a_node("n1", role=Role.MANAGER), manager_status=ManagerStatus("r", "10.0.0.1:2377"))
     control.add(manager)
     assert pyswarm.ok("join-token", "manager") == (
@@ -204,9 +204,9 @@ def test_info_shows_the_settings_in_force_and_what_is_wrong_with_the_file(
     file = pyswarm.paths.config_file
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text('log-level = "debug"\nlabel = 1\n')
-    said = pyswarm.ok("info")
-    assert '\n log-level = "debug"\n' in said
-    assert f"Warnings:\n {file}: there is no setting label: did you mean labels?\n" in said
+    result = pyswarm.ok("info")
+    assert '\n log-level = "debug"\n' in result
+    assert f"Warnings:\n {file}: there is no setting label: did you mean labels?\n" in result
     found = json.loads(pyswarm.ok("info", "--format", "json"))
     assert (found["Settings"]["raft.heartbeat-seconds"], len(found["Warnings"])) == (0.1, 2)
 
@@ -233,7 +233,7 @@ def test_info_of_a_node_without_a_cluster(pyswarm: Any, pyswarmd: FakeSupervisor
     assert pyswarm.ok("info").partition("Settings:")[0] == "Swarm:              inactive\n"
 
 
-def test_info_tells_that_the_manager_does_not_answer(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_info_reports_an_unresponsive_manager(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     pyswarm.paths.node_file.parent.mkdir(parents=True)
     pyswarm.paths.node_file.write_text(json.dumps({"role": "manager"}))
     assert "Error:              this node's manager does not run" in pyswarm.ok("info")
@@ -243,7 +243,7 @@ def test_info_needs_pyswarmd(pyswarm: Any) -> None:
     assert pyswarm.fails("info").startswith("Error: pyswarmd does not answer at ")
 
 
-def test_version_tells_both_sides(pyswarm: Any, control: Any) -> None:
+def test_version_shows_client_and_server(pyswarm: Any, control: Any) -> None:
     found = json.loads(pyswarm.ok("version", "--format", "json"))
     assert found["Server"] == {"Version": "9.9"}
     assert pyswarm.ok("version", "--format", "{{.Server.Version}}") == "9.9\n"
@@ -257,7 +257,7 @@ def test_version_tells_both_sides(pyswarm: Any, control: Any) -> None:
         ("manager", "pyswarmd does not answer at "),
     ],
 )
-def test_a_node_without_a_manager_says_why_and_what_to_do(pyswarm: Any, role: str, message: str) -> None:
+def test_a_node_without_a_manager_reports_the_cause_and_a_remedy(pyswarm: Any, role: str, message: str) -> None:
     if role:
         pyswarm.paths.node_file.parent.mkdir(parents=True)
         pyswarm.paths.node_file.write_text(json.dumps({"role": role}))
@@ -265,7 +265,7 @@ def test_a_node_without_a_manager_says_why_and_what_to_do(pyswarm: Any, role: st
 
 
 @pytest.mark.parametrize("stored", ["", "[]", '{"role"', '{"node_id": "n1"}'])
-def test_a_damaged_record_of_the_node_is_told(pyswarm: Any, stored: str) -> None:
+def test_a_damaged_node_record_is_reported(pyswarm: Any, stored: str) -> None:
     pyswarm.paths.node_file.parent.mkdir(parents=True)
     pyswarm.paths.node_file.write_text(stored)
     assert f"Error: {pyswarm.paths.node_file} is damaged\n" in pyswarm.fails("node", "ls")
@@ -273,7 +273,7 @@ def test_a_damaged_record_of_the_node_is_told(pyswarm: Any, stored: str) -> None
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root: switches to another user")
 @pytest.mark.parametrize("mode", [0o700, 0o755])
-def test_who_is_not_root_is_told_to_be(pyswarm: Any, mode: int) -> None:
+def test_a_user_who_is_not_root_is_pointed_to_sudo(pyswarm: Any, mode: int) -> None:
     with TemporaryDirectory() as folder:
         socket = Path(folder, "run", "manager.sock")
         socket.parent.mkdir()
@@ -289,11 +289,11 @@ def test_who_is_not_root_is_told_to_be(pyswarm: Any, mode: int) -> None:
             os.seteuid(0)
 
 
-def test_a_socket_that_nobody_serves_is_told(pyswarm: Any) -> None:
+def test_a_stale_socket_is_reported(pyswarm: Any) -> None:
     pyswarm.paths.manager_socket.parent.mkdir(parents=True)
     pyswarm.paths.manager_socket.touch()
-    said = pyswarm.fails("node", "ls")
-    assert said.startswith(f"Error: cannot reach {pyswarm.paths.manager_socket}: ")
+    result = pyswarm.fails("node", "ls")
+    assert result.startswith(f"Error: cannot reach {pyswarm.paths.manager_socket}: ")
 
 
 def test_another_host_needs_this_nodes_certificate(pyswarm: Any) -> None:
@@ -334,7 +334,7 @@ def test_several_addresses_are_listed() -> None:
     )
 
 
-def test_no_address_is_told() -> None:
+def test_a_missing_address_is_reported() -> None:
     with pytest.raises(FailedPrecondition, match="no address that other nodes could reach"):
         advertise_address("", [LOOPBACK])
     with pytest.raises(InvalidArgument, match="interface eth0 has 2 addresses"):
@@ -366,7 +366,7 @@ def test_help_comes_without_loading_what_only_commands_need() -> None:
     assert "Initialize a cluster with this node as its first manager" in done.stdout
 
 
-def test_who_types_a_command_of_dockers_that_is_missing_learns_what_to_do_instead(pyswarm: Any) -> None:
+def test_a_missing_docker_command_suggests_an_alternative(pyswarm: Any) -> None:
     assert "`pyswarm stack deploy -c compose.yaml NAME`" in pyswarm.fails("compose", "up")
 
 
@@ -380,7 +380,7 @@ def test_an_unknown_command_gets_a_suggestion(pyswarm: Any) -> None:
     assert pyswarm.fails("node", "lss").startswith("Error: No such command 'lss'")
 
 
-def test_an_interrupt_does_not_stop_what_pyswarmd_has_begun_and_says_so(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_an_interrupt_reports_that_pyswarmd_continues(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     is_over = threading.Event()
 
     def interrupted() -> Iterator[dict[str, Any]]:
@@ -389,10 +389,10 @@ def test_an_interrupt_does_not_stop_what_pyswarmd_has_begun_and_says_so(pyswarm:
         is_over.wait(10)
 
     pyswarmd.answers["leave"] = interrupted()
-    said = pyswarm.run("leave")
+    result = pyswarm.run("leave")
     is_over.set()
-    assert said.status == 130
-    assert "Operation continuing in background.\nUse `pyswarm info` to check progress.\n" in said.err
+    assert result.status == 130
+    assert "Operation continuing in background.\nUse `pyswarm info` to check progress.\n" in result.err
 
 
 def test_a_new_address_at_which_no_manager_reaches_this_one_is_no_success(

@@ -21,7 +21,7 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
 
 def create(pyswarm: Any, manager: LiveManager, replicas: int, *flags: str) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "--replicas", str(replicas), *flags, "r/web:1")
-    manager.until(lambda: bool(manager.seen.service_by_name("web")) and len(manager.running("web")) == replicas)
+    manager.until(lambda: bool(manager.snapshot.service_by_name("web")) and len(manager.running("web")) == replicas)
 
 
 def where(manager: LiveManager) -> Counter[str]:
@@ -30,25 +30,25 @@ def where(manager: LiveManager) -> Counter[str]:
 
 def test_a_drain_waits_until_nothing_is_left(pyswarm: Any, manager: LiveManager):
     create(pyswarm, manager, 4)
-    said = pyswarm.run("node", "update", "--availability", "drain", "--wait", "n1")
-    assert (said.status, said.out) == (0, "n1\n")
-    assert said.err.endswith("n1: no task is left\n")
+    result = pyswarm.run("node", "update", "--availability", "drain", "--wait", "n1")
+    assert (result.status, result.out) == (0, "n1\n")
+    assert result.err.endswith("n1: no task is left\n")
     assert where(manager) == {"n2": 4}
 
 
-def test_a_drain_tells_what_the_tasks_wait_for_and_ends_with_its_timeout(pyswarm: Any, manager: LiveManager):
+def test_a_drain_shows_wait_reasons_and_ends_with_its_timeout(pyswarm: Any, manager: LiveManager):
     create(pyswarm, manager, 2, "--replicas-max-per-node", "1")
-    said = pyswarm.run("node", "update", "--availability", "drain", "--drain-timeout", "1s", "--wait", "n1")
-    assert said.status == 0
-    assert "web." in said.err
-    assert "waits: no suitable node (" in said.err
+    result = pyswarm.run("node", "update", "--availability", "drain", "--drain-timeout", "1s", "--wait", "n1")
+    assert result.status == 0
+    assert "web." in result.err
+    assert "waits: no suitable node (" in result.err
     assert where(manager) == {"n2": 1}
 
 
 def test_waiting_goes_with_draining_only(pyswarm: Any, manager: LiveManager):
-    said = pyswarm.run("node", "update", "--wait", "--label-add", "a=b", "n1")
-    assert said.status != 0
-    assert "--availability drain" in said.err
+    result = pyswarm.run("node", "update", "--wait", "--label-add", "a=b", "n1")
+    assert result.status != 0
+    assert "--availability drain" in result.err
 
 
 def test_a_rebalance_moves_what_a_new_node_lacks_and_waits_for_it(pyswarm: Any, manager: LiveManager):
@@ -72,14 +72,14 @@ def test_only_what_is_spread_can_be_rebalanced(pyswarm: Any, manager: LiveManage
 
 def test_the_budget_is_given_and_shown(pyswarm: Any, manager: LiveManager):
     create(pyswarm, manager, 2, "--move-parallelism", "3", "--move-order", "stop-first", "--rebalance", "auto")
-    service = manager.seen.service_by_name("web")
+    service = manager.snapshot.service_by_name("web")
     assert service is not None
     assert service.spec.move_config == MoveConfig(3, UpdateOrder.STOP_FIRST, True)
     shown = pyswarm.ok("service", "inspect", "--pretty", "web")
     assert "MoveConfig:" in shown
     assert "stop-first" in shown
     pyswarm.ok("service", "update", "-d", "--rebalance", "manual", "web")
-    changed = manager.seen.service_by_name("web")
+    changed = manager.snapshot.service_by_name("web")
     assert changed is not None
     assert changed.spec.move_config == MoveConfig(3, UpdateOrder.STOP_FIRST)
     assert "only replicated services" in pyswarm.fails(

@@ -38,5 +38,5 @@ def test_a_warning(pyswarm: Any, flags: tuple[str, ...], failure: SwarmError | N
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
         lambda server: needs_pb2_grpc.add_NeedsServicer_to_server(Needs(control, failure), server),
     ):
-        said = pyswarm.run(*CREATE, *flags, "web:1")
-    assert (said.status, said.err, len(control.services)) == (0, told, 1)
+        result = pyswarm.run(*CREATE, *flags, "web:1")
+    assert (result.status, result.err, len(control.services)) == (0, told, 1)

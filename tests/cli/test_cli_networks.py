@@ -15,7 +15,7 @@ from pyswarm.cli.client import node_networks
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.networks import network_inspect
 from pyswarm.cli.settings import Settings
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, Peer
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Network, Revision
@@ -49,7 +49,7 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
         def one(id: str, address: str, namespace: str = "/ns", pid: int = 0, state: Any = pb.CONTAINER_RUNNING) -> Any:
             config = pb.ContainerConfig(
                 hostname="h", extra_hosts=[f"h:{address}"] * bool(address), network_namespace=namespace,
-                dns_servers=[OWN_RESOLVER] * address.startswith("10."), labels={"pyswarm.task.name": f"web.1.{id}"},
+                dns_servers=[EMBEDDED_DNS_ADDRESS] * address.startswith("10."), labels={"pyswarm.task.name": f"web.1.{id}"},
             )  # fmt: skip
             return pb.Container(id=id, config=config, state=state, pid=pid)
 
@@ -80,8 +80,8 @@ def test_ls_has_dockers_columns_and_filters(pyswarm: Any, cluster: FakeControl) 
         "label=tier=2": "back", "scope=swarm": "back ingress lan", "type=custom": "back lan", "dangling=true": "lan",
     }  # fmt: skip
     assert {f: " ".join(pyswarm.ok("network", "ls", "-f", f, "--format", "{{.Name}}").split()) for f in kept} == kept
-    said = pyswarm.ok("network", "ls", "-f", "name=back", "--no-trunc", "--format", "table {{.ID}}\t{{.IPv6}}")
-    assert said.split() == ["NETWORK", "ID", "IPV6", BACK.id, "true"]
+    output = pyswarm.ok("network", "ls", "-f", "name=back", "--no-trunc", "--format", "table {{.ID}}\t{{.IPv6}}")
+    assert output.split() == ["NETWORK", "ID", "IPV6", BACK.id, "true"]
 
 
 def test_outside_a_cluster_there_are_the_built_in_networks(pyswarm: Any) -> None:
@@ -92,9 +92,9 @@ def test_outside_a_cluster_there_are_the_built_in_networks(pyswarm: Any) -> None
 
 
 def test_inspect_has_this_nodes_containers_and_with_verbose_all_tasks(pyswarm: Any, cluster: FakeControl) -> None:
-    said = pyswarm.run("network", "inspect", "back", "gone")
-    assert (said.status, said.err.splitlines()[0]) == (1, "Error: network gone not found")
-    (found,) = json.loads(said.out)
+    result = pyswarm.run("network", "inspect", "back", "gone")
+    assert (result.status, result.err.splitlines()[0]) == (1, "Error: network gone not found")
+    (found,) = json.loads(result.out)
     assert found["IPAM"]["Config"][0] == {"Subnet": "10.0.16.0/20", "Gateway": "10.0.16.1"}
     assert found["Options"] == {"com.docker.network.driver.overlay.vxlanid_list": "4097"}
     assert {id: (c["IPv4Address"], c["IPv6Address"]) for id, c in found["Containers"].items()} == {
@@ -130,21 +130,21 @@ def test_inspect_has_this_nodes_containers_and_with_verbose_all_tasks(pyswarm: A
         ("connect host t1", 1, "network host is not manually attachable"),
     ],
 )
-def test_what_cannot_work_is_refused_before_anybody_is_asked(pyswarm: Any, words: str, status: int, said: str) -> None:
+def test_invalid_input_is_rejected_before_any_request(pyswarm: Any, words: str, status: int, said: str) -> None:
     found = pyswarm.run("network", *words.split())
     assert (found.status, said in found.err) == (status, True), found
 
 
 def test_connect_and_disconnect_mean_a_container_of_this_node(pyswarm: Any, cluster: FakeControl) -> None:
     assert pyswarm.ok("network", "connect", "--alias", "a,b", "--ip6", "fd00:1::102", "back", "web.1.plain") == ""
-    assert cluster.asked(networks_pb2.ConnectContainerRequest) == networks_pb2.ConnectContainerRequest(
+    assert cluster.last_request(networks_pb2.ConnectContainerRequest) == networks_pb2.ConnectContainerRequest(
         network=BACK.id, container_id="plain", aliases=["a", "b"], address="10.0.17.2"
     )
     assert "does not go with" in pyswarm.fails("network", "connect", "--ip6", "fd00:2::2", "back", "plain")
     assert "container old has ended" in pyswarm.fails("network", "connect", "back", "old")
     assert "no such container" in pyswarm.fails("network", "disconnect", "back", "web.2.t2")
     pyswarm.ok("network", "disconnect", "-f", "back", "web.2.t2")
-    assert cluster.asked(networks_pb2.DisconnectContainerRequest).container_id == "t2"
+    assert cluster.last_request(networks_pb2.DisconnectContainerRequest).container_id == "t2"
 
 
 def test_connect_waits_until_the_container_has_its_address(
@@ -210,13 +210,16 @@ def test_update_adds_changes_and_removes_networks_by_name_or_id(pyswarm: Any, cl
     assert after("--network-rm", BACK.id[:12], "--network-rm", "b4") == ()
 
 
-def test_troubles_of_nodes_that_are_ready_are_told_beside_the_list(pyswarm: Any, control: FakeControl) -> None:
-    troubles = (NetworkTrouble("it does not hear m1 on udp 4789", "Open the port."),)
+def test_network_problems_of_ready_nodes_are_printed_as_warnings(pyswarm: Any, control: FakeControl) -> None:
+    problems = (NetworkTrouble("it does not hear m1 on udp 4789", "Open the port."),)
     for node in (a_node("n1"), a_node("n2", state=NodeState.DOWN)):
-        control.add(replace(node, status=replace(node.status, network_troubles=troubles)))
-    said = pyswarm.run("node", "ls", "-q")
+        control.add(replace(node, status=replace(node.status, network_troubles=problems)))
+    result = pyswarm.run("node", "ls", "-q")
     host = control.nodes["n1"].description.hostname
-    assert (said.out, said.err) == ("n1\nn2\n", f"Warning: {host}: it does not hear m1 on udp 4789. Open the port.\n")
+    assert (result.out, result.err) == (
+        "n1\nn2\n",
+        f"Warning: {host}: it does not hear m1 on udp 4789. Open the port.\n",
+    )
     assert "udp 4789. Open the port." in pyswarm.ok("node", "inspect", "--pretty", "n2")
     assert json.loads(pyswarm.ok("node", "inspect", "n1"))[0]["Status"]["NetworkTroubles"][0]["Remedy"]
 
@@ -239,20 +242,20 @@ def test_while_managers_are_upgraded_a_stack_goes_without_the_networks_it_implie
     pyswarm: Any, control: FakeControl
 ) -> None:
     control.awaits_upgrade = True
-    said = deploy(pyswarm)
-    assert (said.status, said.err.startswith("Warning: not all managers run a version with networks")) == (0, True)
-    assert "networks" not in str(control.asked(control_pb2.ApplyStackRequest))
+    result = deploy(pyswarm)
+    assert (result.status, result.err.startswith("Warning: not all managers run a version with networks")) == (0, True)
+    assert "networks" not in str(control.last_request(control_pb2.ApplyStackRequest))
     assert "the stack names networks, and not all" in deploy(pyswarm, "networks: {default: {internal: true}}").err
 
 
 def test_an_external_network_that_is_missing_is_named_with_its_line(pyswarm: Any, cluster: FakeControl) -> None:
-    said = deploy(pyswarm, "networks: {default: {external: true, name: edge}}")
-    assert said.err.startswith('Error: <stdin>:2:12: network "edge" is declared as external, but is not there')
+    result = deploy(pyswarm, "networks: {default: {external: true, name: edge}}")
+    assert result.err.startswith('Error: <stdin>:2:12: network "edge" is declared as external, but is not there')
     assert not cluster.services
     assert deploy(pyswarm, "networks: {default: {external: true, name: back}}").status == 0
 
 
-def test_the_manual_says_that_multicast_and_broadcast_are_not_carried() -> None:
+def test_the_manual_states_that_multicast_and_broadcast_are_not_carried() -> None:
     differences = (ROOT / "docs" / "guides" / "differences.md").read_text()
     (row,) = [line for line in differences.splitlines() if line.startswith("| multicast and broadcast |")]
     assert "not carried" in row

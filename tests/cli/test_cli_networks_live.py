@@ -34,7 +34,7 @@ def stored(pyswarm: Any) -> list[str]:
     return names
 
 
-def test_a_network_is_made_as_its_flags_say(pyswarm: Any, manager: LiveManager) -> None:
+def test_a_network_is_created_from_its_flags(pyswarm: Any, manager: LiveManager) -> None:
     flags = (
         "--subnet fd00:1::/64,10.7.0.0/16 --ip-range 10.7.1.0/24 --gateway 10.7.0.254 --aux-address nas=10.7.1.9 "
         "--ipv6 --internal --attachable --label a=b -o encrypted --ipam-opt k=v --scope swarm"
@@ -60,19 +60,19 @@ def test_a_network_is_made_as_its_flags_say(pyswarm: Any, manager: LiveManager) 
     assert "back" in pyswarm.fails("network", "create", "--subnet", "10.7.3.0/24", "other")
     pyswarm.ok("network", "create", "-d", "bridge", "--scope", "swarm", "lan")
     assert pyswarm.ok("network", "inspect", "-f", "{{.Driver}} {{.Scope}}", "lan") == "bridge swarm\n"
-    said = pyswarm.ok(
+    result = pyswarm.ok(
         "events", "--since", "1h", "--until", "0s", "-f", "network=back", "--format", "{{.Action}} {{.Actor.ID}}"
     )
-    assert said == f"create {made}\n"
+    assert result == f"create {made}\n"
 
 
 def test_rm_goes_on_after_what_it_cannot_remove(pyswarm: Any, manager: LiveManager) -> None:
     for name in ("used", "free"):
         pyswarm.ok("network", "create", name)
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--name", "web", "--network", "used", "web:1")
-    said = pyswarm.run("network", "rm", "ingress", "used", "gone", "free")
-    assert (said.status, said.out) == (1, "free\n")
-    refusals = [line for line in said.err.splitlines() if line.startswith("Error")]
+    result = pyswarm.run("network", "rm", "ingress", "used", "gone", "free")
+    assert (result.status, result.out) == (1, "free\n")
+    refusals = [line for line in result.err.splitlines() if line.startswith("Error")]
     assert [word in line for word, line in zip(("pre-defined", "web", "gone"), refusals, strict=True)] == [True] * 3
     assert pyswarm.ok("network", "rm", "-f", "gone") == ""
 
@@ -111,7 +111,7 @@ STACK = "services: {web: {image: web:1}, db: {image: db:1, networks: [back]}}\nn
 FROM_INPUT = ("--resolve-image", "never", "-c", "-", "s")
 
 
-def test_a_stack_tells_of_the_networks_that_it_makes_removes_and_keeps(pyswarm: Any, manager: LiveManager) -> None:
+def test_a_stack_reports_the_networks_that_it_creates_removes_and_keeps(pyswarm: Any, manager: LiveManager) -> None:
     assert "Network s_back: create\nNetwork s_default: create\n" in pyswarm.ok(
         "stack", "plan", *FROM_INPUT, input=STACK
     )
@@ -121,8 +121,8 @@ def test_a_stack_tells_of_the_networks_that_it_makes_removes_and_keeps(pyswarm: 
     again = pyswarm.ok("stack", "deploy", "-d", *FROM_INPUT, input=STACK)
     assert again == "Service s_web is unchanged\nService s_db is unchanged\n"
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--network", "s_back", "web:1")
-    said = pyswarm.ok("stack", "rm", "s").splitlines()
-    assert set(said[2:]) == {"Removing network s_default", "Network s_back is kept: others use it"}
+    result = pyswarm.ok("stack", "rm", "s").splitlines()
+    assert set(result[2:]) == {"Removing network s_default", "Network s_back is kept: others use it"}
     assert stored(pyswarm) == ["s_back"]
 
 
@@ -133,28 +133,28 @@ def test_a_stack_is_deployed_by_a_leader_that_does_not_know_networks(
         server, "rule_of", lambda method: access.CLOSED if ".Networks/" in method else access.rule_of(method)
     )
     with live_manager(pyswarm.paths.manager_socket) as live:
-        said = pyswarm.run("stack", "deploy", "-d", *FROM_INPUT, input="services: {web: {image: web:1}}")
-        assert (said.status, said.out, "Warning: not all" in said.err) == (0, "Creating service s_web\n", True)
-        assert not list(live.seen.all(Network))
+        result = pyswarm.run("stack", "deploy", "-d", *FROM_INPUT, input="services: {web: {image: web:1}}")
+        assert (result.status, result.out, "Warning: not all" in result.err) == (0, "Creating service s_web\n", True)
+        assert not list(live.snapshot.all(Network))
 
 
 async def test_a_worker_asks_the_managers_of_its_record_with_its_certificate(pyswarm: Any, tmp_path: Path) -> None:
     control, maker = FakeControl(), CertificateMaker()
     control.networks["back"] = a_network("back")
-    door = server.build_server(
+    grpc_server = server.build_server(
         server.Gate(server.Door.MUTUAL, cluster_id=maker.cluster_id),
         [lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(FakeNetworks(control), s)],
     )
-    port = server.add_secure_port(door, "127.0.0.1:0", server_credentials(maker.issue(tmp_path / "m1", "m1")))
+    port = server.add_secure_port(grpc_server, "127.0.0.1:0", server_credentials(maker.issue(tmp_path / "m1", "m1")))
     maker.issue(pyswarm.paths.certificates, "w1", role=Role.WORKER)
     managers = (ManagerAddress("m1", f"127.0.0.1:{port}"),)
     record = NodeRecord(node_id="w1", cluster_id=maker.cluster_id, role="worker", managers=managers)
     pyswarm.paths.node_file.write_text(json.dumps(to_json(record)))
-    await door.start()
+    await grpc_server.start()
     try:
         assert await asyncio.to_thread(stored, pyswarm) == ["back"]
         assert await asyncio.to_thread(pyswarm.ok, "inspect", "-f", "{{.Scope}}", "back") == "swarm\n"
         for words in ("create other", "rm back"):
             assert "This node is a worker" in await asyncio.to_thread(pyswarm.fails, "network", *words.split())
     finally:
-        await door.stop(None)
+        await grpc_server.stop(None)

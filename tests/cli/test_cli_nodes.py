@@ -92,9 +92,7 @@ def test_ls_prints_what_is_asked_for(pyswarm: Any, nodes: Any, words: list[str],
         (["--format", "{{.ID"], "has an action that is not closed"),
     ],
 )
-def test_ls_says_what_is_wrong_with_a_filter_or_template(
-    pyswarm: Any, nodes: Any, words: list[str], message: str
-) -> None:
+def test_ls_reports_an_invalid_filter_or_template(pyswarm: Any, nodes: Any, words: list[str], message: str) -> None:
     assert message in pyswarm.fails("node", "ls", *words)
 
 
@@ -108,7 +106,7 @@ def test_inspect_prints_dockers_json(pyswarm: Any, nodes: Any) -> None:
     assert pyswarm.ok("node", "inspect", "-f", "{{.ID}}", "m1") == "n1\n"
 
 
-def test_inspect_for_people(pyswarm: Any, nodes: Any) -> None:
+def test_inspect_pretty(pyswarm: Any, nodes: Any) -> None:
     assert pyswarm.ok("node", "inspect", "--pretty", "m1") == (
         "ID:                 n1\n"
         "Labels:\n"
@@ -135,10 +133,10 @@ def test_inspect_for_people(pyswarm: Any, nodes: Any) -> None:
 
 
 def test_inspect_prints_what_it_found_and_fails_for_the_rest(pyswarm: Any, nodes: Any) -> None:
-    said = pyswarm.run("node", "inspect", "w1", "nobody")
-    assert said.status == 1
-    assert [node["ID"] for node in json.loads(said.out)] == ["n3"]
-    assert said.err == "Error: no such node: nobody\n`pyswarm node ls` lists what there is.\n"
+    result = pyswarm.run("node", "inspect", "w1", "nobody")
+    assert result.status == 1
+    assert [node["ID"] for node in json.loads(result.out)] == ["n3"]
+    assert result.err == "Error: no such node: nobody\n`pyswarm node ls` lists what there is.\n"
 
 
 def test_update_changes_only_what_is_named(pyswarm: Any, nodes: Any) -> None:
@@ -149,20 +147,20 @@ def test_update_changes_only_what_is_named(pyswarm: Any, nodes: Any) -> None:
 
 
 def test_update_refuses_a_word_that_is_none(pyswarm: Any, nodes: Any) -> None:
-    said = pyswarm.run("node", "update", "--availability", "asleep", "m1")
-    assert said.status == 125
-    assert '"asleep" is none of: active, pause, drain' in said.err
+    result = pyswarm.run("node", "update", "--availability", "asleep", "m1")
+    assert result.status == 125
+    assert '"asleep" is none of: active, pause, drain' in result.err
     assert nodes.requests == []
 
 
 def test_the_manager_that_answers_is_demoted_last(pyswarm: Any, nodes: Any) -> None:
     """It would not take the others' demotion any more."""
     pyswarm.ok("node", "promote", "w1")
-    said = pyswarm.ok("node", "demote", "m1", "w1")
-    assert said == "Manager w1 demoted in the swarm.\nManager m1 demoted in the swarm.\n"
+    result = pyswarm.ok("node", "demote", "m1", "w1")
+    assert result == "Manager w1 demoted in the swarm.\nManager m1 demoted in the swarm.\n"
 
 
-def test_promote_and_demote_say_what_they_did(pyswarm: Any, nodes: Any) -> None:
+def test_promote_and_demote_print_what_they_did(pyswarm: Any, nodes: Any) -> None:
     assert pyswarm.ok("node", "promote", "w1") == "Node w1 promoted to a manager in the swarm.\n"
     assert nodes.asked(pb.UpdateNodeRequest).spec.role == types_pb2.MANAGER
     assert pyswarm.ok("node", "promote", "w1") == "Node w1 is already a manager.\n"
@@ -170,9 +168,9 @@ def test_promote_and_demote_say_what_they_did(pyswarm: Any, nodes: Any) -> None:
 
 
 def test_rm_goes_on_after_a_refusal_and_fails_in_the_end(pyswarm: Any, nodes: Any) -> None:
-    said = pyswarm.run("node", "rm", "m2", "w1")
-    assert (said.status, said.out) == (1, "w1\n")
-    assert said.err == "Error: node n2 is not down\nUse --force.\n"
+    result = pyswarm.run("node", "rm", "m2", "w1")
+    assert (result.status, result.out) == (1, "w1\n")
+    assert result.err == "Error: node n2 is not down\nUse --force.\n"
     assert pyswarm.ok("node", "rm", "--force", "m2") == "m2\n"
     assert set(nodes.nodes) == {"n1"}
 
@@ -182,8 +180,8 @@ def test_ps_lists_the_tasks_of_the_node_that_answers(pyswarm: Any, nodes: Any) -
     nodes.add(web, a_revision(web), a_task("t1", service=web, node="n1"), a_task("t2", service=web, node="n3", slot=2))
     assert pyswarm.ok("node", "ps", "-q") == "t1\n"
     assert pyswarm.ok("node", "ps", "w1", "--format", "{{.Name}}@{{.Node}}") == "web.2@w1\n"
-    said = pyswarm.run("node", "ps", "-q", "nobody", "w1")
-    assert (said.status, said.out, "no such node: nobody" in said.err) == (1, "t2\n", True)
+    result = pyswarm.run("node", "ps", "-q", "nobody", "w1")
+    assert (result.status, result.out, "no such node: nobody" in result.err) == (1, "t2\n", True)
     assert pyswarm.run("node", "ps", "nobody").out == ""
 
 

@@ -63,8 +63,8 @@ def test_what_cannot_be_a_secret_is_refused_before_it_is_sent(pyswarm: Any, cont
 
 def test_rm_goes_on_after_a_failure(pyswarm: Any, control: Any, file: str) -> None:
     pyswarm.ok("secret", "create", "key", file)
-    said = pyswarm.run("secret", "rm", "nope", "key")
-    assert (said.status, said.out) == (1, "key\n")
+    result = pyswarm.run("secret", "rm", "nope", "key")
+    assert (result.status, result.out) == (1, "key\n")
 
 
 def test_a_service_is_given_secrets_and_they_are_taken_out_again(pyswarm: Any, control: Any) -> None:
@@ -100,8 +100,8 @@ def test_a_secret_may_be_replaced_in_place(pyswarm: Any, control: Any) -> None:
     (service,) = control.services.values()
     (key,) = service.spec.task_template.container_spec.secrets
     assert key.file == FileTarget("key", in_place=True, signal="SIGHUP")
-    said = pyswarm.ok("service", "inspect", "--format", "json", service.id)
-    assert '"Propagation": "in-place"' in said
+    result = pyswarm.ok("service", "inspect", "--format", "json", service.id)
+    assert '"Propagation": "in-place"' in result
 
 
 def test_a_wrong_use_is_explained(pyswarm: Any, control: Any) -> None:

@@ -69,35 +69,33 @@ def test_a_registry_that_does_not_answer_changes_no_service(
 ) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "web:1")
     registry.tags.clear()
-    said = pyswarm.run("service", "update", "-d", "--image", "web:1", "web")
-    assert (said.status, image_of(control)) == (0, f"web:1@{OLD}")
-    assert "failed to resolve web:1 to a digest, so web keeps the image that it has: web:1 was not found" in said.err
-    said = pyswarm.run("service", "update", "-d", "--image", "web:2", "web")
-    assert (said.status, image_of(control)) == (0, "web:2")
+    result = pyswarm.run("service", "update", "-d", "--image", "web:1", "web")
+    assert (result.status, image_of(control)) == (0, f"web:1@{OLD}")
+    assert "failed to resolve web:1 to a digest, so web keeps the image that it has: web:1 was not found" in result.err
+    result = pyswarm.run("service", "update", "-d", "--image", "web:2", "web")
+    assert (result.status, image_of(control)) == (0, "web:2")
     assert (
-        "failed to resolve web:2 to a digest, so web runs what each node gets for it: web:2 was not found" in said.err
+        "failed to resolve web:2 to a digest, so web runs what each node gets for it: web:2 was not found" in result.err
     )
 
 
-def test_a_registry_that_keeps_people_waiting_is_named(
+def test_a_slow_registry_is_named_in_the_warning(
     pyswarm: Any, control: FakeControl, registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pinning, "ASK_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(pinning, "RESOLVE_TIMEOUT_SECONDS", 0.05)
     registry.silent.add("far.example/web:1")
-    said = pyswarm.run("service", "create", "-d", "--name", "web", "far.example/web:1")
-    assert (said.status, image_of(control)) == (0, "far.example/web:1")
-    assert "registry far.example did not answer within 0.05 s" in said.err
+    result = pyswarm.run("service", "create", "-d", "--name", "web", "far.example/web:1")
+    assert (result.status, image_of(control)) == (0, "far.example/web:1")
+    assert "registry far.example did not answer within 0.05 s" in result.err
 
 
-def test_whoever_does_not_want_the_registry_asked_gets_the_tag(
-    pyswarm: Any, control: FakeControl, registry: FakeRegistry
-) -> None:
+def test_no_resolve_image_keeps_the_tag(pyswarm: Any, control: FakeControl, registry: FakeRegistry) -> None:
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--name", "web", "web:1")
     assert image_of(control) == "web:1"
 
 
 @pytest.mark.parametrize(("when", "digest"), [("always", NEW), ("changed", OLD), ("never", OLD)])
-def test_a_stack_says_when_tags_are_looked_up(
+def test_resolve_image_controls_when_a_stacks_tags_are_resolved(
     pyswarm: Any, control: FakeControl, registry: FakeRegistry, tmp_path: Path, when: str, digest: str
 ) -> None:
     file = tmp_path / "stack.yaml"

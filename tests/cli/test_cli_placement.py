@@ -31,7 +31,7 @@ def test_placement_flags_are_given_and_changed(pyswarm: Any, control: Any):
     assert spec.task_template.placement.strategy is PlacementStrategy.SPREAD
 
 
-def test_placement_is_shown_to_people(pyswarm: Any, control: Any):
+def test_placement_is_shown_by_inspect_pretty(pyswarm: Any, control: Any):
     control.add(a_service("web", affinities=("service!=db",), priority=4, reserve_generic={"gpu": 2}))
     shown = pyswarm.ok("service", "inspect", "--pretty", "web")
     for line in ("Affinities:", "service!=db", "Priority:", "gpu=2"):
@@ -39,5 +39,5 @@ def test_placement_is_shown_to_people(pyswarm: Any, control: Any):
 
 
 def test_a_generic_resource_that_is_no_number_is_refused(pyswarm: Any, control: Any):
-    said = pyswarm.fails("service", "create", "-d", "--name", "web", "--generic-resource", "gpu=a", "web:1")
-    assert "is not a number of units" in said
+    error = pyswarm.fails("service", "create", "-d", "--name", "web", "--generic-resource", "gpu=a", "web:1")
+    assert "is not a number of units" in error

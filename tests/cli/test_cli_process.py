@@ -31,12 +31,12 @@ def test_a_command_whose_streams_are_closed_does_its_work(pyswarm: Any, control:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
-def test_a_full_disk_is_told_once(pyswarm: Any, control: Any) -> None:
+def test_a_full_disk_is_reported_once(pyswarm: Any, control: Any) -> None:
     done = spawn(pyswarm, "node", "ls", shell='exec "$@" > /dev/full')
     assert (done.returncode, done.stderr) == (1, b"Error: No space left on device\n")
 
 
-def test_a_reader_that_has_had_enough_gets_no_traceback(pyswarm: Any, control: Any) -> None:
+def test_a_closed_pipe_causes_no_traceback(pyswarm: Any, control: Any) -> None:
     reading, writing = os.pipe()
     os.close(reading)
     with os.fdopen(writing, "wb") as broken:
@@ -60,7 +60,7 @@ def test_a_name_that_is_no_text_is_refused(pyswarm: Any, control: Any) -> None:
     ("number", "raised"),
     [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit), (signal.SIGHUP, SystemExit)],
 )
-def test_a_command_that_is_ended_tidies_up(number: int, raised: type[BaseException]) -> None:
+def test_a_signalled_command_cleans_up(number: int, raised: type[BaseException]) -> None:
     tidied = []
 
     async def wait() -> None:
@@ -92,7 +92,7 @@ def unread(pipe: IO[bytes]) -> int:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_command_ends_though_nobody_reads_what_it_prints(number: int) -> None:
+def test_a_command_exits_even_if_its_output_is_not_read(number: int) -> None:
     with subprocess.Popen([sys.executable, "-c", FLOOD], stdout=subprocess.PIPE) as flood:
         assert flood.stdout is not None
         # Wait until it blocks in the kernel: Python misses a signal that arrives just before.
@@ -115,7 +115,7 @@ def test_a_signal_that_was_ignored_before_stays_ignored() -> None:
         signal.signal(signal.SIGHUP, before)
 
 
-def test_what_fails_in_a_group_of_tasks_is_told_itself() -> None:
+def test_an_error_in_a_task_group_is_raised_unwrapped() -> None:
     async def fail() -> None:
         async with asyncio.TaskGroup():
             raise BrokenPipeError
@@ -124,10 +124,10 @@ def test_what_fails_in_a_group_of_tasks_is_told_itself() -> None:
         run(fail())
 
 
-def test_a_noun_alone_shows_its_verbs(pyswarm: Any) -> None:
-    said = pyswarm.run("node")
-    assert (said.status, said.out) == (0, "")
-    assert said.err.startswith("Usage: ")
+def test_a_group_without_a_subcommand_shows_its_help(pyswarm: Any) -> None:
+    result = pyswarm.run("node")
+    assert (result.status, result.out) == (0, "")
+    assert result.err.startswith("Usage: ")
 
 
 def test_a_shell_completes_commands(pyswarm: Any) -> None:
@@ -138,5 +138,5 @@ def test_a_shell_completes_commands(pyswarm: Any) -> None:
     assert done.stdout == "promote\n", done
 
 
-def test_the_version_is_told_without_a_manager(pyswarm: Any) -> None:
+def test_the_version_is_shown_without_a_manager(pyswarm: Any) -> None:
     assert " version " in pyswarm.ok("--version")

@@ -51,7 +51,7 @@ def test_create_follows_until_the_service_has_converged(pyswarm: Any, cluster: A
     )
 
 
-def test_create_quietly_says_only_the_id(pyswarm: Any, cluster: Any) -> None:
+def test_quiet_create_prints_only_the_id(pyswarm: Any, cluster: Any) -> None:
     cluster.on_write = [task_becomes(1, TaskState.RUNNING)]
     assert pyswarm.ok(*CREATE, "-q", "web:1") == "service-web\n"
 
@@ -60,14 +60,14 @@ def test_create_detached_does_not_wait(pyswarm: Any, cluster: Any) -> None:
     assert pyswarm.ok(*CREATE, "-d", "web:1") == "service-web\n"
 
 
-def test_create_tells_why_tasks_keep_failing(pyswarm: Any, cluster: Any) -> None:
+def test_create_reports_why_tasks_keep_failing(pyswarm: Any, cluster: Any) -> None:
     cluster.on_write = [
         task_becomes(1, TaskState.REJECTED, name=f"task{n}", err="No such image: web:1", desired=640) for n in range(3)
     ]
-    said = pyswarm.run(*CREATE, "web:1")
-    assert said.status == 1
-    assert said.out == "service-web\nweb: 0/1 running\n"
-    assert said.err == (
+    result = pyswarm.run(*CREATE, "web:1")
+    assert result.status == 1
+    assert result.out == "service-web\nweb: 0/1 running\n"
+    assert result.err == (
         "Error: task web.1 failed 3 times: No such image: web:1\n"
         "See `pyswarm service ps --no-trunc web` and `pyswarm service logs web`.\n"
     )
@@ -96,28 +96,28 @@ def test_update_fails_when_the_cluster_pauses_it(pyswarm: Any, cluster: Any) -> 
             )
         )
     ]
-    said = pyswarm.run("service", "update", "--no-resolve-image", "--image", "web:2", "web")
-    assert said.status == 1
-    assert said.err.startswith("Error: the update is paused: because of a test\nSee `pyswarm service ps")
+    result = pyswarm.run("service", "update", "--no-resolve-image", "--image", "web:2", "web")
+    assert result.status == 1
+    assert result.err.startswith("Error: the update is paused: because of a test\nSee `pyswarm service ps")
 
 
-def test_an_update_of_somebody_else_in_between_is_not_overwritten(pyswarm: Any, cluster: Any) -> None:
+def test_a_concurrent_update_is_not_overwritten(pyswarm: Any, cluster: Any) -> None:
     pyswarm.ok(*CREATE, "-d", "web:1")
 
-    def somebody_else_writes(control: FakeControl) -> None:
+    def concurrent_write(control: FakeControl) -> None:
         service = next(iter(control.services.values()))
         control.add(replace(service, version=service.version + 1, spec=replace(service.spec, labels={"by": "us"})))
 
-    cluster.after_next_look(somebody_else_writes)
-    said = pyswarm.run("service", "update", "--no-resolve-image", "--image", "web:2", "web")
-    assert said.status == 1
-    assert "is at version" in said.err
-    assert "It was changed since you read it" in said.err
+    cluster.after_next_task_list(concurrent_write)
+    result = pyswarm.run("service", "update", "--no-resolve-image", "--image", "web:2", "web")
+    assert result.status == 1
+    assert "is at version" in result.err
+    assert "It was changed since you read it" in result.err
 
 
-def test_ctrl_c_leaves_the_service_alone_and_says_so(pyswarm: Any, cluster: Any) -> None:
+def test_ctrl_c_stops_only_the_waiting_and_prints_a_notice(pyswarm: Any, cluster: Any) -> None:
     cluster.on_write = [lambda _: os.kill(os.getpid(), signal.SIGINT)]
-    said = pyswarm.run(*CREATE, "web:1")
-    assert said.status == 1
-    assert said.err.endswith("Operation continuing in background.\nUse `pyswarm service ps web` to check progress.\n")
+    result = pyswarm.run(*CREATE, "web:1")
+    assert result.status == 1
+    assert result.err.endswith("Operation continuing in background.\nUse `pyswarm service ps web` to check progress.\n")
     assert set(cluster.services) == {"service-web"}

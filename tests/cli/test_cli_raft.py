@@ -13,10 +13,10 @@ from pyswarm.proto.v1 import raft_pb2_grpc
 
 class FakeRaft(raft_pb2_grpc.RaftOperationsServicer):
     def __init__(self) -> None:
-        self.told = pb.RaftStatusResponse()
+        self.status = pb.RaftStatusResponse()
 
     async def GetStatus(self, request: Any, context: Any) -> pb.RaftStatusResponse:
-        return self.told
+        return self.status
 
     async def RotateDataKey(self, request: Any, context: Any) -> pb.RaftRotateDataKeyResponse:
         return pb.RaftRotateDataKeyResponse(older_keys=1)
@@ -37,7 +37,7 @@ def a_member(number: int) -> pb.RaftMember:
     )
 
 
-def a_standing(number: int, role: pb.RaftRole.ValueType, **more: Any) -> pb.RaftStanding:
+def a_member_status(number: int, role: pb.RaftRole.ValueType, **more: Any) -> pb.RaftStanding:
     report = pb.RaftMemberReport(
         member=a_member(number), role=role, is_voter=True, term=4, commit_index=120, applied_index=118, last_index=120,
         durable_index=120, snapshot_index=100, journal_bytes=4_270_000,
@@ -50,8 +50,8 @@ WHOLE = pb.RaftStatusResponse(
     group=pb.RaftGroupStatus(
         quorum=pb.HELD, leader=a_member(1), term=4, voters=3, needed=2, reached=2, fault_tolerance=0,
         standings=[
-            a_standing(1, pb.LEADER, lag=0),
-            a_standing(2, pb.FOLLOWER, lag=3, contact_seconds=0.042),
+            a_member_status(1, pb.LEADER, lag=0),
+            a_member_status(2, pb.FOLLOWER, lag=3, contact_seconds=0.042),
             pb.RaftStanding(member=a_member(3), lag=90, contact_seconds=12.34),
         ],
     ),
@@ -60,14 +60,14 @@ WHOLE = pb.RaftStatusResponse(
 LOST = pb.RaftStatusResponse(
     group=pb.RaftGroupStatus(
         quorum=pb.LOST, term=4, voters=3, needed=2, reached=1,
-        standings=[a_standing(1, pb.FOLLOWER), *(pb.RaftStanding(member=a_member(n)) for n in (2, 3))],
+        standings=[a_member_status(1, pb.FOLLOWER), *(pb.RaftStanding(member=a_member(n)) for n in (2, 3))],
     ),
     node_id="n1", hostnames=NAMES,
 )  # fmt: skip
 
 
-def test_status_is_the_groups_worth_and_a_row_for_each_member(pyswarm: Any, group: FakeRaft) -> None:
-    group.told = WHOLE
+def test_status_is_a_summary_and_a_row_for_each_member(pyswarm: Any, group: FakeRaft) -> None:
+    group.status = WHOLE
     assert pyswarm.ok("raft", "status").splitlines() == [
         "Quorum: held (2 of 3 managers in reach, 2 needed; none of them may fail)",
         "Leader: m1 (term 4)",
@@ -85,8 +85,8 @@ def test_status_is_the_groups_worth_and_a_row_for_each_member(pyswarm: Any, grou
     ]
 
 
-def test_status_in_json_says_what_nobody_knows_as_null(pyswarm: Any, group: FakeRaft) -> None:
-    group.told = WHOLE
+def test_unknown_values_are_null_in_json(pyswarm: Any, group: FakeRaft) -> None:
+    group.status = WHOLE
     found = json.loads(pyswarm.ok("raft", "status", "--format", "json"))
     members = found.pop("Members")
     assert found == {
@@ -104,26 +104,26 @@ def test_status_in_json_says_what_nobody_knows_as_null(pyswarm: Any, group: Fake
     assert pyswarm.ok("raft", "status", "--format", "{{.Quorum}} {{.FaultTolerance}}") == "held 0\n"
 
 
-def test_without_a_quorum_it_still_tells_and_fails_with_a_remedy(pyswarm: Any, group: FakeRaft) -> None:
-    group.told = LOST
-    said = pyswarm.run("raft", "status")
-    assert said.status == 1
-    assert said.out.startswith("Quorum: lost (1 of 3 managers in reach, 2 needed)\nLeader: none (term 4)\n")
-    assert "1 of 3 managers answer and 2 are needed; no answer from m2, m3" in said.err
-    assert "--force-new-cluster" in said.err
+def test_without_a_quorum_it_prints_the_status_and_fails_with_a_remedy(pyswarm: Any, group: FakeRaft) -> None:
+    group.status = LOST
+    result = pyswarm.run("raft", "status")
+    assert result.status == 1
+    assert result.out.startswith("Quorum: lost (1 of 3 managers in reach, 2 needed)\nLeader: none (term 4)\n")
+    assert "1 of 3 managers answer and 2 are needed; no answer from m2, m3" in result.err
+    assert "--force-new-cluster" in result.err
     as_json = pyswarm.run("raft", "status", "--format", "json")
     assert as_json.status == 1
     assert json.loads(as_json.out)["Quorum"] == "lost"
 
 
-def test_an_election_is_told_from_a_loss(pyswarm: Any, group: FakeRaft) -> None:
-    group.told.CopyFrom(LOST)
-    group.told.group.quorum, group.told.group.reached = pb.ELECTING, 2
+def test_an_election_is_distinguished_from_a_lost_quorum(pyswarm: Any, group: FakeRaft) -> None:
+    group.status.CopyFrom(LOST)
+    group.status.group.quorum, group.status.group.reached = pb.ELECTING, 2
     assert "no manager leads with a majority behind it" in pyswarm.fails("raft", "status")
 
 
 @pytest.mark.usefixtures("group")
-def test_a_data_key_is_rotated_and_what_is_kept_is_said(pyswarm: Any) -> None:
-    said = pyswarm.run("raft", "rotate-key")
-    assert (said.status, said.out) == (0, "Successfully rotated this manager's data key.\n")
-    assert "Older keys kept until the files under them are replaced: 1." in said.err
+def test_rotating_the_data_key_reports_the_retained_keys(pyswarm: Any) -> None:
+    result = pyswarm.run("raft", "rotate-key")
+    assert (result.status, result.out) == (0, "Successfully rotated this manager's data key.\n")
+    assert "Older keys kept until the files under them are replaced: 1." in result.err

@@ -47,7 +47,7 @@ def test_sizes_have_three_digits() -> None:
     assert [size(n) for n in (0, 999, 999_600, 4_270_000, 1_234_567_890)] == ["0B", "999B", "1MB", "4.27MB", "1.23GB"]
 
 
-def test_the_head_of_a_template_of_ones_own_has_dockers_titles() -> None:
+def test_a_custom_table_template_has_dockers_headers() -> None:
     columns = (column("CONTAINER ID", "ID"), column("CREATED", "RunningFor"))
     row = {"ID": "abc", "RunningFor": "now", "TLSStatus": "ok", "Name": "n"}
     text = render_list(
@@ -58,7 +58,7 @@ def test_the_head_of_a_template_of_ones_own_has_dockers_titles() -> None:
     assert render_list([row], columns, format_="table", quiet=True) == "abc"
 
 
-def test_a_row_of_a_table_is_one_line_whatever_it_says() -> None:
+def test_a_table_row_is_always_one_line() -> None:
     assert render_table(["ERROR", "B"], [["no such\nfile\x1b[2J", "b"]]).splitlines()[1:] == [
         r"no such file\u001b[2J   b"
     ]

@@ -102,7 +102,7 @@ task0aaaaaaa    \\_ web.2   r:5000/web:1   m1        Shutdown        Failed Abou
     assert lines[0].index("PORTS") == lines[1].index("*:8080")
 
 
-def test_ps_without_truncation_tells_the_whole_error(pyswarm: Any, web: Any) -> None:
+def test_ps_without_truncation_shows_the_whole_error(pyswarm: Any, web: Any) -> None:
     rows = [
         json.loads(line) for line in pyswarm.ok("service", "ps", "--no-trunc", "--format", "json", "web").splitlines()
     ]
@@ -135,9 +135,9 @@ def test_inspect_has_a_short_option_for_its_format(pyswarm: Any, web: Any) -> No
 
 
 def test_ps_shows_what_there_is_and_fails_for_the_rest(pyswarm: Any, web: Any) -> None:
-    said = pyswarm.run("service", "ps", "-q", "nope", "web")
-    assert (said.status, "no such service: nope" in said.err) == (1, True)
-    assert said.out == pyswarm.ok("service", "ps", "-q", "web")
+    result = pyswarm.run("service", "ps", "-q", "nope", "web")
+    assert (result.status, "no such service: nope" in result.err) == (1, True)
+    assert result.out == pyswarm.ok("service", "ps", "-q", "web")
 
 
 def test_ps_of_nothing_fails(pyswarm: Any, control: Any) -> None:
@@ -164,7 +164,7 @@ def test_inspect_is_dockers_json(pyswarm: Any, web: Any) -> None:
     assert pyswarm.ok("service", "inspect", "--format", template, "web") == 'web 2 "stop-first"\n'
 
 
-def test_inspect_for_people(pyswarm: Any, web: Any) -> None:
+def test_inspect_pretty(pyswarm: Any, web: Any) -> None:
     assert pyswarm.ok("service", "inspect", "--pretty", "web") == (
         "ID:                 webservice0123456789\n"
         "Name:               web\n"
@@ -323,7 +323,7 @@ def test_a_job_is_listed_with_what_it_completed(pyswarm: Any, control: Any) -> N
     assert "UpdateConfig" not in inspected["Spec"]
 
 
-def test_a_job_runs_all_its_tasks_at_once_unless_told_otherwise(pyswarm: Any, control: Any) -> None:
+def test_a_job_runs_all_its_tasks_at_once_by_default(pyswarm: Any, control: Any) -> None:
     pyswarm.ok("service", "create", "-d", "--mode", "replicated-job", "--replicas", "5", "r:5000/sums:1")
     (service,) = control.services.values()
     assert service.spec.mode.replicated_job == ReplicatedJob(5, 5)
@@ -366,11 +366,11 @@ def test_a_job_runs_all_its_tasks_at_once_unless_told_otherwise(pyswarm: Any, co
 def test_what_cannot_work_is_refused_before_anything_is_sent(
     pyswarm: Any, control: Any, words: list[str], status: int, message: str
 ) -> None:
-    said = pyswarm.run("service", *words)
-    assert said.status == status, said
-    assert said.err.startswith("Error: ")
-    assert message in said.err
-    assert said.out == ""
+    result = pyswarm.run("service", *words)
+    assert result.status == status, result
+    assert result.err.startswith("Error: ")
+    assert message in result.err
+    assert result.out == ""
     assert control.requests == []
 
 
@@ -463,7 +463,7 @@ def test_a_change_is_written_though_the_managers_have_noted_something_meanwhile(
     web = a_service("web", replicas=1)
     control.add(web)
     begun = replace(web, version=7, update_status=UpdateStatus(UpdateState.UPDATING, started_at=1))
-    control.after_services_are_told(lambda now: now.add(begun))
+    control.after_next_service_list(lambda now: now.add(begun))
     pyswarm.ok("service", "scale", "-d", "web=3")
     (after,) = control.services.values()
     assert after.spec.mode.replicated.replicas == 3
@@ -471,7 +471,7 @@ def test_a_change_is_written_though_the_managers_have_noted_something_meanwhile(
 
 
 @pytest.mark.parametrize("words", [("scale", "web=3"), ("update", "--force", "web")])
-def test_who_does_not_follow_a_change_does_not_ask_for_all_tasks(pyswarm: Any, control: Any, words: Any) -> None:
+def test_a_detached_update_does_not_list_the_tasks(pyswarm: Any, control: Any, words: Any) -> None:
     control.add(a_service("web", replicas=99_999))
     pyswarm.ok("service", words[0], "-d", *words[1:])
     assert not [request for request in control.requests if isinstance(request, pb.ListTasksRequest)]
@@ -486,9 +486,9 @@ def test_scale_takes_several_services(pyswarm: Any, control: Any) -> None:
 
 def test_one_service_that_cannot_be_scaled_keeps_no_other_back(pyswarm: Any, control: Any) -> None:
     control.add(a_service("web"), a_service("api"))
-    said = pyswarm.run("service", "scale", "-d", "web=3", "nope=2", "api=4")
-    assert (said.status, said.out) == (1, "web scaled to 3\napi scaled to 4\n")
-    assert "no such service: nope" in said.err
+    result = pyswarm.run("service", "scale", "-d", "web=3", "nope=2", "api=4")
+    assert (result.status, result.out) == (1, "web scaled to 3\napi scaled to 4\n")
+    assert "no such service: nope" in result.err
 
 
 def test_a_global_service_cannot_be_scaled(pyswarm: Any, control: Any) -> None:
@@ -504,9 +504,9 @@ def test_rollback_needs_something_to_go_back_to(pyswarm: Any, web: Any) -> None:
 
 
 def test_rm_goes_on_after_a_refusal_and_fails_in_the_end(pyswarm: Any, web: Any) -> None:
-    said = pyswarm.run("service", "rm", "nope", "web")
-    assert (said.status, said.out) == (1, "web\n")
-    assert "no such service: nope" in said.err
+    result = pyswarm.run("service", "rm", "nope", "web")
+    assert (result.status, result.out) == (1, "web\n")
+    assert "no such service: nope" in result.err
     assert web.services == {}
 
 
@@ -518,10 +518,10 @@ def test_logs_name_the_task_and_node_of_each_line(pyswarm: Any, web: Any) -> Non
         logs_pb2.LogMessage(task_id="task2aaaaaaaaaaaaaaa", timestamp=2, stream="stderr", data=b"oh", details="a=b"),
         logs_pb2.LogMessage(note="node w9 is not connected: its logs are missing"),
     ]
-    said = pyswarm.run("service", "logs", "--tail", "10", "web")
-    assert said.out == "web.1.task1aaaaaaa@m1    | hello \ufffd\n"
-    assert said.err.startswith("web.2.task2aaaaaaa@w1    | oh\nnode w9 is not connected: its logs are missing\n")
-    assert (said.status, "the logs are incomplete" in said.err) == (1, True)
+    result = pyswarm.run("service", "logs", "--tail", "10", "web")
+    assert result.out == "web.1.task1aaaaaaa@m1    | hello \ufffd\n"
+    assert result.err.startswith("web.2.task2aaaaaaa@w1    | oh\nnode w9 is not connected: its logs are missing\n")
+    assert (result.status, "the logs are incomplete" in result.err) == (1, True)
     assert web.requests[-1].options.tail == 10
     del web.logs[-1]
     assert pyswarm.ok("service", "logs", "-t", "--raw", "web").startswith("1970-01-01T00:00:01.500000Z hello")
@@ -530,13 +530,13 @@ def test_logs_name_the_task_and_node_of_each_line(pyswarm: Any, web: Any) -> Non
     assert list(web.asked(logs_pb2.SubscribeLogsRequest).task_ids) == ["task1aaaaaaaaaaaaaaa"]
 
 
-def test_who_looks_for_the_logs_of_tasks_that_never_ran_is_told_why_there_are_none(pyswarm: Any, web: Any) -> None:
+def test_logs_explain_why_rejected_tasks_have_none(pyswarm: Any, web: Any) -> None:
     web.add(*(a_task(f"r{n}", service="webservice0123456789", state=TaskState.REJECTED, err="no /x") for n in (1, 2)))
-    said = pyswarm.run("service", "logs", "web")
-    assert (said.status, said.err) == (0, "nothing was written by tasks that were rejected: no /x\n")
+    result = pyswarm.run("service", "logs", "web")
+    assert (result.status, result.err) == (0, "nothing was written by tasks that were rejected: no /x\n")
 
 
-def test_a_task_killed_for_memory_says_so(pyswarm: Any, web: Any) -> None:
+def test_an_oom_killed_task_is_reported_as_such(pyswarm: Any, web: Any) -> None:
     task = web.tasks["task0aaaaaaaaaaaaaaa"]
     status = replace(task.status, err="", container_status=ContainerStatus(exit_code=137, oom_killed=True))
     web.add(replace(task, status=status))
@@ -545,9 +545,7 @@ def test_a_task_killed_for_memory_says_so(pyswarm: Any, web: Any) -> None:
     )
 
 
-def test_a_file_of_variables_may_begin_with_the_mark_of_windows_and_must_be_text(
-    pyswarm: Any, control: Any, tmp_path: Path
-) -> None:
+def test_an_env_file_may_begin_with_a_bom_and_must_be_text(pyswarm: Any, control: Any, tmp_path: Path) -> None:
     file = tmp_path / "env"
     file.write_bytes(b"\xef\xbb\xbfA=1\r\nB=2\r\n")
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--env-file", str(file), "web")

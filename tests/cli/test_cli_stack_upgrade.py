@@ -22,11 +22,11 @@ def deployed(pyswarm: Any, control: FakeControl, *nodes: Node, text: str = FILE)
     """Return the networks that the managers were asked for with those of each service, and the warnings."""
     for node in nodes:
         control.add(node)
-    said = pyswarm.run("stack", "deploy", "-d", "--resolve-image", "never", "-c", "-", "s", input=text)
-    assert said.status == 0, said.err
-    asked = control.asked(pb.ApplyStackRequest)
+    result = pyswarm.run("stack", "deploy", "-d", "--resolve-image", "never", "-c", "-", "s", input=text)
+    assert result.status == 0, result.err
+    asked = control.last_request(pb.ApplyStackRequest)
     of_services = [[each.network_name for each in spec.task_template.networks] for spec in asked.services]
-    return ([spec.name for spec in asked.networks], of_services), said.err
+    return ([spec.name for spec in asked.networks], of_services), result.err
 
 
 def test_with_an_agent_of_the_release_a_stack_is_deployed_as_the_release_did(
@@ -62,7 +62,7 @@ def test_networks_that_a_file_names_are_never_left_out(pyswarm: Any, control: Fa
     assert deployed(pyswarm, control, OLD, text=FILE + "networks: {default: {}}") == (WHOLE, "")
 
 
-def test_a_node_that_has_just_joined_is_heard_before_it_is_judged(
+def test_a_node_that_has_just_joined_gets_time_to_report(
     pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def meanwhile(_: float) -> None:
@@ -72,17 +72,17 @@ def test_a_node_that_has_just_joined_is_heard_before_it_is_judged(
     assert deployed(pyswarm, control, a_node("n1", state=NodeState.UNKNOWN)) == (WHOLE, "")
 
 
-def test_a_node_that_stays_unheard_is_not_waited_for_without_end(
+def test_the_wait_for_a_node_that_never_reports_is_bounded(
     pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stack_networks, "LOOKS_MAX", 1)
+    monkeypatch.setattr(stack_networks, "POLLS_MAX", 1)
     networks, warned = deployed(pyswarm, control, a_node("n1", hostname="mute", state=NodeState.UNKNOWN))
     assert (networks[0], "mute has not been heard yet" in warned) == ([], True)
 
 
-def test_managers_are_told_that_a_service_is_meant_to_leave_its_networks(pyswarm: Any, control: FakeControl) -> None:
+def test_the_request_marks_that_a_service_leaves_its_networks_on_purpose(pyswarm: Any, control: FakeControl) -> None:
     deployed(pyswarm, control, NEW)
-    assert not control.asked(pb.ApplyStackRequest).leaves_networks, "managers of the release would refuse it"
+    assert not control.last_request(pb.ApplyStackRequest).leaves_networks, "managers of the release would refuse it"
     control.add(a_service("s_db", labels={STACK_LABEL: "s"}, networks=("s_default",)))
     deployed(pyswarm, control, text="services: {db: {image: db:1, network_mode: bridge}}")
-    assert control.asked(pb.ApplyStackRequest).leaves_networks
+    assert control.last_request(pb.ApplyStackRequest).leaves_networks

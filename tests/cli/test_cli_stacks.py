@@ -38,13 +38,13 @@ def test_deploy_follows_every_service(pyswarm: Any, control: Any, file: Path) ->
         return lambda c: c.add(a_task(f"t-{name}", service=f"service-{name}", node="n1", state=TaskState.RUNNING))
 
     control.on_write = [run("s_web"), run("s_db")]
-    said = pyswarm.run("stack", "deploy", "--resolve-image", "never", "-c", str(file), "s", REGISTRY="r:5")
-    assert said.status == 0, said
-    assert said.err == (
+    result = pyswarm.run("stack", "deploy", "--resolve-image", "never", "-c", str(file), "s", REGISTRY="r:5")
+    assert result.status == 0, result
+    assert result.err == (
         f"Warning: {file}:7:5: services.db.build is ignored: images are pulled from a registry: "
         "build and push it first\n"
     )
-    assert said.out == (
+    assert result.out == (
         "Creating service s_web\n"
         "Creating service s_db\n"
         "s_web: 0/1 running\n"
@@ -59,7 +59,7 @@ def test_deploy_follows_every_service(pyswarm: Any, control: Any, file: Path) ->
     assert not request.prune
 
 
-def test_deploy_again_says_what_is_unchanged(pyswarm: Any, control: Any, file: Path) -> None:
+def test_a_second_deploy_reports_what_is_unchanged(pyswarm: Any, control: Any, file: Path) -> None:
     words = ["stack", "deploy", "-d", "--prune", "-c", str(file), "s"]
     pyswarm.ok(*words)
     assert pyswarm.ok(*words) == "Service s_web is unchanged\nService s_db is unchanged\n"
@@ -74,9 +74,9 @@ def test_directories_beside_the_file_are_mounted_by_their_whole_path(pyswarm: An
 
 
 def test_deploy_lets_registry_credentials_pass_with_a_warning(pyswarm: Any, control: Any, file: Path) -> None:
-    said = pyswarm.run("stack", "deploy", "--with-registry-auth", "-d", "-c", str(file), "s")
-    assert said.status == 0, said
-    assert "--with-registry-auth has no effect: log in on each node with `pyswarm login`" in said.err
+    result = pyswarm.run("stack", "deploy", "--with-registry-auth", "-d", "-c", str(file), "s")
+    assert result.status == 0, result
+    assert "--with-registry-auth has no effect: log in on each node with `pyswarm login`" in result.err
 
 
 def test_a_file_may_come_from_standard_input(pyswarm: Any, control: Any) -> None:
@@ -140,10 +140,10 @@ def test_a_stack_that_is_not_there(pyswarm: Any, deployed: Any, words: list[str]
     )
 
 
-def test_a_stack_that_is_not_there_is_as_removed_as_it_can_be(pyswarm: Any, deployed: Any) -> None:
-    said = pyswarm.run("stack", "rm", "nope", "shop")
-    assert (said.status, said.err) == (0, "Nothing found in stack: nope\n")
-    assert said.out == "Removing service shop_web\nRemoving service shop_db\n"
+def test_removing_a_missing_stack_succeeds(pyswarm: Any, deployed: Any) -> None:
+    result = pyswarm.run("stack", "rm", "nope", "shop")
+    assert (result.status, result.err) == (0, "Nothing found in stack: nope\n")
+    assert result.out == "Removing service shop_web\nRemoving service shop_db\n"
 
 
 def test_variables_may_have_their_values_from_a_file(pyswarm: Any, file: Path, tmp_path: Path) -> None:
@@ -160,9 +160,9 @@ def test_config_shows_what_several_files_come_to(pyswarm: Any, file: Path, tmp_p
     other = tmp_path / "more.yaml"
     other.write_text('services: {web: {ports: ["22:22"], command: "echo $$HOME"}, db: {build: null}}\n')
     together = ("stack", "config", "-c", str(file), "-c", str(other))
-    said = pyswarm.run(*together, REGISTRY="r:5")
-    assert said.status == 0
-    assert said.out == (
+    result = pyswarm.run(*together, REGISTRY="r:5")
+    assert result.status == 0
+    assert result.out == (
         "services:\n"
         "  web:\n"
         "    image: r:5/web:1\n"
@@ -195,5 +195,5 @@ def test_rm_removes_what_is_left_of_a_stack_without_services(pyswarm: Any, tmp_p
         pyswarm.ok("stack", "deploy", "-d", "--resolve-image", "never", "-c", str(file), "shop")
         pyswarm.ok("service", "rm", "shop_web")
         assert pyswarm.ok("stack", "rm", "shop") == "Removing config shop_motd\n"
-        assert list(live.seen.configs()) == []
+        assert list(live.snapshot.configs()) == []
         assert pyswarm.run("stack", "rm", "shop").err == "Nothing found in stack: shop\n"

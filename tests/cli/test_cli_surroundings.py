@@ -57,9 +57,9 @@ def test_new_privileges_are_allowed_and_taken_back(pyswarm: Any, control: Any):
     assert container(control, pb.CreateServiceRequest).new_privileges
     pyswarm.ok("service", "update", "-d", "--security-opt", "no-new-privileges", "web")
     assert not container(control, pb.UpdateServiceRequest).new_privileges
-    said = pyswarm.run(*CREATE, "--security-opt", "label=disable", "web:1")
-    assert said.status != 0
-    assert "--security-opt label=disable is not supported" in said.err
+    result = pyswarm.run(*CREATE, "--security-opt", "label=disable", "web:1")
+    assert result.status != 0
+    assert "--security-opt label=disable is not supported" in result.err
 
 
 def test_no_limit_of_processes_is_something_else_than_not_to_ask_for_one(pyswarm: Any, control: Any):
@@ -100,12 +100,12 @@ def test_what_makes_no_sense_is_refused(pyswarm: Any, control: Any, flags: tuple
 
 @pytest.mark.parametrize("flag", ["--credential-spec", "--isolation"])
 def test_an_option_that_we_do_not_carry_out_is_refused_by_name(pyswarm: Any, control: Any, flag: str):
-    said = pyswarm.run(*CREATE, flag, "1", "web:1")
-    assert said.status == 125, "as for an unknown option"
-    assert f"{flag} is not supported" in said.err
+    result = pyswarm.run(*CREATE, flag, "1", "web:1")
+    assert result.status == 125, "as for an unknown option"
+    assert f"{flag} is not supported" in result.err
 
 
 def test_an_option_without_effect_is_warned_of_by_name(pyswarm: Any, control: Any):
-    said = pyswarm.run(*CREATE, "--with-registry-auth", "web:1")
-    assert said.status == 0
-    assert "warning: --with-registry-auth has no effect" in said.err
+    result = pyswarm.run(*CREATE, "--with-registry-auth", "web:1")
+    assert result.status == 0
+    assert "warning: --with-registry-auth has no effect" in result.err

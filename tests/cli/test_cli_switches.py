@@ -49,9 +49,9 @@ def test_a_letter_may_have_its_value_behind_an_equals_sign(
 
 
 def test_a_value_that_is_none_is_refused(pyswarm: Any, control: Any) -> None:
-    said = pyswarm.run("service", "ls", "--quiet=maybe")
-    assert (said.status, control.requests) == (125, []), said
-    assert "--quiet" in said.err
+    result = pyswarm.run("service", "ls", "--quiet=maybe")
+    assert (result.status, control.requests) == (125, []), result
+    assert "--quiet" in result.err
 
 
 def test_every_command_takes_them() -> None:

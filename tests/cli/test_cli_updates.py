@@ -44,5 +44,5 @@ def test_an_update_is_paused_and_resumed_by_request(pyswarm: Any, control: Any, 
 
 def test_holding_an_update_changes_nothing_else(pyswarm: Any, control: Any):
     control.add(a_service("web"))
-    said = pyswarm.fails("service", "update", "-d", "--pause", "--image", "web:2", "web")
-    assert "--pause cannot be combined with --image" in said
+    error = pyswarm.fails("service", "update", "-d", "--pause", "--image", "web:2", "web")
+    assert "--pause cannot be combined with --image" in error

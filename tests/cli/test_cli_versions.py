@@ -21,12 +21,12 @@ def test_a_rotation_updates_the_services_that_use_it(pyswarm: Any, manager: Live
     manager.until(lambda: len(manager.running("web")) == 1)
     assert pyswarm.ok("secret", "rotate", "-d", "key", "-", input="two") == "key.2\n"
     manager.until(lambda: any(t.spec_version == 2 for t in manager.running("web")))
-    web = manager.seen.service_by_name("web")
+    web = manager.snapshot.service_by_name("web")
     assert web is not None
     (reference,) = web.spec.task_template.container_spec.secrets
     assert (reference.secret_name, reference.path) == ("key.2", "/run/secrets/key")
-    said = pyswarm.ok("secret", "rotate", "key", "-", input="two")
-    assert said == "key.2: the content is the same, nothing changes\n"
+    output = pyswarm.ok("secret", "rotate", "key", "-", input="two")
+    assert output == "key.2: the content is the same, nothing changes\n"
     assert "two" not in pyswarm.ok("secret", "inspect", "key.2")
 
 

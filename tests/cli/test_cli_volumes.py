@@ -62,7 +62,7 @@ def test_ls_is_dockers_table(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("volume", "ls", "-q", "--filter", "name=app") == "app_data\n"
 
 
-def test_inspect_has_dockers_names_and_tells_what_is_missing(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_inspect_has_dockers_fields_and_reports_missing_volumes(pyswarm: Any, runtime: FakeRuntime) -> None:
     (found,) = json.loads(pyswarm.ok("volume", "inspect", "left"))
     assert (found["Name"], found["Mountpoint"], found["Labels"]) == ("left", "/v/left/_data", {"of": "db"})
     assert pyswarm.ok("volume", "inspect", "-f", "{{.Mountpoint}}", "left") == "/v/left/_data\n"
@@ -85,7 +85,7 @@ def test_a_volume_is_made_of_a_file_system_and_inspect_shows_its_options(pyswarm
     assert "x" not in runtime.kept
 
 
-def test_what_can_be_removed_is_and_the_rest_is_told(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_rm_removes_what_it_can_and_reports_the_rest(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert "volume app_data is in use by t1" in pyswarm.fails("volume", "rm", "app_data", "left")
     assert list(runtime.kept) == ["app_data"]
     assert "no such volume: left" in pyswarm.fails("volume", "rm", "left")
@@ -111,18 +111,18 @@ def test_prune_removes_the_nameless_volume_that_a_container_has_left(pyswarm: An
 
 def test_prune_keeps_what_other_nodes_may_have(pyswarm: Any, runtime: FakeRuntime) -> None:
     runtime.kept["left"].driver = "sshfs"
-    said = pyswarm.run("volume", "prune", "-a", "-f")
-    assert said.err == "left is kept: other nodes may have it from sshfs, too.\n"
+    result = pyswarm.run("volume", "prune", "-a", "-f")
+    assert result.err == "left is kept: other nodes may have it from sshfs, too.\n"
     assert "sshfs     left" in pyswarm.ok("volume", "ls")
 
 
-def test_prune_keeps_the_data_of_services_and_says_whose(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_prune_keeps_service_data_and_names_the_service(pyswarm: Any, runtime: FakeRuntime) -> None:
     """No container has the volume while its service waits for something else on this node."""
     file = pyswarm.paths.kept_volumes_file
     file.parent.mkdir(parents=True)
     write_kept_volumes(file, {"left": "db"})
-    said = pyswarm.run("volume", "prune", "-a", "-f")
-    assert (said.out, said.err) == ("Nothing to remove.\n", "left is kept: service db has its data in it.\n")
+    result = pyswarm.run("volume", "prune", "-a", "-f")
+    assert (result.out, result.err) == ("Nothing to remove.\n", "left is kept: service db has its data in it.\n")
     assert "left" in runtime.kept
     assert pyswarm.ok("volume", "rm", "left") == "left\n"
 

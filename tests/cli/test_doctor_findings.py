@@ -6,8 +6,19 @@ import pytest
 from msgspec.structs import replace
 
 from pyswarm.cli.client.joining import is_unknown_call
-from pyswarm.cli.doctor.facts import Chain, Disk, Facts, Finding, Machine, Node, Reply, Standing, Trouble, Way
-from pyswarm.cli.doctor.of_cluster import node_findings, way_findings
+from pyswarm.cli.doctor.facts import (
+    Chain,
+    Disk,
+    Facts,
+    Finding,
+    Machine,
+    ManagerProbe,
+    Node,
+    Problem,
+    Reply,
+    StoredNodeStatus,
+)
+from pyswarm.cli.doctor.of_cluster import connectivity_findings, node_findings
 from pyswarm.cli.doctor.of_machine import FEATURES, machine_findings
 from pyswarm.proto.errors import PermissionDenied
 
@@ -20,27 +31,31 @@ MACHINE = Machine(
     libraries=frozenset({"libnftables.so.1", "libseccomp.so.2"}),
     controllers=frozenset({"cpu", "memory", "pids"}),
     disks=(DISK,),
-    name_servers=("10.0.0.2",),
+    dns_servers=("10.0.0.2",),
     addresses=("10.0.0.5",),
     programs=frozenset({"chronyd"}),
     tcp_ports=frozenset({5000}),
     udp_ports=frozenset(),
     dropping=(Chain("ip", "filter", "forward"),),
 )
-READY = Standing(state="ready", data_path_port=0)
-NODE = Node(role="worker", port=2377, advertise_addr="10.0.0.5", daemons={"pyswarm-worker": True}, standing=READY)
-WAY = Way(name="m1", port=2377, address="10.0.0.1", mtu=1500, tcp={2377: Reply.ANSWERED, 2378: Reply.ANSWERED})
+READY = StoredNodeStatus(state="ready", data_path_port=0)
+NODE = Node(role="worker", port=2377, advertise_addr="10.0.0.5", daemons={"pyswarm-worker": True}, stored_status=READY)
+WAY = ManagerProbe(name="m1", port=2377, address="10.0.0.1", mtu=1500, tcp={2377: Reply.ANSWERED, 2378: Reply.ANSWERED})
 GONE = replace(WAY, name="m2", tcp={2377: Reply.SILENT, 2378: Reply.SILENT}, udp={4789: Reply.SILENT})
 
 
-def remarks(machine: Machine = MACHINE, node: Node = NODE, ways: tuple[Way, ...] = (WAY,)) -> list[tuple[str, str]]:
-    facts = Facts(machine=machine, node=node, data_path_port=4789, raft_port=7946, layers_port=7947, ways=ways)
-    found: list[Finding] = [*machine_findings(facts), *node_findings(facts), *way_findings(facts)]
+def remarks(
+    machine: Machine = MACHINE, node: Node = NODE, ways: tuple[ManagerProbe, ...] = (WAY,)
+) -> list[tuple[str, str]]:
+    facts = Facts(
+        machine=machine, node=node, data_path_port=4789, raft_port=7946, layers_port=7947, manager_probes=ways
+    )
+    found: list[Finding] = [*machine_findings(facts), *node_findings(facts), *connectivity_findings(facts)]
     assert all(each.remedy for each in found if each.level != "ok")
     return [(each.check, each.level) for each in found if each.level != "ok"]
 
 
-def test_nothing_is_said_against_a_sound_node() -> None:
+def test_a_healthy_node_has_no_problems() -> None:
     assert remarks() == []
 
 
@@ -76,7 +91,7 @@ def test_one_fault_of_the_machine_is_one_finding(change: dict[str, Any], check: 
         ({"daemons": {"pyswarm-worker": False}}, "node", "error"),
         ({"is_locked": True}, "node", "error"),
         ({"standing": replace(READY, state="down")}, "node", "error"),
-        ({"standing": replace(READY, troubles=(Trouble("w1 does not hear w2", "Open it."),))}, "data-path", "error"),
+        ({"standing": replace(READY, problems=(Problem("w1 does not hear w2", "Open it."),))}, "data-path", "error"),
         ({"standing": replace(READY, lacks="the kernel has no VXLAN")}, "data-path", "warning"),
     ],
 )
@@ -90,12 +105,12 @@ def test_a_worker_does_with_one_manager_and_a_manager_needs_them_all() -> None:
     assert remarks(node=replace(NODE, role="manager"), ways=(WAY, GONE)) == [("tcp", "error")]
 
 
-def test_a_slow_name_server_and_a_narrow_router_are_warned_of() -> None:
+def test_a_slow_dns_server_and_a_small_path_mtu_are_warnings() -> None:
     assert remarks(ways=(replace(WAY, lookup_seconds=5.0),)) == [("names", "warning")]
     assert remarks(ways=(replace(WAY, full_udp=Reply.TOO_LONG),)) == [("mtu", "warning")]
 
 
 def test_a_released_manager_that_lacks_a_call_has_not_refused_the_node() -> None:
-    said = "/pyswarm.v1.Dispatcher/GetOwnNode is not for a worker: it is open to nobody"
-    assert is_unknown_call(PermissionDenied(said))
+    message = "/pyswarm.v1.Dispatcher/GetOwnNode is not for a worker: it is open to nobody"
+    assert is_unknown_call(PermissionDenied(message))
     assert not is_unknown_call(PermissionDenied("node n1 was removed from the cluster"))

@@ -10,10 +10,10 @@ from pyswarm.proto.rpc import patience
 from pyswarm.proto.v1.runtime_pb2 import ContainerEvent
 
 
-async def test_what_happened_meanwhile_is_told_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
+async def test_events_during_an_outage_are_delivered_once(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(patience, "_RETRY", patience.Backoff(0.0, 0.0))
-    moments = {"a": 1, "b": 2, "c": 2, "d": 2, "e": 3}
-    happened = [ContainerEvent(action=action, at=at) for action, at in moments.items()]
+    times = {"a": 1, "b": 2, "c": 2, "d": 2, "e": 3}
+    happened = [ContainerEvent(action=action, at=at) for action, at in times.items()]
     asked: list[float] = []
 
     async def ask(since: float) -> AsyncIterator[ContainerEvent]:
@@ -25,12 +25,12 @@ async def test_what_happened_meanwhile_is_told_and_nothing_twice(monkeypatch: py
         if len(asked) < 3:
             raise Unavailable("it was restarted")
 
-    told = [event.action async for event in follow_events(ask, since=0.0, now=9.0)]
-    assert told == ["a", "b", "c", "d", "e"]
+    delivered = [event.action async for event in follow_events(ask, since=0.0, now=9.0)]
+    assert delivered == ["a", "b", "c", "d", "e"]
     assert asked == [0.0, 2.0, 3.0]
 
 
-async def test_who_has_heard_nothing_yet_hears_what_happened_since(monkeypatch: pytest.MonkeyPatch):
+async def test_a_reconnect_before_the_first_event_resumes_from_the_start_time(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(patience, "_RETRY", patience.Backoff(0.0, 0.0))
     asked: list[float] = []
 

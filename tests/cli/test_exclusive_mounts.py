@@ -5,9 +5,9 @@ from lib.volume_world import BIND, LOCAL, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_mount
-from pyswarm.proto.codec.docker.cluster.changed_spec import changed_spec
+from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
 from pyswarm.proto.codec.docker.cluster.docker_form import docker_spec
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.docker.cluster.service_json import spec_json
 from pyswarm.proto.codec.stack_file.parse import parse_stack
 from pyswarm.proto.codec.validate import validate_service_spec
@@ -57,5 +57,5 @@ def test_inspect_shows_it_and_a_docker_client_that_cannot_see_it_keeps_it():
     assert "Exclusive" not in mounts[0]
     mounts[0]["VolumeOptions"] = {"NoCopy": True}
     mounts.insert(0, {"Type": "tmpfs", "Target": "/tmp"})
-    updated = changed_spec(stored, Reading(sent), version=(1, 44))
+    updated = merge_service_update(stored, RecordingObject(sent), version=(1, 44))
     assert [mount.exclusive for mount in updated.task_template.container_spec.mounts] == [False, True]

@@ -7,7 +7,7 @@ import pytest
 from lib.fake_supervisor import FakeSupervisor, serving_supervisor
 
 from pyswarm.cli.commands.membership import backup
-from pyswarm.cli.commands.shared import word_in
+from pyswarm.cli.commands.shared import decode_token
 from pyswarm.proto.backup_file import new_key
 from pyswarm.proto.codec.env_file import parse_env_file
 from pyswarm.proto.unlock_key import format_unlock_key
@@ -17,7 +17,7 @@ SAVED = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 
 @SAVED
 def test_a_word_is_found_between_blank_lines(encoding: str) -> None:
-    assert word_in("\r\n SWMTKN-1-a-b \r\n\r\n".encode(encoding)) == "SWMTKN-1-a-b"
+    assert decode_token("\r\n SWMTKN-1-a-b \r\n\r\n".encode(encoding)) == "SWMTKN-1-a-b"
 
 
 @SAVED

@@ -34,5 +34,5 @@ async def test_only_so_many_lines_are_held():
     assert await read(line("b", 3.0, "3"), line("c", 4.0, "4"), line("a", 1.0, "1"), held_max=600) == ["3", "1", "4"]
 
 
-async def test_what_is_missing_is_told_in_the_end():
+async def test_missing_logs_are_reported_last():
     assert await read(LogMessage(task_id="b", note="node n2 is away"), line("a", 1.0, "1")) == ["1", "node n2 is away"]

@@ -14,16 +14,16 @@ from lib.builders import a_node, a_task
 from lib.source import dotted, product_files, tree_of
 from msgspec.structs import replace
 
-from pyswarm.cli.commands.shared import echo_event, echo_list, echo_objects, echo_template, warn_of
+from pyswarm.cli.commands.shared import echo_event, echo_list, echo_objects, echo_template, echo_warnings
 from pyswarm.cli.main import cli
 from pyswarm.cli.output import echo_document, escaped_streams
-from pyswarm.cli.view.facts import render_facts
+from pyswarm.cli.view.facts import render_fields
 from pyswarm.cli.view.logs import LogStyle, log_lines
 from pyswarm.cli.view.table import column
 from pyswarm.cli.view.why import explanation_text
-from pyswarm.engine.http.failures import words_of
+from pyswarm.engine.http.failures import message_of
 from pyswarm.proto import log
-from pyswarm.proto.codec.docker.cluster.answers import TaskAnswers, node_answer
+from pyswarm.proto.codec.docker.cluster.answers import TaskResponses, node_response
 from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import TaskStatus
@@ -69,10 +69,10 @@ VIEWS: dict[str, Callable[[], None]] = {
     "table template": _list("table {{.ID}}\\t{{.Labels}}"),
     "json lines": _list("json"),
     "inspect": lambda: echo_objects([ROW], ""),
-    "pretty": lambda: click.echo(render_facts([("A", HOSTILE), ("B", [HOSTILE]), ("C", {HOSTILE: HOSTILE})])),
+    "pretty": lambda: click.echo(render_fields([("A", HOSTILE), ("B", [HOSTILE]), ("C", {HOSTILE: HOSTILE})])),
     "why": lambda: click.echo(explanation_text(EXPLANATION, now=0)),
     "event": lambda: echo_event(EVENT, 1.0, ""),
-    "warning": lambda: warn_of([HOSTILE]),
+    "warning": lambda: echo_warnings([HOSTILE]),
 }
 
 
@@ -128,9 +128,9 @@ def test_log_prefixes_are_escaped_and_log_data_is_not() -> None:
 def test_the_error_fields_of_dockers_api_are_escaped() -> None:
     task = replace(a_task(), status=TaskStatus(TaskState.FAILED, err=HOSTILE))
     node = replace(a_node(), status=replace(a_node().status, message=HOSTILE))
-    assert_safe(words_of(Unavailable(HOSTILE)))
-    assert_safe(TaskAnswers({}, {}, {}).of(task)["Status"]["Err"])
-    assert_safe(node_answer(node, {})["Status"]["Message"])
+    assert_safe(message_of(Unavailable(HOSTILE)))
+    assert_safe(TaskResponses({}, {}, {}).of(task)["Status"]["Err"])
+    assert_safe(node_response(node, {})["Status"]["Message"])
     processes = runtime_pb2.TopContainerResponse(processes=[runtime_pb2.ProcessRow(command=HOSTILE)])
     assert_safe(top_json(processes, "", 0)["Processes"][0][-1])
 

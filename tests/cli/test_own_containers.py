@@ -4,16 +4,16 @@ import json
 import subprocess
 
 import pytest
-from lib.own_node import IMAGE, OwnNode
+from lib.own_node import IMAGE, StandaloneNode
 
 pytestmark = pytest.mark.kernel
 
 
-def tried(node: OwnNode, *words: str, input: str | None = None) -> subprocess.CompletedProcess[str]:
+def tried(node: StandaloneNode, *words: str, input: str | None = None) -> subprocess.CompletedProcess[str]:
     return node.host.run("pyswarm", *words, input=input, check=False)
 
 
-def test_run_hands_on_all_streams_and_the_exit_status_and_leaves_nothing(own_node: OwnNode):
+def test_run_hands_on_all_streams_and_the_exit_status_and_leaves_nothing(own_node: StandaloneNode):
     sent = "line\n" * 100_000
     done = tried(
         own_node, "run", "--rm", "-i", "--name", "once", IMAGE, "sh", "-c", "cat; echo no >&2; exit 7", input=sent
@@ -32,14 +32,14 @@ def test_run_hands_on_all_streams_and_the_exit_status_and_leaves_nothing(own_nod
         (("--network", "unknown", IMAGE), 125, "unknown"),
     ],
 )
-def test_what_cannot_run_ends_as_in_docker(own_node: OwnNode, words, status, cause):
+def test_what_cannot_run_ends_as_in_docker(own_node: StandaloneNode, words, status, cause):
     done = tried(own_node, "run", "--rm", "--name", "never", *words)
     assert (done.returncode, cause in done.stderr) == (status, True), done.stderr
     assert "never" not in own_node.pyswarm("ps", "-a")
 
 
 @pytest.mark.long
-def test_a_container_keeps_its_files_name_and_ports_from_life_to_life(own_node: OwnNode):
+def test_a_container_keeps_its_files_name_and_ports_across_restarts(own_node: StandaloneNode):
     pyswarm, script = own_node.pyswarm, "echo life >> /lives; wc -l < /lives; exec httpd -f -h /"
     made = pyswarm("create", "--name", "web", "--init", "-p", "127.0.0.1:8080:80", IMAGE, "sh", "-c", script).strip()
     try:
@@ -52,10 +52,10 @@ def test_a_container_keeps_its_files_name_and_ports_from_life_to_life(own_node: 
         assert pyswarm("ps", "--format", "{{.Names}} {{.Ports}}", "-f", "name=site") == "site 127.0.0.1:8080->80/tcp\n"
         fetch = ("busybox", "wget", "-qO-", "http://127.0.0.1:8080/lives")
         own_node.until(lambda: own_node.host.run(*fetch, check=False).stdout == "life\nlife\n", "its page")
-        (told,) = json.loads(pyswarm("inspect", "site"))
-        host = told["HostConfig"]
-        assert (told["Id"], host["Memory"], host["RestartPolicy"]["Name"]) == (made, 32 << 20, "always")
-        assert told["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
+        (inspected,) = json.loads(pyswarm("inspect", "site"))
+        host = inspected["HostConfig"]
+        assert (inspected["Id"], host["Memory"], host["RestartPolicy"]["Name"]) == (made, 32 << 20, "always")
+        assert inspected["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
         pyswarm("stop", "site")
         assert (pyswarm("wait", "site"), pyswarm("logs", "site")) == ("143\n", "1\n2\n")
     finally:
@@ -63,7 +63,7 @@ def test_a_container_keeps_its_files_name_and_ports_from_life_to_life(own_node: 
 
 
 @pytest.mark.long
-def test_system_prune_removes_a_nameless_volume_that_was_left_only_when_it_is_asked_to(own_node: OwnNode):
+def test_system_prune_removes_a_nameless_volume_that_was_left_only_when_it_is_asked_to(own_node: StandaloneNode):
     pyswarm = own_node.pyswarm
     mount = "type=volume,target=/data,volume-label=left"
     pyswarm("rm", pyswarm("create", "--mount", mount, IMAGE).strip())
@@ -72,5 +72,5 @@ def test_system_prune_removes_a_nameless_volume_that_was_left_only_when_it_is_as
     assert f"Deleted Volumes:\n{left}Total" in pyswarm("system", "prune", "-f", "--volumes", "--filter", "label=left")
 
 
-def test_a_container_that_is_not_there_is_named_and_its_network_is_not_blamed(own_node: OwnNode):
+def test_a_container_that_is_not_there_is_named_and_its_network_is_not_blamed(own_node: StandaloneNode):
     assert "no such container: nobody" in tried(own_node, "network", "disconnect", "bridge", "nobody").stderr

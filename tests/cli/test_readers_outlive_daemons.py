@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.own_node import IMAGE, OwnNode, own_node
+from lib.own_node import IMAGE, StandaloneNode, own_node
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.timeout(240)]
 
@@ -13,13 +13,13 @@ SCRIPT = "echo before; until [ -e /go ]; do sleep 0.05; done; echo after; exit 3
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnNode]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StandaloneNode]:
     with own_node(tmp_path_factory.mktemp("r")) as node:
         yield node
 
 
 @contextmanager
-def reading(node: OwnNode, first: str, *words: str) -> Iterator[subprocess.Popen[str]]:
+def reading(node: StandaloneNode, first: str, *words: str) -> Iterator[subprocess.Popen[str]]:
     """Yield a command once it has printed its `first` line: it is connected then."""
     with node.host.popen("pyswarm", *words) as command:
         try:
@@ -34,21 +34,21 @@ def rest_of(command: subprocess.Popen[str]) -> tuple[str, int]:
     return command.communicate(timeout=120)[0], command.returncode
 
 
-def restart(node: OwnNode, daemon: str) -> None:
+def restart(node: StandaloneNode, daemon: str) -> None:
     gone = node.process_of(daemon)
     node.host.run("kill", "-KILL", gone.name)
     node.until(lambda: not gone.exists(), f"the {daemon} to end")
     node.until_served()
 
 
-def test_run_ends_with_the_containers_status_although_the_worker_was_restarted(node: OwnNode):
+def test_run_ends_with_the_containers_status_although_the_worker_was_restarted(node: StandaloneNode):
     with reading(node, "before\n", "run", "--name", "attached", IMAGE, "sh", "-c", SCRIPT) as attached:
         restart(node, "worker")
         node.pyswarm("container", "exec", "--detach", "attached", "touch", "/go")
         assert rest_of(attached) == ("after\n", 3)
 
 
-def test_logs_are_followed_without_a_gap_or_a_line_twice_when_the_runtime_is_restarted(node: OwnNode):
+def test_logs_are_followed_without_a_gap_or_a_line_twice_when_the_runtime_is_restarted(node: StandaloneNode):
     node.pyswarm("run", "--detach", "--name", "followed", IMAGE, "sh", "-c", SCRIPT)
     with reading(node, "before\n", "container", "logs", "--follow", "followed") as logs:
         restart(node, "runtime")

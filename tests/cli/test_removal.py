@@ -81,6 +81,6 @@ def test_what_is_not_there_is_named_with_what_is() -> None:
 
 
 @pytest.mark.parametrize("flag", [each.name for each in update.params if each.name and each.name.endswith("_rm")])
-def test_no_flag_removes_nothing_in_silence(flag: str) -> None:
+def test_no_rm_flag_silently_removes_nothing(flag: str) -> None:
     with pytest.raises(NotFound, match=f"--{flag.replace('_', '-')} 81: there is none"):
         changed_spec(a_full_spec(), {flag: ("81",)}, {})

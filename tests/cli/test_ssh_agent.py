@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.ssh_agent import converse
 from pyswarm.cli.flags.build import agents_of
@@ -26,10 +26,10 @@ async def test_keys_of_each_kind_sign_and_cannot_be_removed(tmp_path: Path) -> N
         key.unlink()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async def say(data: bytes) -> None:
+        async def send(data: bytes) -> None:
             writer.write(data)
 
-        await converse(agent, lambda: reader.read(7), say)
+        await converse(agent, lambda: reader.read(7), send)
         writer.close()
 
     script = """! ssh-add -D || exit 1
@@ -40,7 +40,7 @@ done"""
         os.close(folder)
         done = await asyncio.to_thread(
             subprocess.run, ["sh", "-ec", script], cwd=tmp_path, capture_output=True, text=True,
-            env={"PATH": os.environ["PATH"], "SSH_AUTH_SOCK": "a"}, timeout=PATIENCE_SECONDS,
+            env={"PATH": os.environ["PATH"], "SSH_AUTH_SOCK": "a"}, timeout=TIMEOUT_SECONDS,
         )  # fmt: skip
     assert done.stdout.count("Good") == len(kinds), done.stderr
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 from lib import cloud_image
-from lib.packages import Built, built
+from lib.packages import BuiltPackages, built
 
 
 @pytest.fixture(scope="session")
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Built:
+def packages(tmp_path_factory: pytest.TempPathFactory) -> BuiltPackages:
     return built(tmp_path_factory.mktemp("packages"), sys.executable)
 
 

@@ -8,9 +8,9 @@ import pytest
 from lib.aws_mock import OWN_ADDRESS, AwsMock
 from lib.aws_template import REGION
 from lib.cloud_ec2 import aws_with_machines
-from lib.cloud_fleet import Administrator, tell, until
+from lib.cloud_fleet import Administrator, report_progress, until
 from lib.cloud_stack import PORT, answer, deploy_web, later_deb
-from lib.packages import Built
+from lib.packages import BuiltPackages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(7200)]
 
@@ -21,7 +21,7 @@ def ready(administrator: Administrator) -> Counter[str]:
     return Counter(each["Role"].replace("leader", "manager") for each in administrator.status() if each["Ready"])
 
 
-def what_is_there(aws: AwsMock) -> dict[str, list[object]]:
+def list_resources(aws: AwsMock) -> dict[str, list[object]]:
     """Query moto directly, independent of what `down` reports."""
     ec2 = aws.client("ec2")
     return {
@@ -34,7 +34,9 @@ def what_is_there(aws: AwsMock) -> dict[str, list[object]]:
     }
 
 
-def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, cloud_disk: Path, tmp_path: Path) -> None:
+def test_deploys_the_template_serves_a_stack_and_tears_down(
+    packages: BuiltPackages, cloud_disk: Path, tmp_path: Path
+) -> None:
     with aws_with_machines(cloud_disk, tmp_path) as (aws, fleet):
         administrator = Administrator(tmp_path, aws.environment)
         administrator.deploy(
@@ -43,7 +45,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
             "--admin-from", OWN_ADDRESS, "--publish", str(PORT), "--publish-from", OWN_ADDRESS,
         )  # fmt: skip
         assert ready(administrator) == {"manager": MANAGERS, "worker": 2}
-        assert all(what_is_there(aws).values())
+        assert all(list_resources(aws).values())
         manager, *_, one, other = aws.machines()
         assert administrator.on(manager.id, "findmnt", "-no", "SOURCE", "/var/lib/pyswarm").strip() == "/dev/vdb"
 
@@ -51,7 +53,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         serving = answer(manager.public_address)
         (spot,) = [each for each in (one, other) if serving == f"ip-{each.address.replace('.', '-')}"]
 
-        tell(f"a spot notice for {spot.id}, which runs the task")
+        report_progress(f"a spot notice for {spot.id}, which runs the task")
         aws.give_spot_notice(spot.id, seconds=300)
         until("it has left", lambda: "this machine has left" in fleet.machines[spot.id].console)
         answer(manager.public_address, but=serving)
@@ -74,5 +76,5 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         assert aws.refused == []
         assert not any("SWMTKN" in console.read_text(errors="replace") for console in tmp_path.glob("*/console"))
         administrator.deploy("down")
-        assert not any(what_is_there(aws).values()), what_is_there(aws)
-        tell("nothing is left")
+        assert not any(list_resources(aws).values()), list_resources(aws)
+        report_progress("nothing is left")

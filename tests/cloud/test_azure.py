@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 from lib.cloud_azure import azure_with_machines
-from lib.cloud_fleet import Administrator, tell, until
+from lib.cloud_fleet import Administrator, report_progress, until
 from lib.cloud_network import METADATA
 from lib.cloud_stack import PORT, answer, deploy_web
 from lib.fake_azure.world import SUBSCRIPTION
 from lib.own_node import IMAGE
-from lib.packages import Built
+from lib.packages import BuiltPackages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(5400)]
 
@@ -22,7 +22,9 @@ _ASK_WHO_IT_IS = (
 )
 
 
-def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, cloud_disk: Path, tmp_path: Path) -> None:
+def test_deploys_the_template_serves_a_stack_and_tears_down(
+    packages: BuiltPackages, cloud_disk: Path, tmp_path: Path
+) -> None:
     with azure_with_machines(cloud_disk, tmp_path) as (azure, fleet):
         administrator = Administrator(tmp_path, azure.environment(tmp_path / "bin"))
         administrator.deploy(
@@ -43,7 +45,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         assert manager.name in first.check(*run, "--network", "host", IMAGE, *_ASK_WHO_IT_IS)
         assert first.run(*run, "--init", IMAGE, "busybox", "timeout", "10", *_ASK_WHO_IT_IS).status in (124, 143)
 
-        tell("the manager reboots")
+        report_progress("the manager reboots")
         before = first.check("cat", "/var/lib/pyswarm/node.json")
         first.reboot()
         first.run("systemctl", "is-system-running", "--wait")
@@ -52,7 +54,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         assert first.check("cat", "/var/lib/pyswarm/node.json") == before
         assert answer(manager.public_address) == worker.hostname
 
-        tell("the worker is evicted")
+        report_progress("the worker is evicted")
         with azure.lock:
             azure.world.schedule(worker.name, "Preempt", seconds=300)
         until("the worker lets Azure go on", lambda: worker.name in azure.world.approved)

@@ -37,12 +37,12 @@ def types(labs: Path) -> Callable[..., str]:
     return run
 
 
-def test_a_lab_that_is_no_deployments_is_not_taken(types: Callable[..., str], labs: Path):
+def test_refuses_a_lab_that_belongs_to_no_deployment(types: Callable[..., str], labs: Path):
     Lab.create(NAME, managers=1, workers=0, labs=labs)
     assert "that is no deployment's" in types("up lab", status=1)
 
 
-def test_the_whole_way(types: Callable[..., str], labs: Path):
+def test_up_scale_upgrade_and_down(types: Callable[..., str], labs: Path):
     def starts(host: str) -> int:
         return (labs / NAME / "hosts" / host / "var/log/pyswarm/pyswarmd.log").read_text().count("supervising")
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from lib.own_node import IMAGE
-from lib.packages import Built, built, files_of_ours, processes
+from lib.packages import BuiltPackages, built, files_of_ours, processes
 from lib.ssh_machines import CONFIG, PYTHON, SshMachines, as_version, ssh_machines
 from lib.vm_node import until
 
@@ -21,7 +21,7 @@ NAMES = ("m1", "m2", "m3", "w1")
 
 
 @pytest.fixture(scope="module")
-def dist(tmp_path_factory: pytest.TempPathFactory) -> Built:
+def dist(tmp_path_factory: pytest.TempPathFactory) -> BuiltPackages:
     return built(tmp_path_factory.mktemp("dist"), sys.executable)
 
 
@@ -40,7 +40,7 @@ def containers(machines: SshMachines) -> dict[str, list[str]]:
     return {name: processes(machines[name], "100000") for name in NAMES}
 
 
-def as_it_is(machines: SshMachines, name: str) -> object:
+def machine_state(machines: SshMachines, name: str) -> object:
     """Return the state of a machine on which nothing of pyswarm runs."""
     machine = machines[name]
     until(f"no process of ours on {name}", lambda: not processes(machine, "/opt/pyswarm"))
@@ -57,12 +57,12 @@ def interrupt(machines: SshMachines, *words: str | Path, at: str) -> None:
     assert command.returncode != 0
 
 
-def test_the_whole_way_with_the_debian_package(machines: SshMachines, dist: Built, tmp_path: Path):
-    package, before = dist.one(f"*-py{PYTHON}_*.deb"), {name: as_it_is(machines, name) for name in NAMES}
+def test_full_lifecycle_with_the_debian_package(machines: SshMachines, dist: BuiltPackages, tmp_path: Path):
+    package, before = dist.one(f"*-py{PYTHON}_*.deb"), {name: machine_state(machines, name) for name in NAMES}
     up = ("up", "ssh", "--name", "shop")
     first = (*up, "--ssh-config", machines.config, "--package", package, "--manager", "m1", "--worker", "w1")
     assert f"on w1, and make it a worker at {machines.address('w1')}" in machines.deploy(*first, "--dry-run")
-    assert as_it_is(machines, "w1") == before["w1"]
+    assert machine_state(machines, "w1") == before["w1"]
 
     interrupt(machines, *first, at="installing")
     interrupt(machines, *up, at="beginning the cluster")
@@ -83,8 +83,8 @@ def test_the_whole_way_with_the_debian_package(machines: SshMachines, dist: Buil
     later = as_version(package, "9.0.0", tmp_path / "later")
     assert "`pyswarm deploy upgrade`" in machines.deploy(*up, "--package", later, status=1)
     interrupt(machines, "upgrade", "--package", later, "--yes", at="ready with 9.0.0")
-    print(said := machines.deploy("upgrade", "--package", later, "--yes"))
-    assert [line for line in said.splitlines() if "installing" in line][-1].startswith("w1:")
+    print(output := machines.deploy("upgrade", "--package", later, "--yes"))
+    assert [line for line in output.splitlines() if "installing" in line][-1].startswith("w1:")
     assert {row["Version"] for row in status(machines).values()} == {"9.0.0"}
     assert containers(machines) == running
     assert "installing" not in machines.deploy("upgrade", "--package", later)
@@ -93,27 +93,27 @@ def test_the_whole_way_with_the_debian_package(machines: SshMachines, dist: Buil
     print(machines.deploy("scale", "--remove", "w1", "--remove", "m1", "--remove", "m3", input="y\n"))
     assert list(status(machines)) == ["m2"]
     assert len(containers(machines)["m2"]) == sum(map(len, running.values()))
-    assert as_it_is(machines, "w1") == before["w1"]
+    assert machine_state(machines, "w1") == before["w1"]
 
     assert "shop is gone" in machines.deploy("down", input="shop\n")
-    assert {name: as_it_is(machines, name) for name in NAMES} == before
+    assert {name: machine_state(machines, name) for name in NAMES} == before
     assert not any("SWMTKN" in machines[name].check("cat", "/var/log/sudo.log") for name in NAMES)
 
 
-def test_with_the_tarball_machines_that_fail_or_are_anothers_are_not_harmed(
-    machines: SshMachines, dist: Built, tmp_path: Path
+def test_tarball_deploy_does_not_harm_failing_or_foreign_machines(
+    machines: SshMachines, dist: BuiltPackages, tmp_path: Path
 ):
-    package, before = dist.one(f"*-py{PYTHON}-*.tar.gz"), as_it_is(machines, "m1")
+    package, before = dist.one(f"*-py{PYTHON}-*.tar.gz"), machine_state(machines, "m1")
     up = ("up", "ssh", "--name", "shop", "--ssh-config", machines.config, "--package", package, "--manager", "m1")
     by_hand = machines.switch.command("ssh", "-F", str(machines.config), "m2", "tar -xzf - && sudo pyswarm/install")
     subprocess.run(by_hand, input=package.read_bytes(), check=True)
     machines["m2"].check("pyswarm", "init", "--advertise-addr", machines.address("m2"))
     assert "m2 is a node of another cluster" in machines.deploy(*up, "--worker", "m2", status=1)
-    assert as_it_is(machines, "m1") == before
+    assert machine_state(machines, "m1") == before
 
     machines["m2"].check("pyswarm", "leave", "--force")
-    said = machines.deploy(*up, "--worker", "m2", "--worker", "m3", "--worker", "w1")
-    assert "m2 has pyswarm" in said
+    output = machines.deploy(*up, "--worker", "m2", "--worker", "m3", "--worker", "w1")
+    assert "m2 has pyswarm" in output
     assert "to change the kind" in machines.deploy("upgrade", "--package", dist.one("*.deb"), status=1)
     machines.deploy("exec", "pyswarm", "update", "--autolock")
     later = as_version(package, "9.0.0", tmp_path / "later")
@@ -123,9 +123,9 @@ def test_with_the_tarball_machines_that_fail_or_are_anothers_are_not_harmed(
     machines["m3"].shell(f"pyswarm leave; pyswarm init --advertise-addr {machines.address('m3')}")
     machines["w1"].shell("kill $(cat /run/sshd.pid)")
     until("no sshd", lambda: machines["w1"].run("test", "-e", "/run/sshd.pid").status)
-    print(said := machines.deploy("down", "--name", "shop", "--yes", status=1))
-    assert "this is left of shop:\n  pyswarm on w1: cannot log in" in said
-    assert as_it_is(machines, "m1") == before
+    print(output := machines.deploy("down", "--name", "shop", "--yes", status=1))
+    assert "this is left of shop:\n  pyswarm on w1: cannot log in" in output
+    assert machine_state(machines, "m1") == before
     assert json.loads(machines["m2"].check("pyswarm", "info", "--format", "json"))["LocalNodeState"] == "inactive"
     assert "Ready" in machines["m3"].check("pyswarm", "node", "ls")
 

@@ -26,7 +26,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("line", ["--help", "node ls", "service ls --bogus", "lab exec"])
-def test_it_says_the_same_and_ends_the_same(server: ForkServer, environment: dict[str, str], line: str) -> None:
+def test_output_and_exit_status_are_the_same(server: ForkServer, environment: dict[str, str], line: str) -> None:
     command = [str(Path(sys.executable).with_name("pyswarm")), *line.split()]
     alone = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     done = server.run(line.split(), host=os.getpid(), environment=environment, timeout_seconds=60, input="")

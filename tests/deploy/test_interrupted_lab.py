@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import machine, registry
 from pyswarm.deploy.lab.lab import Lab
@@ -41,7 +41,7 @@ def test_a_host(started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkey
     monkeypatch.setattr(machine, "only_child", interrupt)
     with pytest.raises(KeyboardInterrupt):
         host.boot()
-    assert [process.wait(PATIENCE_SECONDS) is not None for process in started] == [True]
+    assert [process.wait(TIMEOUT_SECONDS) is not None for process in started] == [True]
     host.kill()
 
 
@@ -50,7 +50,7 @@ def test_the_switch(started: list["subprocess.Popen[bytes]"], monkeypatch: pytes
     monkeypatch.setattr(made, "ip", interrupt)
     with pytest.raises(KeyboardInterrupt):
         made.start()
-    assert [process.wait(PATIENCE_SECONDS) is not None for process in started] == [True]
+    assert [process.wait(TIMEOUT_SECONDS) is not None for process in started] == [True]
     assert not made.is_running
 
 
@@ -65,4 +65,4 @@ def test_the_registry(
     with pytest.raises(KeyboardInterrupt):
         registry.start_registry(tmp_path, made)
     made.stop()
-    assert [process.wait(PATIENCE_SECONDS) is not None for process in started] == [True, True]
+    assert [process.wait(TIMEOUT_SECONDS) is not None for process in started] == [True, True]

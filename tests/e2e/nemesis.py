@@ -33,7 +33,7 @@ from lib.nemesis_run import NemesisOptions, NemesisReport, run_nemesis
 
 
 def main() -> int:
-    _leave_nothing_when_terminated()
+    _clean_up_on_sigterm()
     arguments = _arguments()
     if arguments.gray:
         kinds = arguments.kinds.split(",")
@@ -103,7 +103,7 @@ def _chunks(arguments: argparse.Namespace) -> Iterator[Outcome]:
     ]
     # Not forked: gRPC's threads do not survive a fork.
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(arguments.jobs, mp_context=context, initializer=_leave_nothing_when_terminated) as pool:
+    with ProcessPoolExecutor(arguments.jobs, mp_context=context, initializer=_clean_up_on_sigterm) as pool:
 
         def begin(number: int) -> set[Future[Outcome]]:
             return {pool.submit(_run_chunk, each, arguments.save, arguments.verbose) for each in islice(rest, number)}
@@ -117,7 +117,7 @@ def _chunks(arguments: argparse.Namespace) -> Iterator[Outcome]:
             yield from (chunk.result() for chunk in done)
 
 
-def _leave_nothing_when_terminated() -> None:
+def _clean_up_on_sigterm() -> None:
     """Clean up on SIGTERM, which would otherwise end this process at once and leave its lab running."""
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
 
@@ -125,24 +125,24 @@ def _leave_nothing_when_terminated() -> None:
 def _run_chunk(options: NemesisOptions, save: Path, is_verbose: bool) -> Outcome:
     with tempfile.TemporaryDirectory(prefix="nemesis-") as directory:
         try:
-            report = run_nemesis(options, Path(directory), say=print if is_verbose else lambda _: None)
+            report = run_nemesis(options, Path(directory), echo=print if is_verbose else lambda _: None)
         except Exception:  # noqa: BLE001 - whatever it was is told, with what repeats it
-            return f"{traceback.format_exc()}\n{_keep(Path(directory), save, options)}"
+            return f"{traceback.format_exc()}\n{_save_failure(Path(directory), save, options)}"
         if report.violation is not None or report.unexpected:
-            told = _keep(Path(directory), save, options)
-            return "\n".join([str(report), *report.unexpected, str(report.violation or ""), told])
+            repeat_hint = _save_failure(Path(directory), save, options)
+            return "\n".join([str(report), *report.unexpected, str(report.violation or ""), repeat_hint])
         return report
 
 
-def _keep(directory: Path, save: Path, options: NemesisOptions) -> str:
+def _save_failure(directory: Path, save: Path, options: NemesisOptions) -> str:
     """Save the history and the managers' logs of a failed run, and return how to repeat its plan."""
     save.mkdir(parents=True, exist_ok=True)
     for file in (*directory.glob("history-*"), *directory.glob("labs/manager-*.log")):
         (save / file.name).write_text(file.read_text())
-    return f"saved in {save}; again: {_again(options)}"
+    return f"saved in {save}; again: {_repeat_command(options)}"
 
 
-def _again(options: NemesisOptions) -> str:
+def _repeat_command(options: NemesisOptions) -> str:
     clocks = "" if options.has_jumping_clocks else " --no-clocks"
     kinds = f" --kinds {','.join(sorted(options.kinds))}" if options.kinds else ""
     return (

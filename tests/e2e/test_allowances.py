@@ -35,17 +35,17 @@ def test_a_stack_gets_what_a_node_allows(cluster: Cluster, tmp_path: Path):
         host.run("kill", str(daemon_pid(host, "pyswarm-worker")))
         cluster.until(lambda: ("GPU-1" in cluster.pyswarm("node", "inspect", "w1")) is allows, "w1 to say so")
 
-    def seen(service: str, script: str) -> list[str]:
+    def run_in_task(service: str, script: str) -> list[str]:
         names = host.run("pyswarm", "container", "ls", "--quiet", "--filter", f"name={service}").stdout.split()
         return sorted(
             host.run("pyswarm", "container", "exec", name, "sh", "-c", script).stdout.strip() for name in names
         )
 
     try:
-        said = deploy()
-        assert "more_watch runs without devices, pid: " in said
-        assert '`devices = ["/dev/zero"]` and `namespaces = ["pid"]` below [services]' in said
-        assert "more_learn will wait for a node: no GPUs" in said
+        output = deploy()
+        assert "more_watch runs without devices, pid: " in output
+        assert '`devices = ["/dev/zero"]` and `namespaces = ["pid"]` below [services]' in output
+        assert "more_learn will wait for a node: no GPUs" in output
         cluster.until(lambda: len(cluster.running("more_watch")) == 1, "the service to run without")
 
         cdi.mkdir()
@@ -53,9 +53,11 @@ def test_a_stack_gets_what_a_node_allows(cluster: Cluster, tmp_path: Path):
         settings.write_text(before + ALLOWED)
         restart(allows=True)
         assert "more_watch can run only on w1" in deploy()
-        cluster.until(lambda: seen("more_learn", "echo /dev/gpu*") == ["/dev/gpu0", "/dev/gpu1"], "a GPU for each")
+        cluster.until(
+            lambda: run_in_task("more_learn", "echo /dev/gpu*") == ["/dev/gpu0", "/dev/gpu1"], "a GPU for each"
+        )
         script = "ls /dev/more; grep -o size=1024k /proc/mounts; grep -l pyswarm /proc/*/cmdline | grep -c -m 1 ."
-        cluster.until(lambda: seen("more_watch", script) == ["/dev/more\nsize=1024k\n1"], "the rest")
+        cluster.until(lambda: run_in_task("more_watch", script) == ["/dev/more\nsize=1024k\n1"], "the rest")
     finally:
         cluster.pyswarm("stack", "rm", "more")
         settings.write_text(before)

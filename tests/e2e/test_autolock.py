@@ -39,11 +39,11 @@ def unlocked(cluster: Cluster, name: str, key: str) -> bool:
     return done.returncode == 0
 
 
-def test_managers_need_the_unlock_key_when_they_are_started_and_follow_its_rotation(locked: Cluster):
+def test_managers_need_the_unlock_key_after_a_reboot_and_follow_its_rotation(locked: Cluster):
     first, second = locked.lab.host(FIRST), locked.lab.host(SECOND)
-    said = locked.pyswarm("init", "--autolock", "--advertise-addr", first.address, on=FIRST)
+    output = locked.pyswarm("init", "--autolock", "--advertise-addr", first.address, on=FIRST)
     old = locked.pyswarm("unlock-key", "-q", on=FIRST).strip()
-    assert f"\n    {old}\n" in said
+    assert f"\n    {old}\n" in output
     token = locked.pyswarm("join-token", "-q", "manager", on=FIRST).strip()
     locked.pyswarm("join", "--token", token, f"{first.address}:2377", on=SECOND)
     assert sorted(locked.managers_of(SECOND)) == sorted([FIRST, SECOND])
@@ -96,7 +96,7 @@ def turned_on(web: Cluster) -> Iterator[tuple[Cluster, str]]:
     web.pyswarm("update", "--autolock=false")
 
 
-def test_a_locked_managers_disk_makes_nobody_a_manager_and_its_node_goes_on(turned_on: tuple[Cluster, str]):
+def test_a_locked_managers_disk_grants_no_manager_access_and_its_node_keeps_working(turned_on: tuple[Cluster, str]):
     cluster, key = turned_on
     other = cluster.leader()
     robbed, *_ = (name for name in cluster.managers() if name != other)
@@ -104,9 +104,9 @@ def test_a_locked_managers_disk_makes_nobody_a_manager_and_its_node_goes_on(turn
     cluster.until(lambda: "certificate is renewed" in cluster.log(robbed, "pyswarm-manager"), "another certificate")
     restarted(cluster, robbed)
 
-    status, said = cluster.list_nodes_with(cluster.certificates(robbed), on="w1", to=other)
+    status, output = cluster.list_nodes_with(cluster.certificates(robbed), on="w1", to=other)
     assert status != 0
-    assert "not for a worker" in said
+    assert "not for a worker" in output
 
     def shown() -> dict[str, str]:
         return next(node for node in cluster.nodes(on=other) if node["Hostname"] == robbed)

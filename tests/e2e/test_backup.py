@@ -17,7 +17,7 @@ def machine(web: Cluster):
             web.pyswarm("node", "rm", "--force", node["ID"], on="m1")
 
 
-def test_a_backup_is_restored_with_everything_in_it_and_nothing_else_opens_it(web: Cluster, machine: str):
+def test_a_backup_restores_everything_and_opens_only_with_its_key(web: Cluster, machine: str):
     m1, w2 = web.lab.host("m1"), web.lab.host(machine)
     m1.run("sh", "-c", "echo hunter2 | pyswarm secret create key -")
     file, key_file = (str(m1.state.parent / name) for name in ("backup", "backup.key"))
@@ -30,8 +30,8 @@ def test_a_backup_is_restored_with_everything_in_it_and_nothing_else_opens_it(we
     assert "already part of a cluster" in web.refused("restore", "--key-file", key_file, file, on="m2")
     assert "not a swarm manager" in web.refused("node", "ls", on=machine)
 
-    said = w2.run("pyswarm", "restore", "--key-file", key_file, file, timeout_seconds=90).stdout
-    assert "Removed: m1, m2, m3." in said
+    output = w2.run("pyswarm", "restore", "--key-file", key_file, file, timeout_seconds=90).stdout
+    assert "Removed: m1, m2, m3." in output
     assert web.managers_of(machine) == [machine]
     assert web.pyswarm("join-token", "-q", "worker", on=machine) == tokens
     assert web.pyswarm("secret", "ls", "--format", "{{.Name}}", on=machine).strip() == "key"

@@ -24,22 +24,22 @@ def test_an_image_of_one_node_runs_on_all_and_survives_its_loss(cluster: Cluster
     first = next(name for name in cluster.managers() if name != cluster.leader())
     cluster.pyswarm("image", "load", "-i", str(archive), on=first)
 
-    def keepers() -> list[str]:
+    def holders() -> list[str]:
         return json.loads(cluster.pyswarm("image", "ls", "--cluster", "--format", "json"))["Keepers"].split(", ")
 
     create = ("pyswarm", "service", "create", "-d", "--name", "own", "--stop-grace-period", "0s", NAME)
     assert "the cluster keeps it from now on" in cluster.lab.host(first).run(*create).stderr
     pushed = cluster.pyswarm("image", "push", "--cluster", "-q", NAME, on=first)
     assert pushed == f"{NAME}@{image.digest}\n"
-    before = keepers()
+    before = holders()
     assert len(before) == 3
     assert first in before
-    for keeper in before:
-        assert image.id not in cluster.pyswarm("image", "prune", "-af", on=keeper)
+    for holder in before:
+        assert image.id not in cluster.pyswarm("image", "prune", "-af", on=holder)
 
     cluster.lab.kill(first)
     others = set(cluster.lab.hosts) - {first}
-    cluster.until(lambda: len(keepers()) == 3 and set(keepers()) <= others, "another keeper in its place")
+    cluster.until(lambda: len(holders()) == 3 and set(holders()) <= others, "another keeper in its place")
     cluster.pyswarm("service", "scale", "-d", "own=4")
     cluster.until(lambda: set(by_host(cluster.running("own"))) == others, "a replica on every other node")
 

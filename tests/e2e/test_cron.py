@@ -20,10 +20,10 @@ def test_a_scheduled_job_runs_once_at_its_minute_although_the_leader_changed(web
             return [r for r in (*service.get("EarlierRuns", []), service["JobStatus"]) if r.get("ScheduledAt")]
 
         web.until(lambda: any(run["State"] == "complete" for run in runs()), "a run to complete", 80)
-        moments = [run["ScheduledAt"] for run in runs()]
-        assert len(set(moments)) == len(moments)
-        assert all(str(moment).endswith(":00.000000Z") for moment in moments)
-        assert len(web.replicas("tick")) == len(moments)
+        scheduled_times = [run["ScheduledAt"] for run in runs()]
+        assert len(set(scheduled_times)) == len(scheduled_times)
+        assert all(str(scheduled_at).endswith(":00.000000Z") for scheduled_at in scheduled_times)
+        assert len(web.replicas("tick")) == len(scheduled_times)
         web.pyswarm("node", "promote", leader)
         web.until(lambda: leader in web.managers(), f"{leader} to be a manager again")
     finally:

@@ -7,13 +7,13 @@ from lib.cluster import Cluster, Replica, daemon_pid
 WRITES = "echo started >> /data/starts; exec sleep 1000000"
 
 
-def test_a_service_waits_for_its_data_and_finds_it_again_when_it_is_made_anew(cluster: Cluster):
+def test_a_service_waits_for_its_data_and_finds_it_again_when_recreated(cluster: Cluster):
     def create() -> None:
         mount = ("--mount", "type=volume,source=kept,target=/data", "--constraint", "node.role==worker")
         stop = ("--stop-grace-period", "1s", "--entrypoint", "sh")
         cluster.pyswarm("service", "create", "-d", "--name", "db", *mount, *stop, cluster.web_image("1"), "-c", WRITES)
 
-    def runs_anew(before: Replica | None) -> bool:
+    def has_new_replica(before: Replica | None) -> bool:
         return [r.id != (before.id if before else "") for r in cluster.running("db")] == [True]
 
     def starts(host: str) -> int:
@@ -21,14 +21,16 @@ def test_a_service_waits_for_its_data_and_finds_it_again_when_it_is_made_anew(cl
         return file.read_text().count("started") if file.exists() else 0
 
     create()
-    cluster.until(lambda: runs_anew(None), "the service to run")
+    cluster.until(lambda: has_new_replica(None), "the service to run")
     (first,) = cluster.running("db")
     cluster.until(lambda: starts(first.host) == 1, "its start to be written")
     cluster.lab.kill(first.host)
-    told = f"waits for node {first.host}, which has its volumes"
-    cluster.until(lambda: told in cluster.pyswarm("service", "ps", "--no-trunc", "db"), "the service to wait")
+    expected_message = f"waits for node {first.host}, which has its volumes"
+    cluster.until(
+        lambda: expected_message in cluster.pyswarm("service", "ps", "--no-trunc", "db"), "the service to wait"
+    )
     cluster.lab.boot(first.host)
-    cluster.until(lambda: runs_anew(first), "the service to run again")
+    cluster.until(lambda: has_new_replica(first), "the service to run again")
     (second,) = cluster.running("db")
     cluster.until(lambda: starts(first.host) == 2, "the second start to be written where the first one is")
 
@@ -39,20 +41,20 @@ def test_a_service_waits_for_its_data_and_finds_it_again_when_it_is_made_anew(cl
     host.run("pyswarm", "container", "prune", "-f")
     assert "kept is kept: service db has its data in it" in host.run("pyswarm", "volume", "prune", "-a", "-f").stderr
     cluster.pyswarm("node", "update", "--availability", "active", first.host)
-    cluster.until(lambda: runs_anew(second), "the service to run after the drain")
+    cluster.until(lambda: has_new_replica(second), "the service to run after the drain")
     cluster.until(lambda: starts(first.host) == 3, "the third start to be written there too")
     (third,) = cluster.running("db")
 
     cluster.pyswarm("service", "rm", "db")
     cluster.until(lambda: not cluster.containers(cluster.lab.host(first.host)), "its container to go")
     create()
-    cluster.until(lambda: runs_anew(third), "the new service to run")
+    cluster.until(lambda: has_new_replica(third), "the new service to run")
     cluster.until(lambda: starts(first.host) == 4, "its start to be written there, too")
     assert [replica.host for replica in cluster.running("db")] == [first.host]
     cluster.pyswarm("service", "rm", "db")
 
 
-def test_volumes_that_nodes_share_go_with_the_service_and_leave_no_mount(cluster: Cluster, tmp_path: Path):
+def test_shared_volumes_follow_the_service_and_leave_no_mount(cluster: Cluster, tmp_path: Path):
     options = f"volume-opt=type=none,volume-opt=o=bind,volume-opt=device={tmp_path}"
     volume = f"type=volume,source=shared,target=/data,{options}"
     memory = "type=volume,source=shared-memory,target=/memory,volume-opt=type=tmpfs,volume-opt=device=tmpfs"

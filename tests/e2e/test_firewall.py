@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, boot_dockerd, boot_ours, inside, lab_with_image
 from lib.firewall_probes import answers_ping, is_closed, is_open, open_protocols, run_in
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
@@ -83,7 +83,7 @@ class Site:
         self.assert_closed()
 
     def until(self, holds: Callable[..., bool]) -> None:
-        self.lab.wait_until(holds, "the other firewall", timeout_seconds=PATIENCE_SECONDS)
+        self.lab.wait_until(holds, "the other firewall", timeout_seconds=TIMEOUT_SECONDS)
 
     def use_private_copies(self, *directories: str) -> None:
         script = 'copy=$(mktemp -d -p /run) && cp -a "$0/." "$copy" && mount --no-mtab --bind "$copy" "$0"'

@@ -30,11 +30,11 @@ def only(cluster: Cluster, state: str) -> Replica:
     """Wait for the one task in a state, and return it."""
     found: list[Replica] = []
 
-    def look() -> bool:
+    def check() -> bool:
         found[:] = [r for r in cluster.replicas(NAME) if r.desired == "Running" and r.current.startswith(state)]
         return len(found) == 1
 
-    cluster.until(look, f"a task to be {state}")
+    cluster.until(check, f"a task to be {state}")
     return found[0]
 
 
@@ -49,7 +49,7 @@ def answers(cluster: Cluster, task: Replica) -> bool:
         return False
 
 
-def test_a_task_runs_when_it_is_healthy_and_ready_and_is_replaced_when_it_falls_ill(probed: Cluster):
+def test_a_task_runs_when_healthy_and_ready_and_is_replaced_when_unhealthy(probed: Cluster):
     task = only(probed, "Starting")
     execute(probed, task, "touch", "/tmp/well")
     assert not answers(probed, task), "it is healthy, but not ready"

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from lib.cluster import SERVICE, Cluster, by_host, daemon_pid
 
 
-def test_replicas_of_a_killed_worker_run_elsewhere_and_nothing_is_doubled_on_its_return(web: Cluster, record_property):
+def test_replicas_of_a_killed_worker_move_and_are_not_duplicated_on_its_return(web: Cluster, record_property):
     victim = max((h for h in by_host(web.running()) if h.startswith("w")), key=by_host(web.running()).__getitem__)
     before = {replica.id for replica in web.running() if replica.host != victim}
 
@@ -34,7 +34,7 @@ def _leftovers(cluster: Cluster, name: str) -> list[str]:
     return [n for n in namespaces if n not in wanted]
 
 
-def test_a_worker_that_is_shut_down_stops_its_replicas_and_others_run_before_its_silence_would_tell(web: Cluster):
+def test_a_clean_shutdown_moves_replicas_before_the_heartbeat_timeout(web: Cluster):
     victim = max((h for h in by_host(web.running()) if h.startswith("w")), key=by_host(web.running()).__getitem__)
     host, lost = web.lab.host(victim), {r.id for r in web.running() if r.host == victim}
 
@@ -94,7 +94,7 @@ def test_killing_every_manager_at_once_loses_no_object_and_touches_no_container(
     assert len(web.running()) == 6
 
 
-def test_managers_whose_machines_are_away_for_a_while_replace_no_container_of_a_worker(web: Cluster):
+def test_a_manager_outage_replaces_no_container_of_a_worker(web: Cluster):
     """The managers return with new MAC addresses, which the workers' kernels have not learned yet."""
     workers = [host for host in web.up() if not host.plan.is_manager]
     containers = {host.name: web.containers(host) for host in workers}
@@ -131,7 +131,7 @@ def test_containers_survive_the_death_of_every_daemon_of_their_host(web: Cluster
     assert tasks == set(containers)
 
     script = "for p in $(ps -eo pid,args | awk '/pyswarm/ && !/awk/ && !/init.py/ {print $1}'); do kill -9 $p; done"
-    with _patient_managers(web):
+    with _long_heartbeat_period(web):
         host.run("sh", "-c", script, check=False)
         assert web.containers(host) == containers, "a container died with the daemons"
         web.until(lambda: _daemons_run(web, host.name), "the daemons to be back")
@@ -144,7 +144,7 @@ def test_containers_survive_the_death_of_every_daemon_of_their_host(web: Cluster
 
 
 @contextmanager
-def _patient_managers(cluster: Cluster) -> Iterator[None]:
+def _long_heartbeat_period(cluster: Cluster) -> Iterator[None]:
     """Keep tasks on their hosts, however long the daemons take to start on a busy machine."""
     _set_heartbeat(cluster, "30s")
     try:

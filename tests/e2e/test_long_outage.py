@@ -10,7 +10,7 @@ from pyswarm.deploy.lab.lab import running_lab
 
 
 @pytest.mark.long
-def test_it_comes_back_by_itself_and_so_does_one_manager_of_it_that_is_left(tmp_path: Path):
+def test_recovers_from_expired_certificates_even_with_one_manager_left(tmp_path: Path):
     """All are away for 120 days; after 240 more only the first manager and the worker come back."""
     with running_lab("late", managers=2, workers=1, labs=tmp_path) as lab:
         cluster = Cluster(lab)

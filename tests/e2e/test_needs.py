@@ -10,14 +10,14 @@ STACK = """services:
 """
 
 
-def test_plan_and_deploy_warn_of_a_bind_source_that_is_nowhere(cluster: Cluster, tmp_path: Path):
+def test_plan_and_deploy_warn_of_a_bind_source_that_no_node_has(cluster: Cluster, tmp_path: Path):
     file = tmp_path / "stack.yaml"
     file.write_text(STACK.format(image=cluster.web_image("1")))
     follower = cluster.lab.host(next(name for name in cluster.managers() if name != cluster.leader()))
 
     def warnings(*words: str) -> list[str]:
-        said = follower.run("pyswarm", "stack", *words, "-c", str(file), "needs").stderr
-        return [line for line in said.splitlines() if line.startswith("Warning: service")]
+        stderr = follower.run("pyswarm", "stack", *words, "-c", str(file), "needs").stderr
+        return [line for line in stderr.splitlines() if line.startswith("Warning: service")]
 
     # Nodes listen a second after the last test's change of leader.
     cluster.until(lambda: "each of the 5 nodes that it may run on" in "".join(warnings("plan")), "all nodes to answer")

@@ -12,13 +12,13 @@ from datetime import datetime
 import pytest
 from lib.nemesis_host import NemesisHost
 from lib.nemesis_run import NemesisOptions, nemesis_lab, run_nemesis
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 SECONDS = 18.0
 
 
 @pytest.mark.parametrize("managers", [3, pytest.param(5, marks=pytest.mark.long)])
-def test_what_clients_are_told_is_linearizable_whatever_happens_to_the_managers(
+def test_client_histories_are_linearizable_under_manager_faults(
     managers: int, tmp_path_factory: pytest.TempPathFactory, record_property
 ):
     seed = int(os.environ.get("NEMESIS_SEED", "0")) or int.from_bytes(os.urandom(3))
@@ -41,27 +41,29 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ear:
     print("listening", flush=True)
     print(ear.recv(100).decode())
 """
-SAY = """
+SEND_SCRIPT = """
 import socket, sys
 with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mouth:
     mouth.sendto(sys.argv[2].encode(), (sys.argv[1], 9999))
 """
 
 
-def _hears(listener: NemesisHost, speaker: NemesisHost) -> bool:
+def _receives_from(receiver: NemesisHost, sender: NemesisHost) -> bool:
     """Whether one packet from one host arrives at the other before one that the other sends to itself later."""
-    ear = listener.host.popen(sys.executable, "-c", HEARD)
-    assert ear.stdout is not None
-    assert ear.stdout.readline() == "listening\n"
-    speaker.host.run(sys.executable, "-c", SAY, listener.host.address, "hello")
-    listener.host.run(sys.executable, "-c", SAY, "127.0.0.1", "silence")
-    return ear.communicate(timeout=PATIENCE_SECONDS)[0] == "hello\n"
+    receiving = receiver.host.popen(sys.executable, "-c", HEARD)
+    assert receiving.stdout is not None
+    assert receiving.stdout.readline() == "listening\n"
+    sender.host.run(sys.executable, "-c", SEND_SCRIPT, receiver.host.address, "hello")
+    receiver.host.run(sys.executable, "-c", SEND_SCRIPT, "127.0.0.1", "silence")
+    return receiving.communicate(timeout=TIMEOUT_SECONDS)[0] == "hello\n"
 
 
-def _created_now(asked: NemesisHost) -> float:
+def _created_now(manager: NemesisHost) -> float:
     """Create a config, and return the creation time that the leader recorded, in seconds since 1970."""
-    made = asked.host.run("pyswarm", "config", "create", f"probe-{time.monotonic_ns()}", "-", input="x").stdout.strip()
-    inspected = json.loads(asked.host.run("pyswarm", "config", "inspect", made).stdout)
+    made = manager.host.run(
+        "pyswarm", "config", "create", f"probe-{time.monotonic_ns()}", "-", input="x"
+    ).stdout.strip()
+    inspected = json.loads(manager.host.run("pyswarm", "config", "inspect", made).stdout)
     return datetime.fromisoformat(inspected[0]["CreatedAt"]).timestamp()
 
 
@@ -70,16 +72,16 @@ def test_the_faults_are_real(tmp_path_factory: pytest.TempPathFactory):
     with nemesis_lab(NemesisOptions(seed=0, rounds=0), directory) as (one, two, three):
         # Packets are lost one way only, and only between those two.
         one.drop_from({two.host.address})
-        assert not _hears(one, two)
-        assert _hears(two, one)
-        assert _hears(one, three)
+        assert not _receives_from(one, two)
+        assert _receives_from(two, one)
+        assert _receives_from(one, three)
         one.drop_from(())
-        assert _hears(one, two)
+        assert _receives_from(one, two)
 
         # The manager's own clock jumps, not only that of programs started later: within the second it keeps the file.
         for host in (one, two, three):
             host.jump_clock(3600.0)
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not 3500 < _created_now(one) - time.time() < 3700:
             assert time.monotonic() < deadline, "no manager's clock has jumped"
 

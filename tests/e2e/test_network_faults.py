@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, Talking
+from lib.talking import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
@@ -36,10 +36,10 @@ networks:
 
 
 @pytest.fixture
-def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Talking]:
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConnectivityProbe]:
     """A lab of its own: `web` on w1 is published, `db` is on w2, and the manager runs nothing."""
     with running_lab("faults", managers=1, workers=2, labs=tmp_path_factory.mktemp("labs")) as lab:
-        made = Talking(Cluster(lab))
+        made = ConnectivityProbe(Cluster(lab))
         talker.push(lab)
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
         for service in ("app_web", "app_db"):
@@ -56,13 +56,13 @@ def dropping(host: LabHost, what: str) -> Iterator[None]:
     host.run("nft", "delete", "table", "inet", "theirs")
 
 
-def restart_worker(app: Talking, host: LabHost) -> None:
+def restart_worker(app: ConnectivityProbe, host: LabHost) -> None:
     pid = daemon_pid(host, "pyswarm-worker")
     host.run("kill", "-KILL", str(pid))
     app.cluster.until(lambda: daemon_pid(host, "pyswarm-worker") != pid, "another worker")
 
 
-def test_a_blocked_data_path_port_is_named_where_people_look_until_it_is_open(app: Talking):
+def test_a_blocked_data_path_port_is_reported_until_it_is_open(app: ConnectivityProbe):
     def warnings() -> str:
         return app.lab.host("m1").run("pyswarm", "node", "ls").stderr
 
@@ -73,7 +73,7 @@ def test_a_blocked_data_path_port_is_named_where_people_look_until_it_is_open(ap
     app.cluster.until(lambda: not warnings(), "the warning to go", timeout_seconds=90)
 
 
-def test_a_container_that_hides_a_services_port_on_its_node_is_named_until_it_is_gone(app: Talking):
+def test_a_container_that_shadows_a_service_port_is_reported_until_it_is_gone(app: ConnectivityProbe):
     def warnings() -> str:
         return app.lab.host("m1").run("pyswarm", "node", "ls").stderr
 
@@ -87,17 +87,17 @@ def test_a_container_that_hides_a_services_port_on_its_node_is_named_until_it_is
     app.cluster.until(lambda: not warnings(), "the warning to go", timeout_seconds=60)
 
 
-def test_nodes_that_are_cut_off_from_the_managers_serve_on_also_with_a_new_worker(app: Talking):
+def test_nodes_cut_off_from_the_managers_keep_serving_across_a_worker_restart(app: ConnectivityProbe):
     web = app.one_of("app_web")
     with dropping(app.lab.host("m1"), "tcp dport 2377"):
         app.lab.host("m1").run("kill", "-STOP", str(daemon_pid(app.lab.host("m1"), "pyswarm-manager")))
         for name in ("w1", "w2"):
             restart_worker(app, app.lab.host(name))
         assert app.pages(web, *["db"] * 20) == ["db"] * 20
-        assert app.seen_as("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
+        assert app.observed_sources("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
 
 
-def test_killing_the_manager_loses_no_question_and_no_request(app: Talking):
+def test_killing_the_manager_loses_no_dns_query_and_no_request(app: ConnectivityProbe):
     m1, web = app.lab.host("m1"), app.one_of("app_web")
     questions = talker.inside(app.lab, web.host, web.id, "lookup", "db", "0")
     requests = talker.outside(app.lab, "load", m1.address, str(PORT), "200")
@@ -113,7 +113,7 @@ def test_killing_the_manager_loses_no_question_and_no_request(app: Talking):
 
 def test_a_cluster_with_its_own_pool_port_and_data_addresses_uses_them_alone(tmp_path_factory: pytest.TempPathFactory):
     with running_lab("ownpath", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
-        app, m1, w1 = Talking(Cluster(lab)), lab.host("m1"), lab.host("w1")
+        app, m1, w1 = ConnectivityProbe(Cluster(lab)), lab.host("m1"), lab.host("w1")
         talker.push(lab)
         for number, host in enumerate((w1, m1), start=1):
             host.run("pyswarm", "leave", "--force", timeout_seconds=120)
@@ -132,7 +132,7 @@ def test_a_cluster_with_its_own_pool_port_and_data_addresses_uses_them_alone(tmp
         assert app.addresses(web)[0].startswith("10.123.")
 
 
-def test_connections_to_a_node_that_is_lost_are_reset(app: Talking):
+def test_connections_to_a_node_that_is_lost_are_reset(app: ConnectivityProbe):
     web = app.one_of("app_web")
     (virtual,) = app.looked_up(web, "db")
     with app.socket_of(web, socket.SOCK_STREAM) as line:
@@ -143,7 +143,7 @@ def test_connections_to_a_node_that_is_lost_are_reset(app: Talking):
             line.recv(100)
 
 
-def test_large_answers_pass_a_node_whose_uplink_is_narrower_and_which_has_another_address_by_now(app: Talking):
+def test_large_responses_pass_a_node_with_a_smaller_mtu_and_a_new_address(app: ConnectivityProbe):
     w2, node_file = app.lab.host("w2"), app.lab.host("w2").state / "var/lib/pyswarm/node.json"
     app.lab.switch.ip("link", "set", "port-w2", "mtu", "1400")
     w2.run("ip", "link", "set", "eth0", "mtu", "1400")
@@ -155,26 +155,26 @@ def test_large_answers_pass_a_node_whose_uplink_is_narrower_and_which_has_anothe
         app.cluster.until(lambda: app.pages(web, "db") == ["db"], "the tunnel to follow the node")
         for one, other in ((web, db), (db, web)):
             pouring = talker.inside(app.lab, one.host, one.id, "pour", app.addresses(other)[0], "0.3")
-            assert talker.said(pouring)["gbit_s"] > 0.05
+            assert talker.result_of(pouring)["gbit_s"] > 0.05
 
 
-def test_a_port_of_a_service_on_a_network_with_ipv6_is_published_for_ipv6_on_every_node(app: Talking):
+def test_a_port_of_a_service_on_a_network_with_ipv6_is_published_for_ipv6_on_every_node(app: ConnectivityProbe):
     addresses = [f"fd77::{number}" for number in (2, 3, 4)]
     app.lab.switch.ip("address", "add", "fd77::1/64", "dev", BRIDGE, "nodad")
     for host, address in zip(app.lab.hosts.values(), addresses, strict=True):
         host.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
     for kind in ("tcp", "udp"):
-        assert app.seen_as(kind, *addresses) == ["fd77::1"] * 3
+        assert app.observed_sources(kind, *addresses) == ["fd77::1"] * 3
     assert app.execute(app.one_of("app_web"), "ping -6 -c 1 db").returncode == 0
 
 
-def test_rules_that_somebody_flushes_come_back(app: Talking):
+def test_flushed_rules_are_restored(app: ConnectivityProbe):
     for host in app.lab.hosts.values():
         host.run("nft", "flush", "ruleset")
 
     def answers() -> bool:
         try:
-            return app.seen_as("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
+            return app.observed_sources("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
         except subprocess.CalledProcessError:
             return False
 
@@ -182,14 +182,14 @@ def test_rules_that_somebody_flushes_come_back(app: Talking):
 
 
 @pytest.mark.parametrize("worker_runs", [True, False], ids=["in order", "with a worker that is killed meanwhile"])
-def test_a_node_that_leaves_has_nothing_of_networks_left(app: Talking, worker_runs: bool):
+def test_a_node_that_leaves_removes_all_network_state(app: ConnectivityProbe, worker_runs: bool):
     w1 = app.lab.host("w1")
     if not worker_runs:
         pid = daemon_pid(w1, "pyswarm-worker")
         w1.run("kill", "-STOP", str(pid))
         # Kill the worker once it has been asked to leave: that signal stays pending while the process is stopped.
-        told = f"until grep -q '^ShdPnd:.*[1-9a-f]' /proc/{pid}/status; do sleep 0.05; done; kill -KILL {pid}"
-        w1.run("sh", "-c", f"({told}) >/dev/null 2>&1 &")
+        kill_script = f"until grep -q '^ShdPnd:.*[1-9a-f]' /proc/{pid}/status; do sleep 0.05; done; kill -KILL {pid}"
+        w1.run("sh", "-c", f"({kill_script}) >/dev/null 2>&1 &")
     w1.run("pyswarm", "leave", timeout_seconds=120)
     assert [line.split()[0].partition("@")[0] for line in w1.run("ip", "-br", "link").stdout.splitlines()] == [
         "lo",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, Talking
+from lib.talking import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
@@ -65,8 +65,8 @@ REPLICAS = {"blog_wordpress": 1, "blog_db": 1, "blog_backup": 1, "shop_db": 1, "
 
 
 @pytest.fixture(scope="module")
-def stacks(lab_cluster: Cluster) -> Iterator[Talking]:
-    cluster, made = lab_cluster, Talking(lab_cluster)
+def stacks(lab_cluster: Cluster) -> Iterator[ConnectivityProbe]:
+    cluster, made = lab_cluster, ConnectivityProbe(lab_cluster)
     if not cluster.has_recovered:
         cluster.recover()
     cluster.remove_web()
@@ -83,23 +83,23 @@ def stacks(lab_cluster: Cluster) -> Iterator[Talking]:
     cluster.until(lambda: not any(cluster.containers(h) for h in cluster.up()), "every container to be gone")
 
 
-def test_a_stack_finds_its_database_on_another_node_by_any_of_its_names(stacks: Talking):
+def test_a_stack_finds_its_database_on_another_node_by_any_of_its_names(stacks: ConnectivityProbe):
     names = ("db", "DB", "mysql", "blog_db", "tasks.db", "db.blog_default", "blog-db")
     assert stacks.pages(stacks.one_of("blog_wordpress"), *names) == ["blog-db"] * len(names)
 
 
-def test_stacks_that_share_a_network_each_have_their_own_db_and_can_name_the_others(stacks: Talking):
+def test_stacks_that_share_a_network_each_have_their_own_db_and_can_name_the_others(stacks: ConnectivityProbe):
     assert stacks.pages(stacks.one_of("blog_wordpress"), *["db"] * 8, "shop_db") == ["blog-db"] * 8 + ["shop-db"]
     assert stacks.pages(stacks.one_of("shop_cache"), *["db"] * 8, "blog_db") == ["shop-db"] * 8 + ["blog-db"]
 
 
-def test_the_name_of_a_service_without_a_virtual_address_means_all_its_tasks(stacks: Talking):
+def test_a_service_without_a_virtual_ip_resolves_to_all_its_tasks(stacks: ConnectivityProbe):
     tasks = {stacks.addresses(task)[0] for task in stacks.cluster.running("shop_cache")}
     assert len(tasks) == 2
     assert stacks.looked_up(stacks.one_of("blog_db"), "shop_cache") == tasks
 
 
-def test_a_broadcast_reaches_nobody_not_even_on_the_same_node(stacks: Talking):
+def test_a_broadcast_reaches_no_task_even_on_the_same_node(stacks: ConnectivityProbe):
     sender = stacks.one_of("shop_db")
     assert sender.host in {task.host for task in stacks.cluster.running("shop_cache")}
     (far_away,) = stacks.looked_up(sender, "blog_db")
@@ -111,7 +111,7 @@ def test_a_broadcast_reaches_nobody_not_even_on_the_same_node(stacks: Talking):
         assert set(iter(lambda: line.recv(100).split()[0], b"blog-db")) <= {b"shop-db"}
 
 
-def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhere(stacks: Talking):
+def test_networks_are_isolated_and_an_internal_one_has_no_outside_access(stacks: ConnectivityProbe):
     backup, shop = stacks.one_of("blog_backup"), stacks.one_of("shop_db")
     assert backup.host == shop.host
     (in_vault,) = stacks.addresses(backup)
@@ -123,17 +123,17 @@ def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhe
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
-def test_every_node_answers_on_a_published_port_and_the_task_sees_the_client(stacks: Talking, kind: str):
-    assert stacks.seen_as(kind, *stacks.lab.hosts) == [GATEWAY] * 5
-    assert stacks.seen_as(kind, "m1", "m2", own_port=40_000) == [GATEWAY] * 2, "as load balancers use one port"
+def test_every_node_answers_on_a_published_port_and_the_task_sees_the_client(stacks: ConnectivityProbe, kind: str):
+    assert stacks.observed_sources(kind, *stacks.lab.hosts) == [GATEWAY] * 5
+    assert stacks.observed_sources(kind, "m1", "m2", own_port=40_000) == [GATEWAY] * 2, "as load balancers use one port"
 
 
-def test_a_published_port_reaches_a_program_that_listens_on_its_host_name_alone(stacks: Talking):
+def test_a_published_port_reaches_a_program_that_listens_on_its_host_name_alone(stacks: ConnectivityProbe):
     nodes = [f"{host.address}:{PORT + 1}" for host in stacks.lab.hosts.values()]
     assert stacks.pages(stacks.one_of("shop_cache"), "picky", *nodes) == ["picky"] * 6
 
 
-def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: Talking):
+def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: ConnectivityProbe):
     lab, change = stacks.lab, stacks.cluster.pyswarm
     by_mesh = talker.outside(lab, "load", lab.host("m1").address, str(PORT), "200")
     (vip, _) = json.loads(change("service", "inspect", "blog_wordpress"))[0]["Endpoint"]["VirtualIPs"]
@@ -155,7 +155,7 @@ def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: 
         assert report["requests"] > 200
 
 
-def test_killing_the_daemons_loses_no_question_and_no_request(stacks: Talking):
+def test_killing_the_daemons_loses_no_dns_query_and_no_request(stacks: ConnectivityProbe):
     lab, asker = stacks.lab, stacks.one_of("shop_db")
     host = lab.host(asker.host)
     questions = talker.inside(lab, asker.host, asker.id, "lookup", "blog_db", "0")
@@ -170,7 +170,7 @@ def test_killing_the_daemons_loses_no_question_and_no_request(stacks: Talking):
     assert stacks.one_of("shop_db").id == asker.id
 
 
-def test_a_container_is_connected_to_an_attachable_network_and_disconnected_on_a_worker(stacks: Talking):
+def test_a_container_is_connected_to_an_attachable_network_and_disconnected_on_a_worker(stacks: ConnectivityProbe):
     backup, on_m1, ask = stacks.one_of("blog_backup"), stacks.one_of("blog_db").id, stacks.cluster.pyswarm
     assert "not manually attachable" in stacks.cluster.refused("network", "connect", "shop_default", on_m1, on="m1")
     ask("network", "connect", "--alias", "guest", "shared", backup.id, on="w1")
@@ -180,13 +180,13 @@ def test_a_container_is_connected_to_an_attachable_network_and_disconnected_on_a
     stacks.cluster.until(lambda: len(stacks.addresses(backup)) == 1, "its link to go")
 
 
-def test_a_network_in_use_or_a_subnet_that_is_taken_is_refused_by_name(stacks: Talking):
+def test_a_network_in_use_or_a_subnet_that_is_taken_is_refused_by_name(stacks: ConnectivityProbe):
     assert "is in use by service" in stacks.cluster.refused("network", "rm", "shared", on="m2")
     subnet = json.loads(stacks.cluster.pyswarm("network", "inspect", "shared"))[0]["IPAM"]["Config"][0]["Subnet"]
     assert "shared" in stacks.cluster.refused("network", "create", "--subnet", subnet, "other", on="m2")
 
 
-def test_tasks_on_the_machines_network_and_on_none(stacks: Talking):
+def test_tasks_on_the_host_network_and_on_none(stacks: ConnectivityProbe):
     cluster = stacks.cluster
     for network in ("host", "none"):
         cluster.pyswarm("service", "create", "-d", "--name", network, "--network", network, talker.IMAGE)

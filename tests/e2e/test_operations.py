@@ -3,7 +3,7 @@
 import json
 
 from lib.cluster import REGISTRY, SERVICE, Cluster
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH
@@ -48,7 +48,7 @@ def test_one_command_demotes_every_manager_but_the_last(web: Cluster):
     assert len(web.running()) == 6
 
 
-def test_a_drained_node_is_left_and_comes_back(web: Cluster):
+def test_a_drained_node_is_emptied_and_can_be_reactivated(web: Cluster):
     web.pyswarm("node", "update", "--availability", "drain", "w2")
     try:
         web.until(lambda: len(web.running()) == 6 and all(r.host != "w2" for r in web.running()), "w2 to be left")
@@ -60,30 +60,30 @@ def test_a_drained_node_is_left_and_comes_back(web: Cluster):
 def test_logs_come_from_every_node(web: Cluster):
     hosts, lines = {replica.host for replica in web.running()}, []
 
-    def all_have_spoken() -> bool:
+    def all_have_logged() -> bool:
         lines[:] = web.pyswarm("service", "logs", SERVICE).splitlines()
         return all(any(host in line for line in lines) for host in hosts)
 
     # A task is running before its program has printed anything.
-    web.until(all_have_spoken, f"lines from {hosts}")
+    web.until(all_have_logged, f"lines from {hosts}")
     assert all("serving on" in line for line in lines if "web 1" in line)
 
 
-def test_who_follows_a_service_hears_every_task_that_it_gets(cluster: Cluster):
+def test_following_a_services_logs_includes_new_tasks(cluster: Cluster):
     image = cluster.web_image("1")
     script = ("--entrypoint", "/bin/sh", image, "-c", "echo one says $HOSTNAME; exec sleep 600")
     cluster.pyswarm("service", "create", "-d", "--name", "grows", "--stop-grace-period", "0s", *script)
     cluster.until(lambda: len(cluster.running("grows")) == 1, "a task to run")
     with cluster.lab.host("m1").popen("pyswarm", "service", "logs", "-f", "--raw", "grows") as following:
         assert following.stdout is not None
-        heard = [following.stdout.readline()]
+        lines = [following.stdout.readline()]
         cluster.pyswarm("service", "scale", "-d", "grows=4")  # new replicas
-        heard += [following.stdout.readline() for _ in range(3)]
+        lines += [following.stdout.readline() for _ in range(3)]
         cluster.pyswarm("service", "update", "-d", "--force", "--update-parallelism", "0", "grows")  # replacements
-        heard += [following.stdout.readline() for _ in range(4)]
+        lines += [following.stdout.readline() for _ in range(4)]
         cluster.pyswarm("service", "rm", "grows")
-        assert following.wait(timeout=PATIENCE_SECONDS) == 0
-    assert len({line for line in heard if line.startswith("one says ")}) == 8
+        assert following.wait(timeout=TIMEOUT_SECONDS) == 0
+    assert len({line for line in lines if line.startswith("one says ")}) == 8
 
 
 def test_a_task_has_the_terminal_and_the_log_that_its_service_asks_for(web: Cluster):
@@ -95,8 +95,8 @@ def test_a_task_has_the_terminal_and_the_log_that_its_service_asks_for(web: Clus
     try:
         logs = ("service", "logs", "--raw", "terminal")
         web.until(lambda: web.pyswarm(*logs).splitlines() == ["on a terminal"], "the log of a terminal")
-        said = web.refused("service", "logs", "mute", on=web.leader())
-        assert "configured logging driver does not support reading: none" in said
+        output = web.refused("service", "logs", "mute", on=web.leader())
+        assert "configured logging driver does not support reading: none" in output
         (replica,) = web.running("terminal")
         events = web.pyswarm("container", "events", "--since", "10m", "--until", "0s", on=replica.host)
         assert f"container start {replica.id}" in events
@@ -104,7 +104,7 @@ def test_a_task_has_the_terminal_and_the_log_that_its_service_asks_for(web: Clus
         web.pyswarm("service", "rm", "terminal", "mute")
 
 
-def test_images_info_and_version_tell_what_there_is(web: Cluster):
+def test_images_info_and_version_report_the_current_state(web: Cluster):
     host = next(r.host for r in web.running())
     images = records(web.pyswarm("image", "ls", "--format", "json", on=host))
     (service,) = json.loads(web.pyswarm("service", "inspect", SERVICE))
@@ -118,7 +118,7 @@ def test_images_info_and_version_tell_what_there_is(web: Cluster):
     assert "used" in web.refused("image", "rm", image["ID"], on=host)
 
 
-def test_a_service_of_its_own_is_created_scaled_and_removed(web: Cluster):
+def test_a_service_without_a_stack_is_created_scaled_and_removed(web: Cluster):
     web.pyswarm(
         "service",
         "create",
@@ -141,7 +141,7 @@ def test_a_service_of_its_own_is_created_scaled_and_removed(web: Cluster):
     web.until(lambda: "solo" not in web.pyswarm("service", "ls", "--format", "{{.Name}}"), "it to be gone")
 
 
-def test_a_job_runs_to_completion_and_a_failing_one_says_so(web: Cluster):
+def test_a_job_runs_to_completion_and_a_failing_one_is_reported(web: Cluster):
     job = ("service", "create", "--mode", "replicated-job", "--replicas", "4", "--max-concurrent", "2")
     done = web.pyswarm(*job, "--name", "sums", "--entrypoint", "/bin/true", f"{REGISTRY}/web:1")
     assert "job complete" in done
@@ -174,15 +174,15 @@ configs:
 """
 
 
-def test_tasks_see_the_secrets_and_configs_of_their_stack_and_no_disk_does(web: Cluster):
+def test_tasks_see_their_stacks_secrets_and_configs_which_never_reach_a_disk(web: Cluster):
     m1 = web.lab.host("m1")
     m1.run("sh", "-c", f"mkdir -p /tmp/files && cat >/tmp/files/stack.yaml <<'E'\n{STACK_WITH_FILES}\nE")
     m1.run("sh", "-c", "echo hunter2-is-my-secret >/tmp/files/key.txt")
     web.pyswarm("stack", "deploy", "-c", "/tmp/files/stack.yaml", "files", on="m1")
     web.until(lambda: "site content" in web.pyswarm("service", "logs", "files_reader"), "the files to be read")
-    said = web.pyswarm("service", "logs", "--raw", "files_reader").splitlines()
+    output = web.pyswarm("service", "logs", "--raw", "files_reader").splitlines()
     (replica,) = web.running("files_reader")
-    assert said == ["/run/secrets/key 7 400", "hunter2-is-my-secret", f"site content of {replica.host} 1"]
+    assert output == ["/run/secrets/key 7 400", "hunter2-is-my-secret", f"site content of {replica.host} 1"]
     m1.run("rm", "-r", "/tmp/files")
     for host in web.lab.hosts:
         where = web.lab.host(host).state

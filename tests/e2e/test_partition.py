@@ -3,7 +3,7 @@
 from lib.cluster import SERVICE, Cluster
 
 
-def test_a_cut_off_manager_refuses_writes_while_the_majority_goes_on_and_healing_disturbs_nobody(web: Cluster):
+def test_a_cut_off_manager_refuses_writes_and_rejoins_without_disturbing_the_majority(web: Cluster):
     leader = web.leader()
     cut_off = next(h.name for h in web.up() if h.plan.is_manager and h.name != leader)
 

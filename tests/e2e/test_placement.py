@@ -44,16 +44,16 @@ def test_a_drain_waits_and_never_runs_fewer_than_wanted(web: Cluster):
     assert max(spread.values()) - min(spread.get(name, 0) for name in web.lab.hosts) <= 1
 
 
-def test_affinity_keeps_services_apart_and_why_says_so(solo: Cluster):
+def test_affinity_keeps_services_apart_and_why_explains_it(solo: Cluster):
     create = ("service", "create", "--name", "solo", "--replicas", "6", "--affinity", "service!=solo", "-d")
     solo.pyswarm(*create, f"{REGISTRY}/web:1")
     solo.until(lambda: len(solo.running("solo")) == 5, "one task on every node")
     assert set(by_host(solo.running("solo")).values()) == {1}
     waiting = next(r for r in solo.replicas("solo") if not r.is_running)
-    told = json.loads(solo.pyswarm("why", "--format", "json", waiting.name))
-    assert "service affinity not satisfied on 5 nodes" in told["state"]
-    assert sorted(told["groups"][0]["nodes"]) == sorted(solo.lab.hosts)
-    assert any("affinity-rm" in remedy for remedy in told["remedies"])
+    explanation = json.loads(solo.pyswarm("why", "--format", "json", waiting.name))
+    assert "service affinity not satisfied on 5 nodes" in explanation["state"]
+    assert sorted(explanation["groups"][0]["nodes"]) == sorted(solo.lab.hosts)
+    assert any("affinity-rm" in remedy for remedy in explanation["remedies"])
 
 
 def test_bin_packing_fills_one_node(solo: Cluster):
@@ -67,7 +67,7 @@ STACK = """services:
 """
 
 
-def test_a_stack_is_foreseen_deployed_and_rolled_back(web: Cluster):
+def test_a_stack_is_planned_deployed_and_rolled_back(web: Cluster):
     m1 = web.lab.host("m1")
 
     def write(replicas: int) -> None:

@@ -11,7 +11,7 @@ def listening(host: LabHost) -> set[str]:
     return {line.split()[4] for line in host.run("ss", "-H", "-ltun").stdout.splitlines()}
 
 
-def test_a_manager_listens_on_its_ports_on_ipv4_and_a_worker_on_none_but_while_tasks_need_them(web: Cluster):
+def test_managers_listen_on_ipv4_and_workers_only_while_tasks_need_ports(web: Cluster):
     manager, worker = web.lab.host("m1"), web.lab.host("w1")
     own, for_tasks = (
         {f"0.0.0.0:{port}" for port in PORTS},

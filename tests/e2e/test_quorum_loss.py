@@ -15,13 +15,13 @@ def _rejoin(cluster: Cluster, host: str, first: str) -> None:
     machine.run("pyswarm", "join", "--token", token, f"{first}:2377", timeout_seconds=90)
 
 
-def _says_that_it_was_removed(cluster: Cluster, name: str) -> bool:
+def _reports_removal(cluster: Cluster, name: str) -> bool:
     done = cluster.lab.host(name).run("pyswarm", "node", "ls", check=False, timeout_seconds=60)
     return done.returncode == 1 and "was removed from the cluster" in done.stderr and "pyswarm leave" in done.stderr
 
 
 @pytest.mark.long
-def test_a_manager_that_is_left_makes_a_cluster_of_its_own_and_tasks_run_on(web: Cluster):
+def test_the_surviving_manager_forces_a_new_cluster_and_tasks_keep_running(web: Cluster):
     survivor = web.leader()
     lost = [name for name in web.managers() if name != survivor]
     web.pyswarm("node", "update", "--label-add", "zone=a", "w1")
@@ -37,17 +37,17 @@ def test_a_manager_that_is_left_makes_a_cluster_of_its_own_and_tasks_run_on(web:
     for name in lost:
         web.lab.kill(name)
 
-    said = web.refused("raft", "status", on=survivor)
-    assert "1 of 3 managers answer and 2 are needed" in said
-    assert all(name in said for name in lost)
+    output = web.refused("raft", "status", on=survivor)
+    assert "1 of 3 managers answer and 2 are needed" in output
+    assert all(name in output for name in lost)
 
     def is_refused() -> bool:
         return "majority" in web.refused("service", "scale", "-d", f"{SERVICE}=7", on=survivor)
 
     web.until(is_refused, "writes to be refused")
 
-    said = web.pyswarm("init", "--force-new-cluster", on=survivor, timeout_seconds=90)
-    assert f"Removed: {', '.join(sorted(lost))}." in said
+    output = web.pyswarm("init", "--force-new-cluster", on=survivor, timeout_seconds=90)
+    assert f"Removed: {', '.join(sorted(lost))}." in output
     assert web.managers() == [survivor]
     assert {role: web.pyswarm("join-token", "-q", role, on=survivor) for role in tokens} == tokens
     web.until(lambda: len(web.running(on=survivor)) == 6, "six replicas on what is left")
@@ -61,7 +61,7 @@ def test_a_manager_that_is_left_makes_a_cluster_of_its_own_and_tasks_run_on(web:
     for name in lost:
         web.lab.boot(name)
     for name in lost:
-        web.until(lambda name=name: _says_that_it_was_removed(web, name), f"{name} to know that it was removed")
+        web.until(lambda name=name: _reports_removal(web, name), f"{name} to know that it was removed")
         assert "removed from the cluster" in web.refused("raft", "status", on=name)
     assert {n["Hostname"] for n in web.nodes(on=survivor)} == {survivor, "w1", "w2"}
     assert len(web.running(on=survivor)) == 7

@@ -108,7 +108,7 @@ def _handshake_refusal_is_logged(cluster: Cluster, lines_before: int) -> None:
     cluster.until(logged, "the refusal in the log")
 
 
-def test_a_wrong_token_and_a_rotated_token_are_told_apart_from_an_unreachable_manager(cluster: Cluster):
+def test_wrong_and_rotated_tokens_are_distinguished_from_an_unreachable_manager(cluster: Cluster):
     token = cluster.pyswarm("join-token", "-q", "worker").strip()
     cluster.pyswarm("leave", "--force", on="w2")
     node = next(n for n in cluster.nodes() if n["Hostname"] == "w2")
@@ -171,7 +171,7 @@ def test_a_missing_image_and_a_name_clash_are_explained(web: Cluster):
     web.pyswarm("service", "rm", "ghost")
 
 
-def test_the_second_of_two_updates_decided_on_one_reading_is_refused_and_changes_nothing(web: Cluster):
+def test_the_second_of_two_updates_based_on_one_read_is_refused_and_changes_nothing(web: Cluster):
     # The managers write to the service themselves when its deployment has proved stable.
     web.until(lambda: '"updating"' not in web.pyswarm("service", "inspect", SERVICE), "the update to end")
     host = web.lab.host("m2")

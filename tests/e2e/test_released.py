@@ -40,15 +40,15 @@ def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 @pytest.mark.parametrize("released", ["7de8cba"], indirect=True)
-def test_a_node_goes_on_with_what_a_released_version_has_stored(released: Cluster) -> None:
+def test_a_node_works_with_the_state_of_a_released_version(released: Cluster) -> None:
     def kept() -> str:
         """Return what the service `keeper` finds in the volume `kept`, once its next task runs."""
         container = released.pyswarm("container", "ls", "--filter", "name=keeper", "--quiet", on="m1").strip()
         return released.pyswarm("container", "exec", container, "cat", "/data/kept", on="m1").strip()
 
     def replicas() -> dict[str, str]:
-        told = released.pyswarm("service", "ls", "--format", "{{.Name}} {{.Replicas}}", on="m1")
-        return {name: count for name, _, count in (line.partition(" ") for line in told.splitlines())}
+        listing = released.pyswarm("service", "ls", "--format", "{{.Name}} {{.Replicas}}", on="m1")
+        return {name: count for name, _, count in (line.partition(" ") for line in listing.splitlines())}
 
     # At first the managers still report the state from before the power cut.
     released.until(lambda: kept() == "kept", "the service with the volume to run again")
@@ -60,7 +60,7 @@ def test_a_node_goes_on_with_what_a_released_version_has_stored(released: Cluste
 
 @pytest.mark.long
 @pytest.mark.parametrize("released", ["7e450e6c"], indirect=True)
-def test_networks_volumes_and_standalone_containers_of_format_2_work_on(released: Cluster) -> None:
+def test_networks_volumes_and_standalone_containers_of_format_2_still_work(released: Cluster) -> None:
     def output(container: str, *command: str) -> str:
         return released.pyswarm("exec", container, *command, on="w1")
 

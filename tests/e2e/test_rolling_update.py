@@ -56,7 +56,7 @@ def test_a_rolling_update_replaces_every_replica_in_order_and_keeps_enough_runni
     assert image.startswith(REGISTRY)
 
 
-def test_the_daemons_of_every_node_are_restarted_and_its_containers_serve_on(web: Cluster):
+def test_containers_keep_serving_while_every_nodes_daemons_restart(web: Cluster):
     before = {host.name: web.containers(host) for host in web.up()}
     load = _load(web)
     try:
@@ -101,10 +101,10 @@ def _report(load: subprocess.Popen[str]) -> dict[str, Any]:
     return report
 
 
-def _order(seen: list[dict]) -> list[int]:
+def _order(samples: list[dict]) -> list[int]:
     """The slots in the order in which a task of the new version was wanted for them."""
     order: list[int] = []
-    for before, after in pairwise(seen):
+    for before, after in pairwise(samples):
         fresh = [
             int(slot) for slot, version in after["wanted"].items() if version > before["wanted"].get(slot, version)
         ]

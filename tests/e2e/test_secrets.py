@@ -6,7 +6,7 @@ from lib.cluster import Cluster
 SCRIPT = 'say() { echo "holds $(cat /run/secrets/key)"; }; trap say HUP; say; while :; do sleep 1; done'
 
 
-def test_a_new_version_is_put_in_place_and_told_and_no_container_is_restarted(cluster: Cluster):
+def test_a_new_version_is_updated_in_place_and_signalled_without_a_restart(cluster: Cluster):
     image = cluster.web_image("1")
     m1 = cluster.lab.host("m1")
     m1.run("sh", "-c", "printf first >/tmp/key")
@@ -16,15 +16,15 @@ def test_a_new_version_is_put_in_place_and_told_and_no_container_is_restarted(cl
         *("--secret", "source=key,propagation=in-place,signal=SIGHUP", "--entrypoint", "/bin/sh", image, "-c", SCRIPT),
     )
 
-    def said() -> list[str]:
+    def log_lines() -> list[str]:
         return sorted(cluster.pyswarm("service", "logs", "--raw", "steady").splitlines())
 
-    cluster.until(lambda: said() == ["holds first"] * 2, "both to hold the first version")
+    cluster.until(lambda: log_lines() == ["holds first"] * 2, "both to hold the first version")
     before = {r.id for r in cluster.running("steady")}
     for content, name in (("second", "key.2"), ("third", "key.3")):
         m1.run("sh", "-c", f"printf {content} >/tmp/key")
         assert name in cluster.pyswarm("secret", "rotate", "-q", "key", "/tmp/key", on="m1")
-        cluster.until(lambda c=content: said().count(f"holds {c}") == 2, f"both to be told of the {content}")  # type: ignore[misc]
+        cluster.until(lambda c=content: log_lines().count(f"holds {c}") == 2, f"both to be told of the {content}")  # type: ignore[misc]
     assert {r.id for r in cluster.running("steady")} == before
     # The first version is unused: neither the service's previous spec nor any running task needs it.
     assert cluster.pyswarm("secret", "ls", "--format", "{{.Name}}").split() == ["key.2", "key.3"]

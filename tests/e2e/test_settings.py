@@ -3,7 +3,7 @@
 from lib.cluster import Cluster, daemon_pid
 
 
-def test_a_mistake_in_the_file_is_told_and_costs_no_container(web: Cluster):
+def test_a_mistake_in_the_file_is_reported_and_stops_no_container(web: Cluster):
     host = web.lab.host("w1")
     file, before = host.state / "etc/pyswarm/config.toml", web.containers(host)
     right = file.read_text()

@@ -20,14 +20,14 @@ services:
 """
 
 
-def test_what_waits_for_another_service_starts_after_it_whatever_leads(cluster: Cluster):
+def test_a_service_starts_after_its_dependency_across_a_leader_change(cluster: Cluster):
     cluster.web_image("1")
     cluster.lab.host("m1").run("sh", "-c", f"cat >/tmp/order.yaml <<'E'\n{STACK}\nE")
     cluster.pyswarm("stack", "deploy", "-d", "-c", "/tmp/order.yaml", "order", on="m1")
 
     def waits() -> bool:
-        said = cluster.pyswarm("stack", "ps", "--no-trunc", "order")
-        return "waits until order_first has completed" in said and "waits until order_db is healthy" in said
+        output = cluster.pyswarm("stack", "ps", "--no-trunc", "order")
+        return "waits until order_first has completed" in output and "waits until order_db is healthy" in output
 
     cluster.until(waits, "both to say what they wait for")
     cluster.until(lambda: any(r.current.startswith("Starting") for r in cluster.replicas("order_db")), "the first")

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 from lib.own_node import IMAGE, busybox_image
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab, running_lab
@@ -75,7 +75,7 @@ class Hosts:
         if program == "docker":
             socket = NodePaths(host.state).docker_socket
             words = ["--host", f"unix://{socket}", "--config", str(self.lab.directory / "docker"), *words]
-        return host.run(program, *words, *more, check=False, timeout_seconds=PATIENCE_SECONDS)
+        return host.run(program, *words, *more, check=False, timeout_seconds=TIMEOUT_SECONDS)
 
     def output(self, line: str, *more: str, on: str = "m1") -> str:
         result = self.attempt(line, *more, on=on)
@@ -86,7 +86,7 @@ class Hosts:
         """Return the id of the task that `name` means, once it has logged it."""
         line = f"pyswarm service logs --raw {name}"
         self.lab.wait_until(
-            lambda: self.attempt(line).stdout.strip() not in ("", other_than), name, timeout_seconds=PATIENCE_SECONDS
+            lambda: self.attempt(line).stdout.strip() not in ("", other_than), name, timeout_seconds=TIMEOUT_SECONDS
         )
         return self.output(line)
 

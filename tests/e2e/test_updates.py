@@ -29,17 +29,17 @@ def state(cluster: Cluster) -> str:
 
 def test_a_canary_that_never_gets_healthy_is_rolled_back_and_the_others_are_left_alone(rolled: Cluster):
     before = {r.id for r in rolled.running(NAME)}
-    said = rolled.refused(
+    output = rolled.refused(
         *("service", "update", "--health-cmd", "false", "--update-canary", "1", "--update-progress-deadline", "3s"),
         *("--update-failure-action", "rollback", "--update-order", "start-first", NAME),
         on="m1",
     )
-    assert "the update failed and was rolled back" in said
+    assert "the update failed and was rolled back" in output
     assert {r.id for r in rolled.running(NAME)} == before, "start-first: not even the canary's slot was disturbed"
     assert state(rolled) == "rollback_completed"
 
 
-def test_a_new_leader_goes_on_with_an_update_and_makes_nothing_twice(rolled: Cluster):
+def test_a_new_leader_resumes_an_update_without_duplicating_tasks(rolled: Cluster):
     """Swarm mistake 34."""
     image = rolled.web_image("2")
     rolled.pyswarm("service", "update", "-d", "--image", image, "--update-delay", "1s", NAME)

@@ -45,7 +45,7 @@ FIREWALL = "table ip firewall { chain input { type filter hook input priority -1
 pytestmark = pytest.mark.timeout(900)
 
 
-class Walk:
+class UpgradeScenario:
     """Three managers and a worker that were created with the release, running the stack WEB."""
 
     def __init__(self, cluster: Cluster, old: Path, new: Path) -> None:
@@ -127,14 +127,14 @@ def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 @pytest.fixture
-def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Walk]:
+def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpgradeScenario]:
     lab = Lab.create("upgrade", managers=3, workers=1, labs=tmp_path_factory.mktemp("labs"))
     try:
         for host in lab.hosts.values():
             release.install(versions[0], host)
         lab.start_network()
         lab.form_cluster()
-        made = Walk(Cluster(lab), *versions)
+        made = UpgradeScenario(Cluster(lab), *versions)
         made.cluster.web_image("1")
         made.deploy(made.old)
         yield made
@@ -144,8 +144,8 @@ def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) 
 
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE], indirect=True)
 @pytest.mark.parametrize(("order", "has_firewall"), [("m1 m2 m3 w1", False), ("w1 m3 m2 m1", True)])
-def test_a_cluster_of_the_release_serves_on_while_it_is_upgraded_and_has_networks_then(
-    walk: Walk, order: str, has_firewall: bool
+def test_a_released_cluster_keeps_serving_during_the_upgrade_and_gains_networks(
+    walk: UpgradeScenario, order: str, has_firewall: bool
 ) -> None:
     cluster, hosts = walk.cluster, order.split()
     for host in cluster.up() if has_firewall else ():
@@ -157,13 +157,13 @@ def test_a_cluster_of_the_release_serves_on_while_it_is_upgraded_and_has_network
         with walk.under_load():
             walk.upgrade(name)
             if not any(host.startswith("m") for host in left):
-                cluster.until(lambda: _takes_networks(walk), "the format to be raised")
+                cluster.until(lambda: _accepts_networks(walk), "the format to be raised")
             # Each command line meets a manager of the other version, as long as there is one.
             for command_line, on in ((walk.old, _manager(hosts[:step])), (NEW, _manager(left))):
                 walk.use(command_line, on)
                 if left or command_line != NEW:
-                    said = walk.deploy(command_line, on)
-                    assert said.count("is unchanged") == 3, said
+                    output = walk.deploy(command_line, on)
+                    assert output.count("is unchanged") == 3, output
         assert walk.containers() == before
 
     if has_firewall:
@@ -175,13 +175,15 @@ def test_a_cluster_of_the_release_serves_on_while_it_is_upgraded_and_has_network
     assert walk.answering(OWN_PORT) == {"m1"}
     with walk.under_load():
         assert "Creating network web_default" in walk.deploy(NEW)
-    _what_containers_reach(walk)
-    _the_old_command_line_drops_nothing(walk)
+    _check_container_connectivity(walk)
+    _check_old_cli_drops_nothing(walk)
 
 
 @pytest.mark.parametrize("versions", [FORMAT_2_RELEASE], indirect=True)
 @pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"])
-def test_a_cluster_with_networks_and_volumes_serves_on_while_it_is_upgraded(walk: Walk, order: str) -> None:
+def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
+    walk: UpgradeScenario, order: str
+) -> None:
     cluster, hosts = walk.cluster, order.split()
     on_w1 = ("--constraint", "node.hostname==w1", "--update-monitor", "100ms")
     walk.typed(walk.old, "service", "create", "-q", "--name", "db", *on_w1, "--mount", "src=db,dst=/data", IMAGE)
@@ -200,10 +202,10 @@ def test_a_cluster_with_networks_and_volumes_serves_on_while_it_is_upgraded(walk
     cluster.until(lambda: _all_report_allocatable(walk), "format 3, and every node to describe itself in it")
     walk.typed(NEW, "service", "update", "-q", "--mount-add", "src=db,dst=/data,exclusive", "db")
     assert [task.host for task in cluster.running("db")] == ["w1"]
-    _what_containers_reach(walk)
+    _check_container_connectivity(walk)
 
 
-def _all_report_allocatable(walk: Walk) -> bool:
+def _all_report_allocatable(walk: UpgradeScenario) -> bool:
     nodes = json.loads(walk.typed(NEW, "node", "inspect", *walk.cluster.lab.hosts))
     return all(node["Description"].get("Allocatable") for node in nodes)
 
@@ -212,12 +214,12 @@ def _manager(hosts: Sequence[str]) -> str:
     return next((host for host in hosts if host.startswith("m")), "m2")
 
 
-def _takes_networks(walk: Walk) -> bool:
+def _accepts_networks(walk: UpgradeScenario) -> bool:
     walk.typed(NEW, "network", "create", "trial")
     return bool(walk.typed(NEW, "network", "rm", "trial"))
 
 
-def _what_containers_reach(walk: Walk) -> None:
+def _check_container_connectivity(walk: UpgradeScenario) -> None:
     """DNS names are new. The routes that the release's guide documents still work."""
     m1, w1 = (walk.cluster.lab.host(name).address for name in ("m1", "w1"))
     (task,) = walk.cluster.running("web_own")
@@ -228,7 +230,7 @@ def _what_containers_reach(walk: Walk) -> None:
         assert walk.typed(NEW, "exec", task.id, "busybox", "wget", "-qO-", f"http://{target}/version").strip() == "1"
 
 
-def _the_old_command_line_drops_nothing(walk: Walk) -> None:
+def _check_old_cli_drops_nothing(walk: UpgradeScenario) -> None:
     walk.typed(NEW, "update", "--mesh-nodes", "node.role==worker")
     before = walk.containers()
     for words in (

@@ -311,7 +311,7 @@ def test_no_container_is_replaced_when_the_only_manager_is_restored_after_45_sec
     assert here.containers(here.lab.host("w1")) == containers
 
 
-def test_on_a_full_disk_each_procedure_names_it_and_works_once_there_is_room(site: Callable[..., Site], tmp_path: Path):
+def test_each_procedure_reports_a_full_disk_and_works_once_space_is_freed(site: Callable[..., Site], tmp_path: Path):
     here = site(managers=1, workers=1)
     for name in here.lab.hosts:
         here.switch_on_with_a_small_disk(name)
@@ -319,7 +319,7 @@ def test_on_a_full_disk_each_procedure_names_it_and_works_once_there_is_room(sit
     m1, w1 = here.lab.host("m1"), here.lab.host("w1")
     files = ("--key-file", str(tmp_path / "key"), str(tmp_path / "backup"))
 
-    def refused_until_there_is_room(name: str, *words: str) -> None:
+    def refused_until_space_is_freed(name: str, *words: str) -> None:
         with here.full_disk(name):
             assert "`pyswarm system prune`" in here.type(name, *words).stderr
         here.do(name, *words)
@@ -328,15 +328,15 @@ def test_on_a_full_disk_each_procedure_names_it_and_works_once_there_is_room(sit
         here.do("m1", "backup", *files)
         here.do("m1", "system", "df")
         here.do("m1", "system", "prune", "--force")
-    refused_until_there_is_room("m1", "raft", "rotate-key")
+    refused_until_space_is_freed("m1", "raft", "rotate-key")
     with here.full_disk("m1"):  # as in an upgrade
         here.restart("m1")
         here.until(lambda: "is full" in here.type("m1", "node", "ls").stderr, "the disk to be named")
     here.until_ready("m1", "w1")
     m1.run("ip", "address", "add", f"{m1.address}0/{PREFIX_LENGTH}", "dev", "eth0")
     with here.full_disk("m1"):
-        said = here.type("m1", "node", "update", "--advertise-addr", f"{m1.address}0", "self").stderr
-        assert "is full" in said or "No space left" in said
+        stderr = here.type("m1", "node", "update", "--advertise-addr", f"{m1.address}0", "self").stderr
+        assert "is full" in stderr or "No space left" in stderr
     here.until(lambda: bool(here.pyswarm("node", "update", "--advertise-addr", m1.address, "self")), "m1 to move back")
     here.until_ready("m1", "w1")
     with here.full_disk("w1"):
@@ -345,15 +345,15 @@ def test_on_a_full_disk_each_procedure_names_it_and_works_once_there_is_room(sit
 
     w1.partition()
     here.until(lambda: "none is known" in here.pyswarm("info", on="m1"), "m1 to be alone")
-    refused_until_there_is_room("m1", "init", "--force-new-cluster")
+    refused_until_space_is_freed("m1", "init", "--force-new-cluster")
     with here.full_disk("w1"):
         here.do("w1", "leave", "--force")
     assert "Error" not in here.do("w1", "info")
     w1.heal()
     token = here.pyswarm("join-token", "-q", "manager", on="m1").strip()
-    refused_until_there_is_room("w1", "join", "--token", token, f"{m1.address}:{API_PORT}")
+    refused_until_space_is_freed("w1", "join", "--token", token, f"{m1.address}:{API_PORT}")
     here.do("w1", "leave", "--force")
-    refused_until_there_is_room("w1", "restore", *files)
+    refused_until_space_is_freed("w1", "restore", *files)
     here.do("w1", "update", "--autolock")
     key = here.pyswarm("unlock-key", "-q", on="w1")
     here.restart("w1")
@@ -377,8 +377,8 @@ def test_managers_are_locked_renewed_and_replaced_while_one_has_a_full_disk(site
     until_all_take_part()
     key = here.pyswarm("unlock-key", "-q")
     m3 = here.lab.host("m3")
-    said = ("cat", f"{m3.state}/var/log/pyswarm/pyswarm-manager.log")
-    here.until(lambda: "autolock" in m3.run(*said).stdout, "m3 to have the key", 60)
+    read_log = ("cat", f"{m3.state}/var/log/pyswarm/pyswarm-manager.log")
+    here.until(lambda: "autolock" in m3.run(*read_log).stdout, "m3 to have the key", 60)
     here.restart("m3")
     here.do("m3", "unlock", input=key)
     with here.full_disk("m3"):  # as for a disk that was set back

@@ -21,7 +21,7 @@ print(faults())
 """
 
 
-def test_pages_are_fetched_anew_only_once_the_last_archive_has_passed() -> None:
+def test_pages_are_released_only_after_the_last_archive() -> None:
     sparing = {"MALLOC_MMAP_THRESHOLD_": "8192", "MALLOC_TRIM_THRESHOLD_": "8192"}
     done = subprocess.run([sys.executable, "-c", _PROGRAM], env=sparing, capture_output=True, check=True)
     meanwhile, afterwards = map(int, done.stdout.split())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from lib import own_node as nodes
 from lib.engine import EngineClient
-from lib.own_node import IMAGE, OwnNode
+from lib.own_node import IMAGE, StandaloneNode
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
@@ -17,13 +17,13 @@ SERVE = ["sh", "-c", "echo hello >/index.html; exec httpd -f -h /"]
 
 
 @pytest.fixture
-def engine(own_node: OwnNode, tmp_path: Path) -> Iterator[EngineClient]:
+def engine(own_node: StandaloneNode, tmp_path: Path) -> Iterator[EngineClient]:
     yield EngineClient(own_node.socket("docker.sock"), tmp_path)
     own_node.pyswarm("network", "prune", "-f")
 
 
-async def test_a_networks_life_has_dockers_statuses_and_both_command_lines_see_it(
-    own_node: OwnNode, engine: EngineClient
+async def test_a_networks_lifecycle_has_dockers_statuses_and_both_clis_see_it(
+    own_node: StandaloneNode, engine: EngineClient
 ) -> None:
     async def status(method: str, target: str, body: object = None, words: str = "") -> int:
         heard = await engine.ask(method, target, body)
@@ -68,12 +68,14 @@ async def test_a_networks_life_has_dockers_statuses_and_both_command_lines_see_i
 
 
 @pytest.fixture
-def node() -> Iterator[OwnNode]:
+def node() -> Iterator[StandaloneNode]:
     with tempfile.TemporaryDirectory(prefix="pyswarm-") as directory, nodes.own_node(Path(directory)) as made:
         yield made
 
 
-def test_containers_join_a_clusters_attachable_network_and_outlast_the_cluster(node: OwnNode, tmp_path: Path) -> None:
+def test_containers_join_a_clusters_attachable_network_and_outlast_the_cluster(
+    node: StandaloneNode, tmp_path: Path
+) -> None:
     engine = EngineClient(node.socket("docker.sock"), tmp_path)
 
     def docker(*words: str, fails: bool = False) -> str:

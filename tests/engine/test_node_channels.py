@@ -14,7 +14,7 @@ from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
 
 async def refusal_of(node: Node) -> SwarmError:
-    await node.try_manager_anew()
+    await node.reset_manager_channel()
     with pytest.raises(SwarmError) as refused:
         await ControlStub(node.channel(node.paths.manager_socket)).GetInfo(pb.GetInfoRequest())
     return refused.value

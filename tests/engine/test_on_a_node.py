@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from lib.own_node import IMAGE, OwnNode, busybox_image, own_node
+from lib.own_node import IMAGE, StandaloneNode, busybox_image, own_node
 
 from pyswarm.deploy.lab import images
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -15,12 +15,12 @@ pytestmark = [
 ]
 
 
-def signal_pyswarmd(node: OwnNode, name: str) -> None:
+def signal_pyswarmd(node: StandaloneNode, name: str) -> None:
     """The node's init starts the next one."""
     node.host.run("kill", f"-{name}", node.host.run("pgrep", "-f", "pyswarm[.]worker[.]node").stdout.strip())
 
 
-def addresses(node: OwnNode) -> list[str]:
+def addresses(node: StandaloneNode) -> list[str]:
     done = node.host.run("pyswarm", "info", "--format", "json", check=False)
     return json.loads(done.stdout)["DockerAPI"] if done.returncode == 0 else []
 
@@ -54,8 +54,8 @@ def test_a_container_keeps_its_socket_and_a_certified_client_is_served(
                 docker("config", "create", "said", str(client / "ca.pem"))
                 # The client would round a length of time down to a whole second, before the config was made.
                 until = f"--until={SYSTEM_CLOCK.now():.6f}"
-                told = docker("events", "--since=1", until, "--format={{.Type}} {{.Action}}").splitlines()
-                assert told.index("container create") < told.index("config create")
+                events = docker("events", "--since=1", until, "--format={{.Type}} {{.Action}}").splitlines()
+                assert events.index("container create") < events.index("config create")
 
 
 AS_INSTALLED = """

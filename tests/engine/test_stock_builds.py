@@ -10,8 +10,8 @@ from pathlib import Path
 import docker
 import pytest
 from lib.building import tar_of, write_files
-from lib.own_node import IMAGE, OwnNode
-from lib.patience import PATIENCE_SECONDS
+from lib.own_node import IMAGE, StandaloneNode
+from lib.patience import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
@@ -26,12 +26,12 @@ FILES = {
 
 
 @pytest.fixture
-def stock(own_node: OwnNode, tmp_path: Path) -> Iterator[Docker]:
+def stock(own_node: StandaloneNode, tmp_path: Path) -> Iterator[Docker]:
     host = f"unix://{own_node.socket('docker.sock')}"
     env = {"PATH": os.environ["PATH"], "DOCKER_HOST": host, "DOCKER_CONFIG": str(tmp_path), "DOCKER_BUILDKIT": "0"}
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(["docker", *words], env=env, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+        return subprocess.run(["docker", *words], env=env, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
     before = set(run("images", "-q").stdout.split())
     yield run
@@ -40,12 +40,12 @@ def stock(own_node: OwnNode, tmp_path: Path) -> Iterator[Docker]:
     assert run("builder", "prune", "-af").returncode == 0
 
 
-def test_the_command_builds_with_buildkits_lines(own_node: OwnNode, stock: Docker) -> None:
+def test_the_command_builds_with_buildkits_lines(own_node: StandaloneNode, stock: Docker) -> None:
     context = write_files(own_node.lab.directory / "context", FILES)
     words = ("pyswarm", "build", "--build-arg", "A=a", str(context))
-    said = own_node.host.run(*words, "-t", "ours", "--iidfile", f"{context}.id").stderr
-    assert "#4 [2/3] COPY . /c" in said
-    assert " a kept eth0 lo\n#5 DONE " in said
+    output = own_node.host.run(*words, "-t", "ours", "--iidfile", f"{context}.id").stderr
+    assert "#4 [2/3] COPY . /c" in output
+    assert " a kept eth0 lo\n#5 DONE " in output
     assert "#5 CACHED\n" in own_node.host.run(*words, "-o", f"{context}.out").stderr
     assert Path(f"{context}.out/said").read_text() == own_node.pyswarm("run", "--rm", "ours") == "a kept eth0 lo\n"
     assert own_node.host.run(*words, "-q").stdout.strip() == Path(f"{context}.id").read_text()
@@ -86,7 +86,7 @@ def test_dockers_command_builds_with_the_classic_lines(stock: Docker, tmp_path: 
     assert "Error response from daemon: Dockerfile:2:1: unknown instruction" in stock("build", str(context)).stderr
 
 
-def test_dockers_library_builds(own_node: OwnNode, stock: Docker) -> None:
+def test_dockers_library_builds(own_node: StandaloneNode, stock: Docker) -> None:
     client = docker.DockerClient(base_url=f"unix://{own_node.socket('docker.sock')}", version="1.44")
     try:
         archive = tar_of(FILES, "w:gz")

@@ -24,7 +24,7 @@ def every_method() -> list[MethodDescriptor]:
 
 
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
-def test_a_method_says_who_may_call_it(method: MethodDescriptor) -> None:
+def test_a_method_declares_who_may_call_it(method: MethodDescriptor) -> None:
     options = method.GetOptions()
     assert options.HasExtension(options_pb2.access)
     access = options.Extensions[options_pb2.access]
@@ -33,7 +33,7 @@ def test_a_method_says_who_may_call_it(method: MethodDescriptor) -> None:
 
 
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
-def test_a_method_that_only_looks_says_so(method: MethodDescriptor) -> None:
+def test_a_read_only_method_is_declared_read_only(method: MethodDescriptor) -> None:
     """A caller that loses its connection during a call must know whether the call may have changed something."""
     verb = re.match("[A-Z][a-z]*", method.name)
     assert verb is not None

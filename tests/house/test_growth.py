@@ -34,11 +34,11 @@ def each_brace_to_the_end(size: int) -> None:
         pytest.param(each_brace_to_the_end, 1.9, 2.01, id="a pattern that looks to the end from each place"),
     ],
 )
-def test_growth_is_seen(work: Callable[[int], object], least: float, most: float) -> None:
+def test_growth_is_detected(work: Callable[[int], object], least: float, most: float) -> None:
     assert least <= growth(lambda size: partial(work, size), sizes=(100, 300, 900)) <= most
 
 
-def test_work_without_end_is_given_up() -> None:
+def test_endless_work_is_aborted() -> None:
     with pytest.raises(TooManySteps):
         steps_of(lambda: re.fullmatch("(?:[-_]*[a-z]+)*", "a" * 30 + "."), most=100_000)
 

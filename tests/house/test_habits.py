@@ -13,14 +13,14 @@ PACKAGES = [f for f in MODULES if f.name == "__init__.py"]
 
 
 @pytest.mark.parametrize("file", PACKAGES, ids=str)
-def test_every_package_says_what_belongs_in_it(file: Path) -> None:
+def test_every_package_has_a_docstring(file: Path) -> None:
     text = ast.get_docstring(tree_of(file)) or ""
     own_words = [w for w in text.split() if w.strip(".:,").lower() not in file.parts]
     assert len(text) >= 50, "a package's docstring says what belongs there and what does not"
     assert len(own_words) >= 6
 
 
-def test_every_module_opens_with_what_it_does() -> None:
+def test_every_module_has_a_docstring() -> None:
     assert [str(f) for f in MODULES if not ast.get_docstring(tree_of(f))] == []
 
 
@@ -46,7 +46,7 @@ def _swallowing(file: Path) -> Iterator[int]:
             yield node.lineno
 
 
-def test_no_exception_is_swallowed_unseen() -> None:
+def test_no_exception_is_silently_swallowed() -> None:
     assert [f"{f}:{line}" for f in MODULES for line in _swallowing(f)] == []
 
 
@@ -76,7 +76,7 @@ def test_there_are_no_stubs() -> None:
     assert not stubs
 
 
-def test_nobody_splits_words_character_by_character() -> None:
+def test_shlex_is_not_used_to_split_words() -> None:
     """`shlex` appends character by character: a word of a megabyte takes 12 s, in steps that cannot be counted."""
     assert [f"{f}:{call.lineno}" for f in MODULES for name, call in calls(f) if name.startswith("shlex.s")] == []
 
@@ -85,7 +85,7 @@ BOUNDED_OTHERWISE = Counter({"manager/api/logs.py": 1})
 """Unbounded queues: in logs.py a semaphore counts the lines, so that the end marker always fits."""
 
 
-def test_who_runs_an_event_loop_has_timeouts_repaired_first() -> None:
+def test_every_event_loop_entry_point_patches_timeouts_first() -> None:
     loops = {"asyncio.run", "asyncio.Runner", "uvloop.run", "uvloop.Runner"}
     runners = [f for f in MODULES if any(name in loops for name, _ in calls(f))]
     assert len(runners) >= 6

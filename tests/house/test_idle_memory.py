@@ -32,7 +32,7 @@ except SystemExit:
 
 
 @pytest.mark.parametrize("main", DAEMONS)
-def test_an_idle_daemon_has_loaded_nothing_heavy_that_it_does_without(main: str):
+def test_an_idle_daemon_imports_no_heavy_module_it_does_not_need(main: str):
     later, heavy = DAEMONS[main]
     done = subprocess.run([sys.executable, "-c", LOADED, main, *later], capture_output=True, text=True, check=True)
     loaded = set(done.stdout.splitlines()[-1].split())

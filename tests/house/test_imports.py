@@ -59,7 +59,7 @@ def test_the_import_contracts_hold() -> None:
 
 
 @pytest.mark.parametrize("module", pure_modules())
-def test_decisions_reach_no_clock_no_randomness_and_no_machine(module: str) -> None:
+def test_pure_modules_import_no_clock_randomness_or_io(module: str) -> None:
     reached = {
         f"{' -> '.join(chain)} imports {name} (line {line})"
         for chain, name, line in chains_from(module)
@@ -69,7 +69,7 @@ def test_decisions_reach_no_clock_no_randomness_and_no_machine(module: str) -> N
 
 
 @pytest.mark.parametrize("module", pure_modules())
-def test_decisions_do_not_ask_for_the_time_or_open_files(module: str) -> None:
+def test_pure_modules_do_not_read_the_time_or_open_files(module: str) -> None:
     asked = [
         f"{name}() in line {call.lineno}"
         for name, call in calls(modules()[module])
@@ -79,7 +79,7 @@ def test_decisions_do_not_ask_for_the_time_or_open_files(module: str) -> None:
     assert not asked
 
 
-def test_pickle_has_at_most_one_door() -> None:
+def test_pickle_is_imported_in_at_most_one_place() -> None:
     outside = {
         f
         for f in files_importing("pickle", "cPickle", "dill", "shelve", "marshal")
@@ -88,13 +88,13 @@ def test_pickle_has_at_most_one_door() -> None:
     assert not outside
 
 
-def test_pysyncobj_has_one_door() -> None:
+def test_pysyncobj_is_imported_in_one_place() -> None:
     assert {f for f in files_importing("pysyncobj") if f.parts[:2] != ("manager", "raft")} == set()
 
 
-def test_ctypes_has_three_doors() -> None:
-    doors = (("agent_runtime", "kernel"), ("worker", "network"), ("engine", "heap.py"))
-    assert {f for f in files_importing("ctypes") if f.parts[:2] not in doors} == set()
+def test_ctypes_is_imported_in_three_places() -> None:
+    allowed = (("agent_runtime", "kernel"), ("worker", "network"), ("engine", "heap.py"))
+    assert {f for f in files_importing("ctypes") if f.parts[:2] not in allowed} == set()
 
 
 def test_the_runtime_daemon_never_forks() -> None:
@@ -120,7 +120,7 @@ def test_the_runtime_daemon_never_forks() -> None:
 @pytest.mark.parametrize(
     "module", ["pyswarm.worker.node", "pyswarm.worker.names.main", "pyswarm.agent_runtime.container.spawner.main"]
 )
-def test_what_outlives_everything_else_needs_the_standard_library_only(module: str) -> None:
+def test_long_lived_processes_need_only_the_standard_library(module: str) -> None:
     """The supervisor, DNS server and spawners must start, and stay small, whatever is wrong with the rest."""
     assert module in modules()
     foreign = {
@@ -131,7 +131,7 @@ def test_what_outlives_everything_else_needs_the_standard_library_only(module: s
     assert not foreign
 
 
-def test_the_rules_see_imports_wherever_they_stand() -> None:
+def test_the_rules_see_imports_inside_functions() -> None:
     """The rules above depend on this helper: it must find even a lazy import deep in the CLI."""
     file = next(f for f in product_files() if module_of(f) == "pyswarm.manager.store.watch")
     assert {"asyncio", "threading", "pyswarm.manager.store.snapshot"} <= {name for name, _ in imports_of(file)}

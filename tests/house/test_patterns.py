@@ -16,19 +16,19 @@ from lib.source import calls, product_files
 
 FUNCTIONS = ("compile", "match", "fullmatch", "search", "split", "sub", "subn", "findall", "finditer")
 
-WHAT_PEOPLE_ASK_FOR = ("cli/view/containers.py", "proto/codec/docker/filters.py")
+USER_PATTERN_FILES = ("cli/view/containers.py", "proto/codec/docker/filters.py")
 """`--filter name=PATTERN`: matched in the caller's own process, or rejected if it may take long."""
 
 PATTERNS = [
     pytest.param(call.args[0], id=f"{file}:{call.lineno}")
     for file in product_files()
     for name, call in calls(file)
-    if name in {f"re.{function}" for function in FUNCTIONS} and not str(file).endswith(WHAT_PEOPLE_ASK_FOR)
+    if name in {f"re.{function}" for function in FUNCTIONS} and not str(file).endswith(USER_PATTERN_FILES)
 ]
 
 
 @pytest.mark.parametrize("written", PATTERNS)
-def test_no_pattern_repeats_a_repeat(written: ast.expr) -> None:
+def test_no_pattern_has_nested_repeats(written: ast.expr) -> None:
     assert list(_repeated_repeats(_parsed(written))) == []
 
 
@@ -44,7 +44,7 @@ def test_no_pattern_repeats_a_repeat(written: ast.expr) -> None:
         pytest.param("(?:a+)?b*", 0, id="one after the other"),
     ],
 )
-def test_repeats_inside_of_repeats_are_seen(pattern: str, count: int) -> None:
+def test_nested_repeats_are_detected(pattern: str, count: int) -> None:
     assert len(list(_repeated_repeats(parser.parse(pattern)))) == count
 
 

@@ -11,7 +11,7 @@ PAGES = run_path(str(ROOT / "docs/generate.py"))["pages"]()
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_a_page_is_what_the_code_makes_of_it(name: str) -> None:
+def test_a_generated_page_is_up_to_date(name: str) -> None:
     assert (ROOT / "docs/reference" / name).read_text() == PAGES[name], "regenerate it: `make docs`"
 
 

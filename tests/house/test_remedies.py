@@ -13,7 +13,7 @@ _FOR_ANY = re.compile(r"[…|]|[A-Z]{4}|^--$")
 """Placeholders, as in `pyswarm container …` and `pyswarm COMMAND --help`."""
 
 
-def told() -> Iterator[tuple[str, str]]:
+def suggested_commands() -> Iterator[tuple[str, str]]:
     """Yield each command line between backticks, with its location."""
     for file in product_files():
         for line in re.findall(r"`pyswarm ([^`\n]*)`", (ROOT / file).read_text()):
@@ -39,13 +39,13 @@ def unknown_word(line: str) -> str | None:
     return None
 
 
-def test_what_people_are_told_to_type_exists() -> None:
-    lines = list(told())
+def test_suggested_commands_exist() -> None:
+    lines = list(suggested_commands())
     assert len(lines) > 100
     assert [(line, file) for line, file in lines if unknown_word(line)] == []
 
 
-def test_what_does_not_exist_would_be_found() -> None:
+def test_unknown_commands_and_flags_are_detected() -> None:
     assert [unknown_word(line) for line in ("node sl", "node ls --fliter x", "node ls --filter x")] == [
         "sl", "--fliter", None,
     ]  # fmt: skip

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import tidily
 from lib import leaks
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths, hierarchies
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.kernel
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_daemon_and_its_child_end_with_the_run(number: signal.Signals, tmp_path: Path) -> None:
+def test_kills_a_daemon_and_its_child_when_the_run_ends(number: signal.Signals, tmp_path: Path) -> None:
     script = "setsid sh -c 'sleep 600 & echo $!; wait' & wait"
     command = ["env", "--default-signal", f"TMPDIR={tmp_path}", sys.executable, tidily.__file__, "sh", "-c", script]
     # Act as a concurrent run does: cgroups created meanwhile belong to other tests.
@@ -28,12 +28,12 @@ def test_a_daemon_and_its_child_end_with_the_run(number: signal.Signals, tmp_pat
         assert run.stdout is not None
         grandchild = Path("/proc", str(int(run.stdout.readline())))
         os.killpg(run.pid, number)
-        assert run.wait(PATIENCE_SECONDS) == 128 + number
+        assert run.wait(TIMEOUT_SECONDS) == 128 + number
     os.close(lock)
     assert not grandchild.exists()
 
 
-def test_mounts_and_cgroups_go_unless_a_process_is_in_them(tmp_path: Path) -> None:
+def test_removes_mounts_and_cgroups_that_have_no_process(tmp_path: Path) -> None:
     name = f"pyswarm-tidily-{os.getpid()}"
     top = next(each for each in hierarchies() if not (each / "cpuset.mems").exists()) / name
     (top / "container").mkdir(parents=True)

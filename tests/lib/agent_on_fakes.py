@@ -8,7 +8,7 @@ from typing import Any
 
 from lib.builders import FakeClock, a_service, a_task
 from lib.fake_runtime import FakeNetwork, FakeRuntime
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import NodeDescription
@@ -59,7 +59,7 @@ async def running_agent(directory: Path, runtime: FakeRuntime | None = None) -> 
     node = Node(directory, runtime or FakeRuntime())
     running = asyncio.create_task(node.agent.run())
     try:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await node.agent.resumed()
         yield node
     finally:

@@ -4,33 +4,33 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
-class Attached:
+class AttachClient:
     """One client attached to a container."""
 
     def __init__(self, host: RuntimeHost, config: pb.AttachConfig) -> None:
         self._inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue()
         self._inputs.put_nowait(pb.ExecInput(attach=config))
-        self._call = host.stub.AttachContainer(self._say())
+        self._call = host.stub.AttachContainer(self._requests())
         self._outputs = aiter(self._call)
-        self._said = {"stdout": bytearray(), "stderr": bytearray()}
+        self._output = {"stdout": bytearray(), "stderr": bytearray()}
         self.end: pb.ExecEnd | None = None
 
     @property
-    def said(self) -> dict[str, bytes]:
+    def output(self) -> dict[str, bytes]:
         """The container's output so far, by stream."""
-        return {stream: bytes(data) for stream, data in self._said.items()}
+        return {stream: bytes(data) for stream, data in self._output.items()}
 
-    async def _say(self) -> AsyncIterator[pb.ExecInput]:
+    async def _requests(self) -> AsyncIterator[pb.ExecInput]:
         while True:
             yield await self._inputs.get()
 
-    def say(self, data: bytes) -> None:
+    def write_stdin(self, data: bytes) -> None:
         self._inputs.put_nowait(pb.ExecInput(data=data))
 
     def send(self, message: pb.ExecInput) -> None:
@@ -44,22 +44,22 @@ class Attached:
 
     async def until(self, text: bytes, stream: str = "stdout") -> bytes:
         """Wait until `text` appears on a stream, then return that stream's whole output."""
-        while text not in self._said[stream]:
-            assert await self._next() is not None, self.said
-        return self.said[stream]
+        while text not in self._output[stream]:
+            assert await self._next() is not None, self.output
+        return self.output[stream]
 
-    async def to_the_end(self) -> pb.ExecEnd:
+    async def wait_for_end(self) -> pb.ExecEnd:
         while await self._next() is not None:
             pass
         assert self.end is not None
         return self.end
 
     async def _next(self) -> pb.ExecOutput | None:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             output: pb.ExecOutput | None = await anext(self._outputs, None)
         if output is not None:
-            self._said["stdout"] += output.stdout
-            self._said["stderr"] += output.stderr
+            self._output["stdout"] += output.stdout
+            self._output["stderr"] += output.stderr
             if output.HasField("end"):
                 self.end = output.end
         return output
@@ -71,10 +71,10 @@ class Attached:
 @asynccontextmanager
 async def attached(
     host: RuntimeHost, name: str, *, stdin: bool = True, rows: int = 0, columns: int = 0
-) -> AsyncIterator[Attached]:
+) -> AsyncIterator[AttachClient]:
     """Attach to a container."""
     size = pb.TerminalSize(rows=rows, columns=columns)
-    one = Attached(host, pb.AttachConfig(container=name, stdin=stdin, size=size))
+    one = AttachClient(host, pb.AttachConfig(container=name, stdin=stdin, size=size))
     try:
         await one.begin()
         yield one

@@ -7,10 +7,10 @@ from lib.aws_metadata import Instance
 from lib.aws_mock import OWN_ADDRESS, AwsMock
 from lib.aws_template import REGION
 
-from pyswarm.deploy.aws.api import Api
+from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.offer import OFFER
 from pyswarm.deploy.aws.provider import AwsProvider
-from pyswarm.deploy.machines.port import Artefact, Context, Options, Wish
+from pyswarm.deploy.machines.port import Artefact, DesiredCluster, Options, ProviderContext
 
 PUBLIC_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEB"
 PACKAGE = "pyswarm_0.2.0+g1-py3.11_amd64.deb"
@@ -27,18 +27,20 @@ class Deployment:
     def __init__(self, aws: AwsMock, name: str, folder: Path) -> None:
         self._aws, self.name, self.folder = aws, name, folder
         self.stack = f"pyswarm-{name}"
-        self.said: list[str] = []
+        self.messages: list[str] = []
         (folder / "key.pub").write_text(f"{PUBLIC_KEY} me@here\n")
-        self._api = Api(REGION)
+        self._api = AwsApi(REGION)
 
     def provider(self, **options: str | list[str]) -> AwsProvider:
         given = options_of(ssh_key=str(self.folder / "key.pub"), **options)
-        return AwsProvider(Context(self.name, given, self.folder, self.said.append), self._api)
+        return AwsProvider(ProviderContext(self.name, given, self.folder, self.messages.append), self._api)
 
-    def wish(self, managers: int = 3, workers: int = 2, *, content: bytes = b"!<arch>\n", name: str = PACKAGE) -> Wish:
+    def desired_state(
+        self, managers: int = 3, workers: int = 2, *, content: bytes = b"!<arch>\n", name: str = PACKAGE
+    ) -> DesiredCluster:
         (self.folder / name).write_bytes(content)
         artefact = Artefact(name, hashlib.sha256(content).hexdigest(), path=str(self.folder / name))
-        return Wish(self.name, managers, workers, artefact)
+        return DesiredCluster(self.name, managers, workers, artefact)
 
     def machines(self, role: str = "") -> list[Instance]:
         return [each for each in self._aws.machines() if each.stack == self.stack and role in ("", each.role)]

@@ -56,7 +56,7 @@ class Call:
         proof = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
         return proof == self._signature and "x-amz-security-token" in signed
 
-    def needs(self) -> list[tuple[str, str]]:
+    def required_permissions(self) -> list[tuple[str, str]]:
         """Return the actions and resources that a policy must allow, as AWS's authorization reference has them."""
         action, asked, ours = f"{self.service}:{self.action}", self.members, f"{REGION}:{ACCOUNT}"
         if self.service == "s3":
@@ -82,14 +82,16 @@ class Call:
         wrapped = {"s3": error, "ec2": {"Response": {"Errors": error}}}.get(self.service, {"ErrorResponse": error})
         return Reply(status, _xml(wrapped).encode())
 
-    def hand_on(self, port: int) -> Reply:
+    def forward(self, port: int) -> Reply:
         line = http.client.HTTPConnection("127.0.0.1", port, timeout=100)
         try:
             headers = {name: value for name, value in self.headers.items() if name not in ("host", "expect")}
             line.request(self.method, self.path, self.body, headers)
-            told = line.getresponse()
+            response = line.getresponse()
             own = ("connection", "content-length", "date", "server", "transfer-encoding")
-            return Reply(told.status, told.read(), {n: v for n, v in told.getheaders() if n.lower() not in own})
+            return Reply(
+                response.status, response.read(), {n: v for n, v in response.getheaders() if n.lower() not in own}
+            )
         finally:
             line.close()
 
@@ -100,7 +102,7 @@ def _xml(part: object) -> str:
     return "".join(_xml({"member": each}) for each in part) if isinstance(part, list) else escape(str(part))
 
 
-class Front(ThreadingHTTPServer):
+class Proxy(ThreadingHTTPServer):
     request_queue_size = 64
 
     def __init__(self, host: str, serve: Callable[[Call], Reply]) -> None:
@@ -109,7 +111,7 @@ class Front(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Front
+    server: Proxy
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 

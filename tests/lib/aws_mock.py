@@ -20,7 +20,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import boto3
-from lib.aws_front import Call, Front, Reply
+from lib.aws_front import Call, Proxy, Reply
 from lib.aws_metadata import Instance, MetadataServer, secret_of, tree_of
 from lib.aws_resources import Resources
 from lib.aws_stacks import Stacks
@@ -84,7 +84,7 @@ def aws_mock(host: str = "127.0.0.1") -> Iterator["AwsMock"]:
 
 class AwsMock:
     def __init__(self, host: str, moto_port: int) -> None:
-        self.front, self._moto_port = Front(host, self._serve), moto_port
+        self.front, self._moto_port = Proxy(host, self._serve), moto_port
         self.url = f"http://{host}:{self.front.server_port}"
         self.environment = environment_for(self.url)
         self._session, self._clients = boto3.Session(), {}
@@ -150,16 +150,16 @@ class AwsMock:
         if f"{instance.stack}-{instance.role}s" in self.resources.hooks:
             self._held.add(machine)
 
-    def _instance_of(self, told: dict[str, Any]) -> Instance:
-        name, tags = told["InstanceId"], {each["Key"]: each["Value"] for each in told["Tags"]}
+    def _instance_of(self, description: dict[str, Any]) -> Instance:
+        name, tags = description["InstanceId"], {each["Key"]: each["Value"] for each in description["Tags"]}
         role, stack = tags["pyswarm:role"], tags["pyswarm:cluster"]
         data = self.client("ec2").describe_instance_attribute(InstanceId=name, Attribute="userData")["UserData"]
         parameters = [each for each in self.stacks.all if each.name == stack][-1].filling.parameters
-        instance = Instance(name, role, told["PrivateIpAddress"], told["PublicIpAddress"], stack=stack)
+        instance = Instance(name, role, description["PrivateIpAddress"], description["PublicIpAddress"], stack=stack)
         return replace(
             instance,
-            zone=told["Placement"]["AvailabilityZone"],
-            size=told["InstanceType"],
+            zone=description["Placement"]["AvailabilityZone"],
+            size=description["InstanceType"],
             is_spot=role == "worker" and parameters["Spot"] == "true",
             user_data=base64.b64decode(data["Value"]).decode(),
             public_key=parameters["SshPublicKey"],
@@ -183,7 +183,7 @@ class AwsMock:
             if reply is not None:
                 return reply
         with self._moto:
-            reply = call.hand_on(self._moto_port)
+            reply = call.forward(self._moto_port)
         # moto's public addresses belong to real hosts; this range is reserved for benchmarks.
         return replace(reply, body=reply.body.replace(b">54.214.", b">198.18.")) if call.service == "ec2" else reply
 
@@ -196,7 +196,7 @@ class AwsMock:
         role = call.key_id.removeprefix("ROLE")
         if (instance := self._known.get(call.key_id.removeprefix("ASIA"))) is not None:
             role = f"{instance.stack}-{instance.role.title()}Role"
-        for action, resource in call.needs():
+        for action, resource in call.required_permissions():
             if not allows(self.resources.policies.get(role, ()), action, resource):
                 # A machine outlives its stack here.
                 self.refused += [f"{role}: {action} on {resource}"] * (role in self.resources.policies)

@@ -54,8 +54,8 @@ class Resources:
                 ref = ec2.create_vpc(CidrBlock=wanted["CidrBlock"], **_tagged("vpc", wanted))["Vpc"]["VpcId"]
                 return {"": ref}, lambda: ec2.delete_vpc(VpcId=ref)
             case "InternetGateway":
-                told = ec2.create_internet_gateway(**_tagged("internet-gateway", wanted))
-                ref = told["InternetGateway"]["InternetGatewayId"]
+                response = ec2.create_internet_gateway(**_tagged("internet-gateway", wanted))
+                ref = response["InternetGateway"]["InternetGatewayId"]
                 return {"": ref}, lambda: ec2.delete_internet_gateway(InternetGatewayId=ref)
             case "VPCGatewayAttachment":
                 ec2.attach_internet_gateway(**wanted)
@@ -85,8 +85,8 @@ class Resources:
                 ec2.authorize_security_group_ingress(**rule)
                 return {"": name}, lambda: ec2.revoke_security_group_ingress(**rule)
             case "PrefixList":
-                told = ec2.create_managed_prefix_list(**plain, **_tagged("prefix-list", wanted))
-                ref = told["PrefixList"]["PrefixListId"]
+                response = ec2.create_managed_prefix_list(**plain, **_tagged("prefix-list", wanted))
+                ref = response["PrefixList"]["PrefixListId"]
                 return {"": ref}, lambda: ec2.delete_managed_prefix_list(PrefixListId=ref)
             case "KeyPair":
                 ec2.import_key_pair(**plain, **_tagged("key-pair", wanted))

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from lib.aws_resources import Made, Resources, Undo, typed
-from lib.aws_template import ACCOUNT, REGION, Filling, load
+from lib.aws_template import ACCOUNT, REGION, TemplateEvaluator, load
 
 
 @dataclass
@@ -26,7 +26,7 @@ class Resource:
 @dataclass
 class Stack:
     id: str
-    filling: Filling
+    filling: TemplateEvaluator
     status: str = ""
     resources: dict[str, Resource] = field(default_factory=dict)
     events: list[dict[str, object]] = field(default_factory=list)
@@ -52,29 +52,29 @@ class Stacks:
         self.waits_for_signals = True
         self._answers: dict[str, object] = {}
 
-    def answer(self, action: str, asked: Mapping[str, str]) -> object:
+    def answer(self, action: str, request: Mapping[str, str]) -> object:
         """A call that is repeated with the same token gets the first call's response."""
-        if (token := asked.get("ClientRequestToken")) is None:
-            return getattr(self, action)(asked)
+        if (token := request.get("ClientRequestToken")) is None:
+            return getattr(self, action)(request)
         if token not in self._answers:
-            self._answers[token] = getattr(self, action)(asked)
+            self._answers[token] = getattr(self, action)(request)
         return self._answers[token]
 
-    def CreateStack(self, asked: Mapping[str, str]) -> object:
-        if any(each.name == asked["StackName"] and each.status != "DELETE_COMPLETE" for each in self.all):
-            raise ValueError(f"Stack [{asked['StackName']}] already exists")
-        stack_id = f"arn:aws:cloudformation:{REGION}:{ACCOUNT}:stack/{asked['StackName']}/{uuid.uuid4()}"
-        self.all.append(stack := Stack(stack_id, self._filling(asked, stack_id)))
+    def CreateStack(self, request: Mapping[str, str]) -> object:
+        if any(each.name == request["StackName"] and each.status != "DELETE_COMPLETE" for each in self.all):
+            raise ValueError(f"Stack [{request['StackName']}] already exists")
+        stack_id = f"arn:aws:cloudformation:{REGION}:{ACCOUNT}:stack/{request['StackName']}/{uuid.uuid4()}"
+        self.all.append(stack := Stack(stack_id, self._filling(request, stack_id)))
         stack.note("CREATE_IN_PROGRESS", reason="User Initiated")
         self._advance(stack)
         return {"StackId": stack_id}
 
-    def UpdateStack(self, asked: Mapping[str, str]) -> object:
-        stack = self._named(asked)
-        is_retry = stack.status.endswith("_FAILED") and asked.get("DisableRollback") == "true"
+    def UpdateStack(self, request: Mapping[str, str]) -> object:
+        stack = self._named(request)
+        is_retry = stack.status.endswith("_FAILED") and request.get("DisableRollback") == "true"
         if not (is_retry or stack.status.endswith("_COMPLETE")):
             raise ValueError(f"Stack:{stack.id} is in {stack.status} state and can not be updated.")
-        filling = self._filling(asked, stack.id)
+        filling = self._filling(request, stack.id)
         if not is_retry and (filling.template, filling.parameters) == (
             stack.filling.template,
             stack.filling.parameters,
@@ -90,36 +90,36 @@ class Stacks:
             undo()
         return {"StackId": stack.id}
 
-    def DeleteStack(self, asked: Mapping[str, str]) -> object:
-        stack = self._named(asked)
+    def DeleteStack(self, request: Mapping[str, str]) -> object:
+        stack = self._named(request)
         stack.note("DELETE_IN_PROGRESS", reason="User Initiated")
         for name in reversed(list(stack.resources)):
             self._delete(stack, name)
         stack.note("DELETE_COMPLETE")
         return {}
 
-    def SignalResource(self, asked: Mapping[str, str]) -> object:
-        stack, name, machine = self._named(asked), asked["LogicalResourceId"], asked["UniqueId"]
+    def SignalResource(self, request: Mapping[str, str]) -> object:
+        stack, name, machine = self._named(request), request["LogicalResourceId"], request["UniqueId"]
         if (status := stack.resources[name].status) != "CREATE_IN_PROGRESS":
             raise ValueError(f"Resource {name} is in {status} state and cannot be signaled")
-        stack.note(status, name, f"Received {asked['Status']} signal with UniqueId {machine}")
-        if asked["Status"] == "SUCCESS":
+        stack.note(status, name, f"Received {request['Status']} signal with UniqueId {machine}")
+        if request["Status"] == "SUCCESS":
             stack.resources[name].signals.add(machine)
         else:
             stack.note("CREATE_FAILED", name, "Received 1 FAILURE signal(s). Unable to satisfy 100% requirement")
         self._advance(stack)
         return {}
 
-    def DescribeStacks(self, asked: Mapping[str, str]) -> object:
-        stack = self._named(asked)
+    def DescribeStacks(self, request: Mapping[str, str]) -> object:
+        stack = self._named(request)
         parameters = [{"ParameterKey": key, "ParameterValue": each} for key, each in stack.filling.parameters.items()]
         return {"Stacks": [{"StackId": stack.id, "StackStatus": stack.status, "Parameters": parameters}]}
 
-    def DescribeStackEvents(self, asked: Mapping[str, str]) -> object:
-        return {"StackEvents": self._named(asked).events}
+    def DescribeStackEvents(self, request: Mapping[str, str]) -> object:
+        return {"StackEvents": self._named(request).events}
 
-    def ListStackResources(self, asked: Mapping[str, str]) -> object:
-        found = self._named(asked).resources.items()
+    def ListStackResources(self, request: Mapping[str, str]) -> object:
+        found = self._named(request).resources.items()
         return {"StackResourceSummaries": [{"LogicalResourceId": n, "ResourceStatus": r.status} for n, r in found]}
 
     def time_out(self, name: str) -> None:
@@ -178,14 +178,18 @@ class Stacks:
         stack.resources.pop(name).undo()
         stack.note("DELETE_COMPLETE", name)
 
-    def _filling(self, asked: Mapping[str, str], stack_id: str) -> Filling:
-        assert asked["Capabilities.member.1"] == "CAPABILITY_IAM"
-        keys = [key for key in asked if key.endswith(".ParameterKey")]
-        given = {asked[key]: asked[key.removesuffix("Key") + "Value"] for key in keys}
-        return Filling(load(asked.get("TemplateBody") or self._template_at(asked["TemplateURL"])), given, stack_id)
+    def _filling(self, request: Mapping[str, str], stack_id: str) -> TemplateEvaluator:
+        assert request["Capabilities.member.1"] == "CAPABILITY_IAM"
+        keys = [key for key in request if key.endswith(".ParameterKey")]
+        given = {request[key]: request[key.removesuffix("Key") + "Value"] for key in keys}
+        return TemplateEvaluator(
+            load(request.get("TemplateBody") or self._template_at(request["TemplateURL"])), given, stack_id
+        )
 
-    def _named(self, asked: Mapping[str, str]) -> Stack:
+    def _named(self, request: Mapping[str, str]) -> Stack:
         for each in self.all:
-            if asked["StackName"] == each.id or (asked["StackName"] == each.name and each.status != "DELETE_COMPLETE"):
+            if request["StackName"] == each.id or (
+                request["StackName"] == each.name and each.status != "DELETE_COMPLETE"
+            ):
                 return each
-        raise ValueError(f"Stack with id {asked['StackName']} does not exist")
+        raise ValueError(f"Stack with id {request['StackName']} does not exist")

@@ -35,7 +35,7 @@ def load(text: str | None = None) -> dict[str, Any]:
     return yaml.load(text or TEMPLATE.read_text(), _Loader)
 
 
-class Filling:
+class TemplateEvaluator:
     """`made` holds what `Ref` and `GetAtt` give for the resources that exist. Raises ValueError for bad input."""
 
     def __init__(self, template: Mapping[str, Any], given: Mapping[str, str], stack_id: str) -> None:

@@ -11,7 +11,7 @@ from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.backup_file import BackupFacts, BackupWriter, new_key, parse_key
+from pyswarm.proto.backup_file import BackupMetadata, BackupWriter, new_key, parse_key
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.unlock_key import parse_unlock_key
@@ -19,23 +19,25 @@ from pyswarm.proto.unlock_key import parse_unlock_key
 CLOCK = FakeClock(1_700_000_000.0)
 
 
-async def a_backup(directory: Path, **born_with: Any) -> tuple[dict[str, Any], str]:
+async def a_backup(directory: Path, **init_options: Any) -> tuple[dict[str, Any], str]:
     """Return the options that restore a backup of an autolocked cluster, and its unlock key.
 
     Further keywords are options of its `init`.
     """
     paths = NodePaths(directory / "first")
-    made = bootstrap(paths, {"advertise_addr": "10.0.0.1", "autolock": True, **born_with}, CLOCK, SeededEntropy(1))
+    made = bootstrap(paths, {"advertise_addr": "10.0.0.1", "autolock": True, **init_options}, CLOCK, SeededEntropy(1))
     key = parse_unlock_key(made["unlock_key"])
     store = Store()
     objects = read_initial_objects(initial_objects_file(paths), unlock_key=key)
     writer = Writer(SingleNodeConsensus(store), store, clock=CLOCK, entropy=SeededEntropy(2))
     await writer.write([Create(each) for each in objects])
     backup_key = new_key()
-    version, pieces = store.backup()
-    file = BackupWriter(directory / "backup", parse_key(backup_key), BackupFacts(made["cluster_id"], version, 1.0, "9"))
-    for piece in pieces:
-        file.add(piece)
+    version, chunks = store.backup()
+    file = BackupWriter(
+        directory / "backup", parse_key(backup_key), BackupMetadata(made["cluster_id"], version, 1.0, "9")
+    )
+    for chunk in chunks:
+        file.add(chunk)
     file.finish()
     options = {"file": str(directory / "backup"), "key": backup_key, "raft_id": "r1", "advertise_addr": "10.0.0.9"}
     return options, made["unlock_key"]

@@ -55,10 +55,10 @@ def debian(suite: str) -> Path:
     archive = Path.home() / f".cache/pyswarm-bare/{suite}.tar"
     if not archive.exists():
         archive.parent.mkdir(parents=True, exist_ok=True)
-        aside = archive.with_suffix(".new.tar")
+        temporary = archive.with_suffix(".new.tar")
         command = ["mmdebstrap", "--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
-        subprocess.run([*command, f"--include={_PACKAGES}", suite, aside], check=True)
-        aside.rename(archive)
+        subprocess.run([*command, f"--include={_PACKAGES}", suite, temporary], check=True)
+        temporary.rename(archive)
     return archive
 
 

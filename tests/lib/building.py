@@ -22,7 +22,7 @@ Files = Mapping[str, str | bytes]
 
 
 @dataclass
-class Built:
+class BuildOutcome:
     """The progress and result of a build. `files` are the result's files, by name."""
 
     result: pb.BuildResult = field(default_factory=pb.BuildResult)
@@ -36,7 +36,7 @@ class Built:
             self.news.append(output.news)
 
     @property
-    def said(self) -> str:
+    def log_text(self) -> str:
         return b"".join(each.data for each in self.news).decode()
 
     @property
@@ -97,11 +97,11 @@ class BuildHost(RuntimeHost):
         text: str,
         context: Files | Path | None = None,
         offered: Offered | None = None,
-        into: Built | None = None,
+        into: BuildOutcome | None = None,
         **more: Any,
-    ) -> Built:
+    ) -> BuildOutcome:
         folder = context if isinstance(context, Path) else self.context(context or {})
-        offered, built = offered or Offered(), into or Built()
+        offered, built = offered or Offered(), into or BuildOutcome()
         offered = replace(offered, directories={"": directory_of(str(folder)), **offered.directories})
         wanted = {"context": pb.BuildContext(directory=str(folder)), "network": "none", "exports_files": True}
         wanted |= {"secrets": offered.secrets, "ssh": offered.agents, "dockerfile_text": text.encode() or None}
@@ -122,7 +122,7 @@ class BuildHost(RuntimeHost):
 
         return await self.builder.ImportImage(inputs())
 
-    def halves(self) -> list[Path]:
+    def temporary_paths(self) -> list[Path]:
         """Return the paths that exist only while a build runs."""
         patterns = ("build/scratch/*", "layers/.new-*", "recipes/.new-*", "containers/build-*")
         return [path for pattern in patterns for path in self.paths.runtime.glob(pattern)]

@@ -16,7 +16,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine.buildkit import joining
 from pyswarm.engine.buildkit.listing import go_mode
@@ -28,7 +28,7 @@ Packet = kit.Packet
 
 
 @dataclass
-class Side:
+class SessionServices:
     """The services that the session offers. Directories are always listed in full; a content of None is a directory."""
 
     directories: dict[str, Mapping[str, bytes | None]]
@@ -96,14 +96,14 @@ class Side:
 
 
 @dataclass
-class Built:
+class SolveOutcome:
     progress: kit.Progress = field(default_factory=kit.Progress)
     facts: Mapping[str, str] = field(default_factory=dict)
     failure: kit.Failure | None = None
     has_output: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
-    def said(self) -> bytes:
+    def log_output(self) -> bytes:
         return b"".join(each.data for each in self.progress.outputs)
 
 
@@ -116,16 +116,16 @@ class Client:
     async def call(self, method: str, message: Any, build: str = "") -> bytes:
         metadata = (("buildkit-controlapi-buildid", build),)
         data = message if isinstance(message, bytes) else message.SerializeToString()
-        return await self.channel.unary_unary(method)(data, metadata=metadata, timeout=PATIENCE_SECONDS)
+        return await self.channel.unary_unary(method)(data, metadata=metadata, timeout=TIMEOUT_SECONDS)
 
     async def build(
         self,
-        side: Side,
+        side: SessionServices,
         options: Mapping[str, str] = {},
         exporters: Sequence[kit.Choice] = (),
-        into: Built | None = None,
-    ) -> Built:
-        built, name = into or Built(), secrets.token_hex(8)
+        into: SolveOutcome | None = None,
+    ) -> SolveOutcome:
+        built, name = into or SolveOutcome(), secrets.token_hex(8)
         headers = {"X-Docker-Expose-Session-Uuid": name, "X-Docker-Expose-Session-Sharedkey": side.key}
 
         async def follow() -> None:
@@ -165,7 +165,7 @@ async def upgraded(socket: Path, path: str, headers: Mapping[str, str] = {}) -> 
     try:
         lines = [f"POST {path} HTTP/1.1", "Host: docker", "Connection: Upgrade", "Upgrade: h2c"]
         writer.write("\r\n".join([*lines, *(f"{name}: {value}" for name, value in headers.items()), "", ""]).encode())
-        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), PATIENCE_SECONDS)
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), TIMEOUT_SECONDS)
         assert head.startswith(b"HTTP/1.1 101 "), head
         yield Wire(reader, writer)
     finally:
@@ -177,7 +177,7 @@ async def buildkit_client(socket: Path) -> AsyncIterator[Client]:
     async with AsyncExitStack() as kept:
         folder = Path(kept.enter_context(tempfile.TemporaryDirectory()))
         wire = await kept.enter_async_context(upgraded(socket, "/grpc"))
-        channel, own = await kept.enter_async_context(joining.calling(folder))
+        channel, own = await kept.enter_async_context(joining.open_bridged_channel(folder))
         splicing = asyncio.create_task(joining.splice(wire, own))
         kept.push_async_callback(asyncio.wait, [splicing])
         kept.callback(splicing.cancel)

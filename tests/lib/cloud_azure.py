@@ -15,32 +15,32 @@ from lib.fake_azure.world import Reply, Request, VirtualMachine
 
 @contextmanager
 def azure_with_machines(disk: Path, folder: Path) -> Iterator[tuple[FakeAzure, Fleet]]:
-    def made(told: VirtualMachine) -> CloudMachine:
+    def made(vm: VirtualMachine) -> CloudMachine:
         return CloudMachine(
             disk,
-            folder / told.name,
-            address=told.address,
-            public_address=told.public_address,
-            firmware=as_nocloud(f"{azure.world.url}/seed/{told.name}/"),
-            user=told.profile["osProfile"]["adminUsername"],
-            data_link="/dev/disk/azure/scsi1/lun0" if told.data_disks else "",
+            folder / vm.name,
+            address=vm.address,
+            public_address=vm.public_address,
+            firmware=as_nocloud(f"{azure.world.url}/seed/{vm.name}/"),
+            user=vm.profile["osProfile"]["adminUsername"],
+            data_link="/dev/disk/azure/scsi1/lun0" if vm.data_disks else "",
         )
 
     def listed() -> dict[str, Callable[[], CloudMachine]]:
         with azure.lock:
-            return {name: partial(made, told) for name, told in azure.world.machines.items()}
+            return {name: partial(made, vm) for name, vm in azure.world.machines.items()}
 
     def seed(request: Request) -> Reply | None:
         if not request.path.startswith("/seed/"):
             return None
         *_, name, file = request.path.split("/")
-        told = azure.world.machines[name]
-        facts = {"instance-id": name, "local-hostname": told.hostname, "public-keys": [told.public_key]}
-        return Reply(200, {"user-data": told.custom_data, "meta-data": json.dumps(facts)}.get(file, "").encode())
+        vm = azure.world.machines[name]
+        metadata = {"instance-id": name, "local-hostname": vm.hostname, "public-keys": [vm.public_key]}
+        return Reply(200, {"user-data": vm.custom_data, "meta-data": json.dumps(metadata)}.get(file, "").encode())
 
-    def outcome(told: VirtualMachine) -> str | None:
+    def outcome(vm: VirtualMachine) -> str | None:
         """What the template's extension reports: the fleet has run the same `pyswarm-install --wait`."""
-        boot = fleet.boots.get(told.name)
+        boot = fleet.boots.get(vm.name)
         return str(boot.exception() or "") if boot is not None and boot.done() else None
 
     with cloud_network(), FakeAzure(GATEWAY) as azure, Fleet(listed) as fleet:

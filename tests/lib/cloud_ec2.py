@@ -16,20 +16,20 @@ _DATA_VOLUME = "/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_vol0123"
 
 @contextmanager
 def aws_with_machines(disk: Path, folder: Path) -> Iterator[tuple[AwsMock, Fleet]]:
-    def made(told: Instance) -> CloudMachine:
+    def made(instance: Instance) -> CloudMachine:
         return CloudMachine(
             disk,
-            folder / told.id,
-            address=told.address,
-            public_address=told.public_address,
+            folder / instance.id,
+            address=instance.address,
+            public_address=instance.public_address,
             firmware=as_ec2(),
             user="admin",
             environment=f"AWS_ENDPOINT_URL={aws.url}",
-            data_link=_DATA_VOLUME if told.role == "manager" else "",
+            data_link=_DATA_VOLUME if instance.role == "manager" else "",
         )
 
     def listed() -> dict[str, Callable[[], CloudMachine]]:
-        return {told.id: partial(made, told) for told in aws.machines()}
+        return {instance.id: partial(made, instance) for instance in aws.machines()}
 
     with (
         cloud_network(),

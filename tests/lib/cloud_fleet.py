@@ -19,14 +19,14 @@ _COMMAND_SECONDS = 3600
 _WAIT_SECONDS = 900
 
 
-def tell(line: str) -> None:
+def report_progress(line: str) -> None:
     print(f"[{(time.monotonic() - _BEGAN) / 60:5.1f} min] {line}", flush=True)
 
 
-def until(what: str, look: Callable[[], Any]) -> Any:
+def until(what: str, probe: Callable[[], Any]) -> Any:
     """Poll until `probe` returns a result. The timeout is long because the emulated machines share two processors."""
     deadline = time.monotonic() + _WAIT_SECONDS
-    while not (found := look()):
+    while not (found := probe()):
         assert time.monotonic() < deadline, f"after {_WAIT_SECONDS} s still not: {what}"
         time.sleep(2.0)
     return found
@@ -68,7 +68,7 @@ class Fleet(ExitStack):
 
     def _watch(self, name: str, machine: CloudMachine) -> float:
         seconds = machine.seconds_to_be_a_node()
-        tell(f"{name}: {seconds / 60:.1f} minutes from a bare machine to a ready node")
+        report_progress(f"{name}: {seconds / 60:.1f} minutes from a bare machine to a ready node")
         return seconds
 
 
@@ -85,12 +85,12 @@ class Administrator:
 
     def deploy(self, *words: str | Path) -> None:
         """Run a command that changes something, and show its output as it runs."""
-        tell(f"pyswarm deploy {' '.join(map(str, words))}")
+        report_progress(f"pyswarm deploy {' '.join(map(str, words))}")
         self._run(*words, "--name", self.name, "--yes", *([] if words[0] == "down" else ["--timeout", "30m"]))
 
     def status(self) -> list[dict[str, Any]]:
-        said = self._run("status", "--name", self.name, "--format", "json", stdout=subprocess.PIPE)
-        return [json.loads(line) for line in said.splitlines()]
+        output = self._run("status", "--name", self.name, "--format", "json", stdout=subprocess.PIPE)
+        return [json.loads(line) for line in output.splitlines()]
 
     def on(self, machine: str, *command: str, given: bytes = b"") -> str:
         words = ("exec", "--name", self.name, "--machine", machine, "--", *command)

@@ -76,7 +76,7 @@ class CloudMachine(Machine):
             rule = f'KERNEL=="vdb", SYMLINK+="{data_link.removeprefix("/dev/")}"\n'
             files["/etc/udev/rules.d/90-data.rules"] = rule
         self._put(files)
-        cloud_network.plug(self._card, address=address, public_address=public_address)
+        cloud_network.add_interface(self._card, address=address, public_address=public_address)
         self.switched_on_at = 0.0
 
     def power_on(self) -> None:

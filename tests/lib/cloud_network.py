@@ -47,7 +47,7 @@ def serving(server: BaseServer) -> Iterator[None]:
 
 
 @contextmanager
-def own_network() -> Iterator[None]:
+def private_network_namespace() -> Iterator[None]:
     libc = ctypes.CDLL(None, use_errno=True)
     with open("/proc/thread-self/ns/net") as home:
         if libc.unshare(_CLONE_NEWNET):
@@ -61,7 +61,7 @@ def own_network() -> Iterator[None]:
 
 @contextmanager
 def cloud_network() -> Iterator[None]:
-    with own_network():
+    with private_network_namespace():
         ip("link", "add", BRIDGE, "address", mac_of(GATEWAY), "up", "type", "bridge")
         for address in (GATEWAY, METADATA):
             ip("address", "add", f"{address}/32", "dev", BRIDGE)
@@ -72,7 +72,7 @@ def cloud_network() -> Iterator[None]:
             yield
 
 
-def plug(card: str, *, address: str, public_address: str) -> None:
+def add_interface(card: str, *, address: str, public_address: str) -> None:
     """Create a machine's network interface. Traffic to its public address reaches it, as in a cloud."""
     ip("tuntap", "add", card, "mode", "tap")
     ip("link", "set", card, "master", BRIDGE, "up")
@@ -102,7 +102,7 @@ class _Dhcp(BaseRequestHandler):
             return
         address = asked[30:34]
         router = _router_of(socket.inet_ntoa(address)).packed
-        told = {53: kind, 54: router, 51: struct.pack("!I", 86400), 1: b"\xff\xff\0\0", 3: router}
+        dhcp_options = {53: kind, 54: router, 51: struct.pack("!I", 86400), 1: b"\xff\xff\0\0", 3: router}
         head = b"\2" + asked[1:12] + bytes(4) + address + bytes(8) + asked[28:44] + bytes(192) + _COOKIE
-        tail = b"".join(bytes([code, len(value)]) + value for code, value in told.items()) + b"\xff"
+        tail = b"".join(bytes([code, len(value)]) + value for code, value in dhcp_options.items()) + b"\xff"
         line.sendto((head + tail).ljust(300, b"\0"), ("255.255.255.255", 68))

@@ -14,7 +14,7 @@ from pyswarm.deploy.boot import life, upkeep
 from pyswarm.deploy.boot.files import BootFiles
 from pyswarm.deploy.boot.machine import Machine
 from pyswarm.deploy.boot.node import LocalNode
-from pyswarm.deploy.boot.port import Identity, Notice
+from pyswarm.deploy.boot.port import Identity, TerminationNotice
 from pyswarm.proto import log
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.paths import NodePaths
@@ -32,12 +32,12 @@ class Folder:
 
     async def create(self, key: str, text: str) -> bool:
         with suppress(FileExistsError):
-            os.link(self._aside(text), self._shared / key)
+            os.link(self._write_temporary(text), self._shared / key)
             return True
         return False
 
     async def write(self, key: str, text: str) -> None:
-        self._aside(text).replace(self._shared / key)
+        self._write_temporary(text).replace(self._shared / key)
 
     async def read_secret(self, role: str) -> str | None:
         return await self.read(f"secret-{role}")
@@ -45,16 +45,16 @@ class Folder:
     async def write_secret(self, role: str, text: str) -> None:
         await self.write(f"secret-{role}", text)
 
-    async def notice(self) -> Notice | None:
-        return Notice("scale-in", 600.0) if (self._own / "notice").exists() else None
+    async def notice(self) -> TerminationNotice | None:
+        return TerminationNotice("scale-in", 600.0) if (self._own / "notice").exists() else None
 
-    async def release(self, notice: Notice) -> None:
+    async def release(self, notice: TerminationNotice) -> None:
         (self._own / "released").touch()
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
-        self._aside("success" if succeeded else reason).replace(self._own / "signal")
+        self._write_temporary("success" if succeeded else reason).replace(self._own / "signal")
 
-    def _aside(self, text: str) -> Path:
+    def _write_temporary(self, text: str) -> Path:
         file = self._own / "aside"
         file.unlink(missing_ok=True)
         file.write_text(text)
@@ -73,7 +73,7 @@ def main(folder: str, name: str, role: str, address: str) -> None:
     node = LocalNode(NodePaths.from_environment(), init_flags=())
     identity = Identity(f"i-{name}", address, "a", "small", is_spot=role == "worker")
     machine = Machine(role, identity, cloud=cloud, node=node, disk=files, clock=SYSTEM_CLOCK)
-    asyncio.run(life.Life(machine, cloud, files, 600).run())
+    asyncio.run(life.Lifecycle(machine, cloud, files, 600).run())
 
 
 if __name__ == "__main__":

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pyswarm.deploy.boot.board import ROSTER
-from pyswarm.deploy.boot.joining import Memory, Standing, Stay
+from pyswarm.deploy.boot.joining import BootState, NodeStatus, Stay
 from pyswarm.deploy.boot.machine import Machine
-from pyswarm.deploy.boot.port import Identity, Notice
+from pyswarm.deploy.boot.port import Identity, TerminationNotice
 from pyswarm.deploy.boot.settings import Role
 from pyswarm.deploy.boot.upkeep import Manager
 from pyswarm.proto.errors import FailedPrecondition, JoinTokenInvalid, NoLeader, SwarmError, Unavailable
@@ -91,7 +91,7 @@ class Host:
         self.disk = Disk()
         self.down_since: float | None = None
         self.is_frozen = False
-        self.given: Notice | None = None
+        self.given: TerminationNotice | None = None
         self.events: list[str] = []
         self.restart()
 
@@ -119,7 +119,7 @@ class Host:
     async def _once(self) -> None:
         with suppress(SwarmError):
             if isinstance(await self.machine.advance(), Stay):
-                await self.machine.look_after_the_board()
+                await self.machine.maintain_board()
 
     async def _maybe_fail(self) -> None:
         await _turn()
@@ -158,10 +158,10 @@ class Host:
     async def write_secret(self, role: Role, text: str) -> None:
         await self.write(f"secret-{role}", text)
 
-    async def notice(self) -> Notice | None:
+    async def notice(self) -> TerminationNotice | None:
         return self.given
 
-    async def release(self, notice: Notice) -> None:
+    async def release(self, notice: TerminationNotice) -> None:
         self.events.append("released")
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
@@ -170,13 +170,13 @@ class Host:
 
     # -- the node
 
-    async def standing(self) -> Standing:
+    async def status(self) -> NodeStatus:
         await _turn()
         if self.cluster is None:
-            return Standing()
+            return NodeStatus()
         if self not in self.cluster.members:
-            return Standing(self.role, trouble="it was removed", is_removed=True)
-        return Standing(self.cluster.members[self])
+            return NodeStatus(self.role, problem="it was removed", is_removed=True)
+        return NodeStatus(self.cluster.members[self])
 
     async def init(self, identity: Identity) -> None:
         await self._maybe_fail()
@@ -243,14 +243,14 @@ class Host:
 
 @dataclass
 class Disk:
-    memory: Memory = field(default_factory=Memory)
+    memory: BootState = field(default_factory=BootState)
     outcome: str | None = None
     boot_id: str = "first"
 
-    def read(self) -> Memory:
+    def read(self) -> BootState:
         return self.memory
 
-    def write(self, memory: Memory) -> None:
+    def write(self, memory: BootState) -> None:
         self.memory = memory
 
     def write_outcome(self, failure: str) -> None:

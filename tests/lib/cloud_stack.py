@@ -7,15 +7,15 @@ import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
-from lib.cloud_fleet import Administrator, tell, until
+from lib.cloud_fleet import Administrator, report_progress, until
 from lib.own_node import IMAGE
-from lib.packages import Built
+from lib.packages import BuiltPackages
 
 PORT = 8080
 _SERVE = "mkdir -p /www; echo $$NODE > /www/index.html; exec busybox httpd -f -p 80 -h /www"
 
 
-def deploy_web(administrator: Administrator, manager: str, packages: Built) -> None:
+def deploy_web(administrator: Administrator, manager: str, packages: BuiltPackages) -> None:
     """One task, on a worker. Its image comes from the manager: there is no registry."""
     web = {
         "image": IMAGE,
@@ -34,25 +34,25 @@ def deploy_web(administrator: Administrator, manager: str, packages: Built) -> N
 def answer(address: str, *, but: str = "") -> str:
     """Return the name of the node whose task answers at a machine's published port, once one does."""
 
-    def look() -> str:
+    def probe() -> str:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with suppress(OSError), direct.open(f"http://{address}:{PORT}/", timeout=10) as page:
             name = page.read().decode().strip()
             return "" if name == but else name
         return ""
 
-    name = until(f"the stack answers at {address}", look)
-    tell(f"the stack answers at {address}, from {name}")
+    name = until(f"the stack answers at {address}", probe)
+    report_progress(f"the stack answers at {address}, from {name}")
     return name
 
 
-def later_deb(packages: Built, folder: Path) -> tuple[Path, str]:
+def later_deb(packages: BuiltPackages, folder: Path) -> tuple[Path, str]:
     """Return the same package as one of a later version, and that version."""
     root, version = folder / "deb", "99.0.0"
     subprocess.run(["dpkg-deb", "--raw-extract", packages.one("*.deb"), root], check=True)
-    (told,) = root.glob("opt/pyswarm/lib/*/site-packages/pyswarm/proto/_version.py")
-    told.write_text(f'BUILT = "{version}"\n')
-    for compiled in told.parent.glob("__pycache__/_version.*"):
+    (version_file,) = root.glob("opt/pyswarm/lib/*/site-packages/pyswarm/proto/_version.py")
+    version_file.write_text(f'BUILT = "{version}"\n')
+    for compiled in version_file.parent.glob("__pycache__/_version.*"):
         compiled.unlink()
     control = root / "DEBIAN/control"
     control.write_text(re.sub("(?m)^Version: .*", f"Version: {version}", control.read_text()))

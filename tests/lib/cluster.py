@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, records
@@ -175,7 +175,7 @@ class Cluster:
 
     # -- waiting
 
-    def until(self, holds: Callable[[], bool], what: str, timeout_seconds: float = PATIENCE_SECONDS) -> float:
+    def until(self, holds: Callable[[], bool], what: str, timeout_seconds: float = TIMEOUT_SECONDS) -> float:
         """Wait until `holds()` and return the seconds it took; a command that fails meanwhile counts as no."""
 
         def tolerant() -> bool:

@@ -58,7 +58,7 @@ class DockerSwarm:
             self._daemon = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         try:
             self._until(self._answers, "dockerd to answer", _READY_SECONDS)
-            switch.plug_in(f"docker{number}", self._daemon.pid, f"{own}/{PREFIX_LENGTH}")
+            switch.attach(f"docker{number}", self._daemon.pid, f"{own}/{PREFIX_LENGTH}")
             # It tries to pull each task's image: without an outbound route that fails at once instead of timing out.
             no_way_out = ["ip", "route", "delete", "default"]
             subprocess.run(["nsenter", "--target", str(self._daemon.pid), "--net", *no_way_out], check=True)

@@ -27,11 +27,11 @@ def theirs(text: str) -> list[tuple[object, ...]] | None:
         found = oracle.parse_string(text)
     except oracle.GoParseError:
         return None
-    told = []
+    parsed_instructions = []
     for each in found:
         keyword = (each.sub_cmd or each.cmd).upper()
         heredocs = [(heredoc.name, heredoc.content) for heredoc in each.heredocs]
-        told.append(
+        parsed_instructions.append(
             (each.cmd.upper(), each.sub_cmd and keyword, each.start_line, each.json, each.flags, each.value, heredocs)
         )
-    return told
+    return parsed_instructions

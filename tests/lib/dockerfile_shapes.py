@@ -3,9 +3,9 @@
 from pyswarm.cli.flags import build
 from pyswarm.proto.codec.dockerfile import addresses, flags, instructions, lines, patterns, values, words
 from pyswarm.proto.codec.dockerfile.budget import Budget
-from pyswarm.proto.codec.dockerfile.place import Place
+from pyswarm.proto.codec.dockerfile.place import SourceLocation
 
-_PLACE = Place("Dockerfile", 1, ("RUN x",))
+_PLACE = SourceLocation("Dockerfile", 1, ("RUN x",))
 _OWN = flags.Platform("amd64")
 
 _OF_THE_CODEC = {

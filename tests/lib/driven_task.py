@@ -6,7 +6,7 @@ from pathlib import Path
 
 from lib.builders import FakeClock, a_service, a_task
 from lib.fake_runtime import FakeNetwork, FakeRuntime
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.model.confinement import Allowance
@@ -14,16 +14,16 @@ from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.resources import Platform
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.agent.controller import TaskController
-from pyswarm.worker.agent.holdings import Holding, holdings
+from pyswarm.worker.agent.holdings import TaskResource, resource_kinds
 from pyswarm.worker.agent.images import Images
 from pyswarm.worker.agent.journal import Accepted, Journal
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 from pyswarm.worker.secrets.files import SecretFiles
 
 WEB = a_service("web")
 
 
-class Driven:
+class TaskHarness:
     """A running controller, the statuses it reported, and its fake dependencies."""
 
     def __init__(self, directory: Path) -> None:
@@ -36,9 +36,9 @@ class Driven:
         self.controller = self.make()
         self.running: asyncio.Task[None] | None = None
 
-    def make(self, held: Sequence[Holding] = ()) -> TaskController:
+    def make(self, held: Sequence[TaskResource] = ()) -> TaskController:
         """`held` replaces the default task resources."""
-        at = Workplace(
+        at = TaskContext(
             runtime=self.runtime,
             images=Images(self.runtime),
             network=self.network,  # type: ignore[arg-type]
@@ -49,8 +49,8 @@ class Driven:
             node_id="n1",
             node=NodeDescription(hostname="host1", platform=Platform("x86_64", "linux"), allowance=Allowance()),
         )
-        controller = TaskController(self.accepted, at, held or holdings(at))
-        self.runtime.told = [controller.observe]
+        controller = TaskController(self.accepted, at, held or resource_kinds(at))
+        self.runtime.observers = [controller.observe]
         return controller
 
     def _report(self, task_id: str, status: TaskStatus) -> None:
@@ -66,7 +66,7 @@ class Driven:
         self.running = asyncio.create_task(self.controller.run())
 
     async def until(self, state: TaskState) -> TaskStatus:
-        async with asyncio.timeout(PATIENCE_SECONDS), self._reported:
+        async with asyncio.timeout(TIMEOUT_SECONDS), self._reported:
             await self._reported.wait_for(lambda: bool(self.reports) and self.reports[-1].state >= state)
         return self.reports[-1]
 

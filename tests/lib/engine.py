@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import h11
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine.http.router import Router
 from pyswarm.engine.node import Node
@@ -31,7 +31,7 @@ from pyswarm.proto.paths import NodePaths
 
 
 @dataclass(frozen=True)
-class Heard:
+class EngineResponse:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -57,15 +57,15 @@ class EngineClient:
         self.host = f"unix://{socket_path}"
         self.environment = {"PATH": os.environ["PATH"], "DOCKER_HOST": self.host, "DOCKER_CONFIG": str(folder)}
 
-    async def ask(self, method: str, target: str, body: Any = None, headers: Mapping[str, str] = {}) -> Heard:
+    async def ask(self, method: str, target: str, body: Any = None, headers: Mapping[str, str] = {}) -> EngineResponse:
         """`body`: bytes as they are, all else as JSON."""
-        async with self.asking(method, target, body, headers) as (head, pieces):
-            return Heard(head.status, head.headers, b"".join([piece async for piece in pieces]))
+        async with self.asking(method, target, body, headers) as (head, chunks):
+            return EngineResponse(head.status, head.headers, b"".join([chunk async for chunk in chunks]))
 
     @asynccontextmanager
     async def asking(
         self, method: str, target: str, body: Any = None, headers: Mapping[str, str] = {}
-    ) -> AsyncIterator[tuple[Heard, AsyncIterator[bytes]]]:
+    ) -> AsyncIterator[tuple[EngineResponse, AsyncIterator[bytes]]]:
         """Yield the response head as soon as it arrives, and the body's chunks as they come."""
         is_json = body is not None and not isinstance(body, bytes)
         data = json.dumps(body).encode() if is_json else body or b""
@@ -76,17 +76,17 @@ class EngineClient:
 
         async def event() -> Any:
             while (found := parser.next_event()) is h11.NEED_DATA:
-                parser.receive_data(await asyncio.wait_for(reader.read(1 << 18), PATIENCE_SECONDS))
+                parser.receive_data(await asyncio.wait_for(reader.read(1 << 18), TIMEOUT_SECONDS))
             return found
 
-        async def pieces() -> AsyncIterator[bytes]:
+        async def chunks() -> AsyncIterator[bytes]:
             while isinstance(found := await event(), h11.Data):
                 yield bytes(found.data)
 
         try:
             writer.write(parser.send(h11.Request(method=method, target=target, headers=list(sent.items()))) + data)
             head = await event()
-            yield Heard(head.status_code, {k.decode(): v.decode() for k, v in head.headers}, b""), pieces()
+            yield EngineResponse(head.status_code, {k.decode(): v.decode() for k, v in head.headers}, b""), chunks()
         finally:
             writer.close()
 
@@ -96,7 +96,7 @@ class EngineClient:
         """Run the stock command against this engine."""
         return await asyncio.to_thread(
             subprocess.run, [program, *words], env=self.environment, input=stdin, capture_output=True,
-            timeout=PATIENCE_SECONDS, check=False,
+            timeout=TIMEOUT_SECONDS, check=False,
         )  # fmt: skip
 
 

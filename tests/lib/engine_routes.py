@@ -6,13 +6,13 @@ from typing import Any
 
 from pyswarm.engine.http.answers import (
     RAW_STREAM,
-    Answer,
+    Buffered,
     Hijacked,
+    OnDisconnect,
+    Response,
     Streamed,
-    WhenGone,
-    Whole,
     empty,
-    json_answer,
+    json_response,
     progress,
 )
 from pyswarm.engine.http.request import Request
@@ -33,37 +33,37 @@ def router() -> Router:
 
 
 @routes.on("GET", "/t/{name}")
-async def plain(request: Request) -> Answer:
-    return Whole(200, f"{request.name} {request.version[1]} {request.flag('all')}".encode())
+async def plain(request: Request) -> Response:
+    return Buffered(200, f"{request.name} {request.version[1]} {request.flag('all')}".encode())
 
 
 @routes.on("GET", "/t/{name}/json")
-async def ending(request: Request) -> Answer:
-    return json_answer(request.name)
+async def ending(request: Request) -> Response:
+    return json_response(request.name)
 
 
 @routes.on("POST", "/t/echo")
-async def echo(request: Request) -> Answer:
-    return Whole(200, await request.body(1 << 21))
+async def echo(request: Request) -> Response:
+    return Buffered(200, await request.body(1 << 21))
 
 
 @routes.on("POST", "/t/typed")
-async def typed(request: Request) -> Answer:
-    return json_answer((await request.json(typed=True)).inner("HostConfig").whole("Memory"), 201)
+async def typed(request: Request) -> Response:
+    return json_response((await request.json(typed=True)).inner("HostConfig").integer("Memory"), 201)
 
 
 @routes.on("POST", "/t/same")
-async def same(_: Request) -> Answer:
+async def same(_: Request) -> Response:
     return empty(304)
 
 
 @routes.on("POST", "/t/fail", precondition=403)
-async def fail(request: Request) -> Answer:
+async def fail(request: Request) -> Response:
     raise getattr(errors, request.text("with"))("no such image: x", remedy="Pull it.")
 
 
 @routes.on("POST", "/t/cat")
-async def cat(request: Request) -> Answer:
+async def cat(request: Request) -> Response:
     async def talk(wire: Wire) -> None:
         heard = b""
         while data := await wire.read():
@@ -74,38 +74,38 @@ async def cat(request: Request) -> Answer:
 
 
 @routes.on("GET", "/t/pull")
-async def pull(request: Request) -> Answer:
-    async def news() -> AsyncGenerator[dict[str, Any], None]:
+async def pull(request: Request) -> Response:
+    async def updates() -> AsyncGenerator[dict[str, Any], None]:
         if request.flag("begins"):
             yield {"status": "a"}
         raise errors.NotFound("gone")
 
-    return progress(news())
+    return progress(updates())
 
 
 @routes.on("GET", "/t/tar")
-async def tar(request: Request) -> Answer:
-    async def pieces() -> AsyncGenerator[bytes, None]:
+async def tar(request: Request) -> Response:
+    async def chunks() -> AsyncGenerator[bytes, None]:
         yield b"ab"
         await asyncio.sleep(0)
         if request.flag("breaks"):
             raise errors.Unavailable("gone")
         yield b"c"
 
-    return Streamed(pieces())
+    return Streamed(chunks())
 
 
 @routes.on("GET", "/t/{name}/stream")
-async def stream(request: Request) -> Answer:
-    async def pieces() -> AsyncGenerator[bytes, None]:
+async def stream(request: Request) -> Response:
+    async def chunks() -> AsyncGenerator[bytes, None]:
         try:
             yield b""
-            for _ in range(request.whole("pieces") or 0):
+            for _ in range(request.integer("pieces") or 0):
                 made[request.name] += 1
                 yield bytes(65536)
-            if not request.whole("pieces"):
+            if not request.integer("pieces"):
                 await asyncio.Event().wait()
         finally:
             ended[request.name].set()
 
-    return Streamed(pieces(), when_gone=WhenGone[request.text("gone")])
+    return Streamed(chunks(), on_disconnect=OnDisconnect[request.text("gone")])

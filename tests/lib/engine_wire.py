@@ -9,10 +9,10 @@ from pathlib import Path
 
 from cryptography import x509
 from lib.cluster_ca import DAY, ClusterCA
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine.http.router import Router
-from pyswarm.engine.http.tls import Doorkeeper
+from pyswarm.engine.http.tls import TlsAcceptor
 from pyswarm.engine.node import Node
 from pyswarm.engine.server import Server
 from pyswarm.manager.ca.docker_api import issue_for_docker_api
@@ -61,8 +61,8 @@ async def over_tls(
     node = node or Node(paths)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        keeper = Doorkeeper(paths, EngineSettings(client_ca=client_ca))
-        serving = asyncio.create_task(Server(node, router).serve(listener, keeper.admit))
+        authenticator = TlsAcceptor(paths, EngineSettings(client_ca=client_ca))
+        serving = asyncio.create_task(Server(node, router).serve(listener, authenticator.admit))
         try:
             yield listener.getsockname()[1]
         finally:
@@ -96,7 +96,7 @@ class RawClient:
             data = self._out.read()
         self._writer.write(data)
 
-    def end_half(self) -> None:
+    def half_close(self) -> None:
         """Half-close as Go does: with TLS, by close_notify alone."""
         if self._tls is None:
             self._writer.write_eof()
@@ -119,7 +119,7 @@ class RawClient:
         return await (self._receive() if self._tls is None else self._tried(lambda: self._tls.read(1 << 16))) or b""
 
     async def _receive(self) -> bytes:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             with suppress(ConnectionError):
                 return await self._reader.read(1 << 18)
         return b""

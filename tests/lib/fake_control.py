@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import from_message, to_message
@@ -65,7 +65,7 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         self.on_write: list[Step] = []
         self.logs: list[logs_pb2.LogMessage] = []
         self._steps: deque[Step] = deque()
-        self._once_told: deque[Step] = deque()
+        self._after_list_services: deque[Step] = deque()
         self._watchers: list[asyncio.Event] = []
         self._version = 100
 
@@ -79,17 +79,17 @@ class FakeControl(control_pb2_grpc.ControlServicer):
             }
             kinds[type(stored)][stored.id] = stored
 
-    def asked(self, kind: type) -> Any:
+    def last_request(self, kind: type) -> Any:
         """The last request of that type."""
         return next(request for request in reversed(self.requests) if isinstance(request, kind))
 
-    def after_next_look(self, step: Step) -> None:
+    def after_next_task_list(self, step: Step) -> None:
         """Do this once a client has read the tasks next."""
         self._steps.append(step)
 
-    def after_services_are_told(self, step: Step) -> None:
+    def after_next_service_list(self, step: Step) -> None:
         """Do this once a client has read services next."""
-        self._once_told.append(step)
+        self._after_list_services.append(step)
 
     # -- the service
 
@@ -180,8 +180,8 @@ class FakeControl(control_pb2_grpc.ControlServicer):
                     completed=self.completed.get(service.id, 0),
                 )
             )
-        if self._once_told:
-            self._once_told.popleft()(self)
+        if self._after_list_services:
+            self._after_list_services.popleft()(self)
         return response
 
     def _desired(self, service: Service) -> int:
@@ -361,12 +361,12 @@ def serving(path: Path, *add_servicers: Callable[[Any], None]) -> Iterator[None]
 
     thread = threading.Thread(target=asyncio.run, args=(serve(),), daemon=True)
     thread.start()
-    stop = started.result(PATIENCE_SECONDS)
+    stop = started.result(TIMEOUT_SECONDS)
     try:
         yield
     finally:
         stop()
-        thread.join(PATIENCE_SECONDS)
+        thread.join(TIMEOUT_SECONDS)
         path.unlink(missing_ok=True)
 
 

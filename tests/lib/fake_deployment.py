@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pyswarm.deploy.machines.port import Machine, MachineState, Price, PriceItem, Role, Wish
-from pyswarm.deploy.machines.shells import Done
+from pyswarm.deploy.machines.port import DesiredCluster, Machine, MachineState, Price, PriceItem, Role
+from pyswarm.deploy.machines.shells import CommandResult
 from pyswarm.proto.errors import Unreachable
 
 TOKEN = "SWMTKN-1-made-up-"
@@ -53,12 +53,12 @@ class FakeMachine:
     def login(self) -> Sequence[str]:
         return ["ssh", self.seen.id]
 
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0) -> Done:
+    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0) -> CommandResult:
         assert not any(TOKEN in word for word in arguments)
         if self.is_dead:
             raise Unreachable(f"cannot log in to {self.seen.id}")
         if arguments[0] == "sh":
-            return Done(0, self._script(arguments[3].removeprefix("pyswarm-"), arguments[4:], input), "")
+            return CommandResult(0, self._script(arguments[3].removeprefix("pyswarm-"), arguments[4:], input), "")
         if arguments[1] in ("init", "join"):
             assert arguments[1] == "join" or not self.world.nodes, "a second cluster"
             assert isinstance(input, bytes)
@@ -67,17 +67,17 @@ class FakeMachine:
             self.has_joined = False
             self.world.did("leave", self.seen.id)
         elif not self.is_up:
-            return Done(1, "", "Error: pyswarmd does not answer")
+            return CommandResult(1, "", "Error: pyswarmd does not answer")
         elif arguments[1] == "info":
             role = "manager" if self.seen.id in self.world.managers else "worker"
             return _lines({"LocalNodeState": "active", "Role": role, "NodeID": self.seen.id})
         elif arguments[1] == "volume":
             return _lines({"Name": f"data-of-{self.seen.id}"})
         elif self.seen.id not in self.world.managers or not self.world.has_quorum:
-            return Done(1, "", "Error: no leader")
+            return CommandResult(1, "", "Error: no leader")
         else:
             return self.world.control(*arguments[1:])
-        return Done(0, "", "")
+        return CommandResult(0, "", "")
 
     def _script(self, name: str, arguments: Sequence[str], input: bytes | Path) -> str:
         if name == "install":
@@ -95,8 +95,8 @@ class FakeMachine:
         return "its daemons' log" if name == "logs" else ""
 
 
-def _lines(*objects: Any) -> Done:
-    return Done(0, "".join(f"{json.dumps(each)}\n" for each in objects), "")
+def _lines(*objects: Any) -> CommandResult:
+    return CommandResult(0, "".join(f"{json.dumps(each)}\n" for each in objects), "")
 
 
 @dataclass
@@ -134,7 +134,7 @@ class World:
         machine.has_joined, self.nodes[machine.seen.id] = True, FakeNode(is_manager)
         self.did("join", machine.seen.id)
 
-    def control(self, *words: str) -> Done:
+    def control(self, *words: str) -> CommandResult:
         match words:
             case ("node", "ls" | "inspect", *_):
                 return _lines(*map(self._node, self.nodes))
@@ -142,9 +142,9 @@ class World:
                 members = [{"NodeID": n, "Hostname": n, "Voter": self.there[n].is_up, "Lag": 0} for n in self.managers]
                 return _lines({"Members": members})
             case ("join-token", _, role):
-                return Done(0, f"{TOKEN}{role}\n", "")
+                return CommandResult(0, f"{TOKEN}{role}\n", "")
             case ("unlock-key", *_):
-                return Done(1, "", "Error: no unlock key is set: the cluster is not autolocked")
+                return CommandResult(1, "", "Error: no unlock key is set: the cluster is not autolocked")
             case ("node", "update", *_, name):
                 self.nodes[name].is_drained = True
                 self.did("wait" if "--wait" in words else "drain", name)
@@ -156,7 +156,7 @@ class World:
                 self.did("forget", name)
             case _:
                 raise AssertionError(words)
-        return Done(0, "", "")
+        return CommandResult(0, "", "")
 
     def _node(self, name: str) -> Any:
         node, machine = self.nodes[name], self.there[name]
@@ -175,19 +175,19 @@ class World:
 
     # -- the port
 
-    def check(self, wish: Wish) -> Sequence[str]:
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
         return ()
 
-    def price(self, wish: Wish) -> Price:
-        return Price((PriceItem("machine", wish.managers + wish.workers, 0.01),))
+    def price(self, desired: DesiredCluster) -> Price:
+        return Price((PriceItem("machine", desired.managers + desired.workers, 0.01),))
 
-    def plan(self, wish: Wish) -> Sequence[str]:
-        return [f"have {wish.managers} managers"]
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
+        return [f"have {desired.managers} managers"]
 
-    def apply(self, wish: Wish) -> None:
-        assert wish.artefact is not None
-        assert wish.artefact.file is not None
-        for role, wanted in ((Role.MANAGER, wish.managers), (Role.WORKER, wish.workers)):
+    def apply(self, desired: DesiredCluster) -> None:
+        assert desired.artefact is not None
+        assert desired.artefact.file is not None
+        for role, wanted in ((Role.MANAGER, desired.managers), (Role.WORKER, desired.workers)):
             missing = wanted - sum(each.seen.role is role for each in self.there.values())
             assert missing >= 0, "a cloud would delete machines of its own choice"
             for n in [n for n in range(1, 99) if f"{role[0]}{n}" not in self.there][:missing]:
@@ -195,14 +195,14 @@ class World:
                 seen = Machine(name, role, MachineState.RUNNING, f"address-of-{name}", zone=f"z{n % 3}")
                 machine = self.there[name] = FakeMachine(self, seen, is_dead=name in self.stillborn)
                 if self.forms_itself and not machine.is_dead:
-                    machine.version = _version_in(wish.artefact.file)
+                    machine.version = _version_in(desired.artefact.file)
                     self.admit(machine, is_manager=role is Role.MANAGER)
                 self.did("make", name)
 
     def machines(self) -> Sequence[Machine]:
         return [each.seen for each in self.there.values()]
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:
         for machine in machines:
             assert machine.id not in self.nodes
             del self.there[machine.id]

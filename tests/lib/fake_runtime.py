@@ -9,8 +9,8 @@ from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.network.networks import Joined
-from pyswarm.worker.network.views import News
-from pyswarm.worker.network.wiring import Wish
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.wiring import NetworkRequest
 from pyswarm.worker.runtime.port import Executed
 
 
@@ -28,7 +28,7 @@ class FakeRuntime:
         self.calls: list[str] = []
         self.called = asyncio.Event()
         """Set by each call; the waiter clears it."""
-        self.told: list[Callable[[pb.Container], None]] = []
+        self.observers: list[Callable[[pb.Container], None]] = []
         self._watched_by: list[asyncio.Queue[pb.Container | None]] = []
         self.on_start: Callable[[str], None] | None = None
         self.image_health = types_pb2.HealthConfig()
@@ -48,7 +48,7 @@ class FakeRuntime:
         fresh.CopyFrom(self.kept[container_id])
         fresh.state, fresh.exit_code = state, exit_code
         self.kept[container_id] = fresh
-        for observer in self.told:
+        for observer in self.observers:
             observer(fresh)
         return fresh
 
@@ -113,7 +113,7 @@ class FakeRuntime:
     async def watch(self) -> AsyncIterator[pb.Container]:
         changes: asyncio.Queue[pb.Container | None] = asyncio.Queue()
         self._watched_by.append(changes)
-        self.told.append(changes.put_nowait)
+        self.observers.append(changes.put_nowait)
         for container in list(self.kept.values()):
             yield container
         while (change := await changes.get()) is not None:
@@ -137,24 +137,24 @@ class FakeNetwork:
     def __init__(self) -> None:
         self.attached: set[str] = set()
         self.published: dict[str, Sequence[PortConfig]] = {}
-        self.news: list[News] = []
+        self.news: list[NetworkUpdate] = []
         self.is_in_force = asyncio.Event()
         self.is_in_force.set()
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """There is nothing to repair."""
 
-    def take(self, news: News) -> None:
-        self.news.append(news)
+    def take(self, update: NetworkUpdate) -> None:
+        self.news.append(update)
 
     async def in_force(self) -> None:
         await self.is_in_force.wait()
 
-    async def join(self, wish: Wish) -> Joined:
-        self.attached.add(wish.id)
-        return Joined(f"/run/netns/{wish.id}", "172.30.0.2", "172.30.0.1", has_names=bool(wish.places))
+    async def join(self, request: NetworkRequest) -> Joined:
+        self.attached.add(request.id)
+        return Joined(f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_names=bool(request.addresses))
 
-    async def way_to(self, wish: Wish) -> tuple[str, socket.socket]:
+    async def probe_socket(self, request: NetworkRequest) -> tuple[str, socket.socket]:
         return "127.0.0.1", socket.socket()
 
     async def check(self, ports: Sequence[PortConfig]) -> None:

@@ -33,13 +33,13 @@ class FakeSystemd:
             except OSError:
                 return
             with caller:
-                self._converse(caller)
+                self._serve_connection(caller)
 
     def close(self) -> None:
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
-    def _converse(self, caller: socket.socket) -> None:
+    def _serve_connection(self, caller: socket.socket) -> None:
         words = b""
         while not words.endswith(b"DATA\r\n"):
             words += caller.recv(1)

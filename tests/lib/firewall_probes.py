@@ -10,7 +10,7 @@ from lib.mesh_machines import ANSWER_SECONDS, socket_in
 
 from pyswarm.worker.network import namespaces
 
-SILENCE_SECONDS = 0.05
+NO_REPLY_SECONDS = 0.05
 """The kernel passes a packet between namespaces within the call that sends it."""
 
 _IP_TRANSPARENT = 19
@@ -28,7 +28,7 @@ def open_protocols(
     sender: Path, address: str, port: int, receiver: Path, *, target_port: int = 0, expect: bool
 ) -> set[str]:
     """Return which of "tcp" and "udp" get from `sender` to a socket in `receiver`. `expect` sets how long to wait."""
-    seconds = ANSWER_SECONDS if expect else SILENCE_SECONDS
+    seconds = ANSWER_SECONDS if expect else NO_REPLY_SECONDS
     with socket_in(receiver, "::", port=target_port or port) as server, socket_in(sender, address) as client:
         server.listen()
         client.settimeout(seconds)
@@ -82,7 +82,7 @@ def answers_ping(sender: Path, address: str, *, expect: bool) -> bool:
 
 
 def _receives(receiver: socket.socket, *, expect: bool) -> bool:
-    receiver.settimeout(ANSWER_SECONDS if expect else SILENCE_SECONDS)
+    receiver.settimeout(ANSWER_SECONDS if expect else NO_REPLY_SECONDS)
     try:
         receiver.recv(100)
     except TimeoutError:

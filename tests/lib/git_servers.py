@@ -76,13 +76,16 @@ async def served_by_ssh() -> AsyncIterator[tuple[str, Path]]:
                 words = ("unshare", "--mount", "sh", "-ec", _SERVE, SSHD, home)
                 servers.append(await asyncio.create_subprocess_exec(*words, stdin=connection, stdout=connection))
 
-    with tempfile.TemporaryDirectory(prefix="pyswarm-sshd-") as home, socket.create_server(("127.0.0.1", 0)) as door:
+    with (
+        tempfile.TemporaryDirectory(prefix="pyswarm-sshd-") as home,
+        socket.create_server(("127.0.0.1", 0)) as server_socket,
+    ):
         await asyncio.to_thread(_furnish, Path(home))
-        door.setblocking(False)
+        server_socket.setblocking(False)
         servers: list[asyncio.subprocess.Process] = []
-        serving = asyncio.create_task(serve(door, home, servers))
+        serving = asyncio.create_task(serve(server_socket, home, servers))
         try:
-            yield f"ssh://git@127.0.0.1:{door.getsockname()[1]}{home}", Path(home, "key")
+            yield f"ssh://git@127.0.0.1:{server_socket.getsockname()[1]}{home}", Path(home, "key")
         finally:
             serving.cancel()
             await asyncio.wait([serving])

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from lib import oci_peers
-from lib.own_node import OwnNode, own_node
+from lib.own_node import StandaloneNode, own_node
 
 from pyswarm.deploy.lab import topology
 from pyswarm.deploy.lab.process import only_child
@@ -63,7 +63,7 @@ class Tool:
 class Makers:
     """`docker_on_ours` is Docker's command on our node. All of them see `folder`; `storage` is the registry's."""
 
-    node: OwnNode
+    node: StandaloneNode
     ours: Tool
     docker_on_ours: Tool
     docker: Tool
@@ -100,13 +100,13 @@ def image_makers(folder: Path) -> Iterator[Makers]:
         )
 
 
-def _apart(node: OwnNode, *words: str) -> list[str]:
+def _apart(node: StandaloneNode, *words: str) -> list[str]:
     namespaces = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private"]
     return node.lab.switch.command(*namespaces, "sh", "-ec", _APART, "sh", *words)
 
 
 @contextmanager
-def _dockerd(node: OwnNode, folder: Path) -> Iterator[Tool]:
+def _dockerd(node: StandaloneNode, folder: Path) -> Iterator[Tool]:
     folder.mkdir()
     address, parent = f"unix://{folder}/docker.sock", f"pyswarm-test-images-{os.getpid()}"
     command = _apart(

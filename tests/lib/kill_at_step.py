@@ -14,7 +14,7 @@ from pyswarm.agent_runtime.container.spawner import protocol as spawner_protocol
 from pyswarm.agent_runtime.kernel import calls
 
 VARIABLE = "KILL_AT_STEP"
-SAID = "steps taken: "
+STEP_COUNT_PREFIX = "steps taken: "
 _STEPS = ("os.", "socket.send", "signal.pidfd", "fcntl.")
 _LOOKS = ("os.listdir", "os.scandir", "os.walk", "os.fwalk", "os.getxattr", "os.listxattr")
 
@@ -61,7 +61,7 @@ class _Killer:
     def toggle(self, *_: object) -> None:
         self._armed = not self._armed
         if not self._armed:
-            print(f"{SAID}{self._steps}", file=sys.stderr, flush=True)
+            print(f"{STEP_COUNT_PREFIX}{self._steps}", file=sys.stderr, flush=True)
 
 
 def install(*, only_changes: bool = False) -> None:

@@ -16,8 +16,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent_runtime.image.clearing import Clearing
-from pyswarm.agent_runtime.image.leaving import Fullness
+from pyswarm.agent_runtime.image.clearing import ImageCollector
+from pyswarm.agent_runtime.image.leaving import DiskUsage
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.clock import SystemClock
 
@@ -76,11 +76,13 @@ async def _run(operation: str, folder: Path, source: str, killer: _Killer) -> No
     elif operation == "push":
         await store.push(loaded.references[0], killer.step)
     elif operation == "save":
-        async for piece in store.save(loaded.references):
-            killer.step(piece)
+        async for chunk in store.save(loaded.references):
+            killer.step(chunk)
     elif operation == "clear":
-        clearing = Clearing(store, kept=folder / "none", used_at={}, in_use=set, tell=killer.step, clock=_Tomorrow())
-        await clearing.make_room(Fullness(99, 1), 85)
+        clearing = ImageCollector(
+            store, kept=folder / "none", used_at={}, in_use=set, on_removed=killer.step, clock=_Tomorrow()
+        )
+        await clearing.free_space(DiskUsage(99, 1), 85)
     else:
         (image,) = await store.images()
         await store.remove(image.id, force=False, in_use=lambda _: False)

@@ -14,7 +14,7 @@ from lib.oci_images import MadeImage, oci_layout
 
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.image.web import Web
+from pyswarm.agent_runtime.image.web import HttpTransport
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.node_settings.read import read_text
 from pyswarm.proto.model.states import Role
@@ -25,7 +25,7 @@ from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.tickets import make_ticket
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
-from pyswarm.worker.layers.part import LayersPart
+from pyswarm.worker.layers.part import ImageDistribution
 from pyswarm.worker.layers.pull_status import PullStatus
 
 CLUSTER = "cluster-1"
@@ -36,7 +36,7 @@ class LayerNode:
     name: str
     paths: NodePaths
     store: ImageStore
-    part: LayersPart
+    part: ImageDistribution
     as_source: pb.ImageSource
 
     async def load(self, name: str, image: MadeImage) -> None:
@@ -44,13 +44,13 @@ class LayerNode:
             yield oci_layout((name, image))
 
         await self.store.load(chunks())
-        self.part.told.take({image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True)})
+        self.part.assigned.take({image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True)})
 
-    async def fetch(self, told: pb.AssignedImage, status: PullStatus | None = None) -> str:
+    async def fetch(self, assignment: pb.AssignedImage, status: PullStatus | None = None) -> str:
         """Do as for a task; return the remark."""
-        self.part.told.take({told.id: told})
-        pull = partial(self.store.pull, told.reference, lambda _: None)
-        return await self.part.bring(told.reference, pull, status or PullStatus(told.reference))
+        self.part.assigned.take({assignment.id: assignment})
+        pull = partial(self.store.pull, assignment.reference, lambda _: None)
+        return await self.part.ensure_image(assignment.reference, pull, status or PullStatus(assignment.reference))
 
 
 def assigned(
@@ -76,13 +76,13 @@ async def layer_node(
     """Run the node named after `root`. Its certificates must exist already."""
     paths = NodePaths(root)
     paths.worker.mkdir(parents=True, exist_ok=True)
-    store = ImageStore(paths.runtime, web=Web(insecure=insecure, environment={}))
+    store = ImageStore(paths.runtime, web=HttpTransport(insecure=insecure, environment={}))
     service = ExchangeService(lambda: store.exchange, serves=True)
     server = await serve_unix(root / "s", [partial(add_LayerExchangeServicer_to_server, service)])
     record = NodeRecord(node_id=root.name, cluster_id=CLUSTER, role=Role.WORKER, listen_addr=host)
     try:
         async with open_unix_channel(root / "s") as channel:
-            part = LayersPart(paths, record, read_text(settings.encode()).settings, runtime=channel, port=port)
+            part = ImageDistribution(paths, record, read_text(settings.encode()).settings, runtime=channel, port=port)
             running = asyncio.create_task(part.run(lambda _: asyncio.sleep(0)))
             source = pb.ImageSource(node_id=root.name, name=root.name, host=host, port=port, is_new=True)
             try:

@@ -86,13 +86,13 @@ def find_violation(history: Iterable[Operation]) -> Violation | None:
     for operation in history:
         by_key.setdefault(operation.key, []).append(operation)
     for key in sorted(by_key):
-        violation = _judge(key, by_key[key])
+        violation = _check_key(key, by_key[key])
         if violation is not None:
             return violation
     return None
 
 
-def _judge(key: str, history: Sequence[Operation]) -> Violation | None:
+def _check_key(key: str, history: Sequence[Operation]) -> Violation | None:
     operations = sorted(_relevant(history), key=lambda o: o.start)
     must_happen = sum(1 << place for place, o in enumerate(operations) if o.end is not None)
     seen: set[tuple[int, Value]] = set()

@@ -13,7 +13,7 @@ from threading import Thread
 from typing import Any, TypeVar
 
 from lib.builders import a_cluster
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control import ControlServicer
@@ -47,7 +47,7 @@ class LiveManager:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     @property
-    def seen(self) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         return self.store.view
 
     def do(self, work: Coroutine[Any, Any, T]) -> T:
@@ -62,15 +62,15 @@ class LiveManager:
 
     def upgrade(self) -> None:
         """Have the cluster store the newest format, as the leader does once all managers know it."""
-        assert self.seen.cluster is not None
-        self.write(Update(replace(self.seen.cluster, format=FORMAT)))
+        assert self.snapshot.cluster is not None
+        self.write(Update(replace(self.snapshot.cluster, format=FORMAT)))
 
     def node_is(self, node_id: str, state: NodeState) -> None:
-        node = self.seen.node(node_id)
+        node = self.snapshot.node(node_id)
         assert node is not None
         self.write(Update(replace(node, status=replace(node.status, state=state, changed_at=SYSTEM_CLOCK.now()))))
 
-    def until(self, holds: Callable[[], bool], *, seconds: float = PATIENCE_SECONDS) -> None:
+    def until(self, holds: Callable[[], bool], *, seconds: float = TIMEOUT_SECONDS) -> None:
         """Wait, commit by commit, until `holds()`."""
         self.do(self._until(holds, seconds))
 
@@ -82,9 +82,9 @@ class LiveManager:
                     await commits.next_batch()
 
     def running(self, service: str) -> list[Task]:
-        found = self.seen.service_by_name(service)
+        found = self.snapshot.service_by_name(service)
         assert found is not None
-        return [t for t in self.seen.tasks_of_service(found.id) if t.is_live and t.state is TaskState.RUNNING]
+        return [t for t in self.snapshot.tasks_of_service(found.id) if t.is_live and t.state is TaskState.RUNNING]
 
     # -- within
 
@@ -131,20 +131,20 @@ class LiveManager:
 
     async def _agents(self) -> None:
         """Every agent takes one step for each of its tasks whenever something changes."""
-        seen, commits = self.store.view_and_watch({"task", "node"})
+        snapshot, commits = self.store.view_and_watch({"task", "node"})
         with commits:
             while True:
-                for task in list(seen.tasks()):
-                    await self._step(seen, task)
+                for task in list(snapshot.tasks()):
+                    await self._step(snapshot, task)
                 await commits.next_batch()
-                seen = self.store.view
+                snapshot = self.store.view
 
-    async def _step(self, seen: Snapshot, task: Task) -> None:
-        node = seen.node(task.node_id)
+    async def _step(self, snapshot: Snapshot, task: Task) -> None:
+        node = snapshot.node(task.node_id)
         is_here = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
         if node is None or node.status.state is not NodeState.READY or not is_here:
             return
-        revision = seen.revision_of(task)
+        revision = snapshot.revision_of(task)
         image = revision.task_template.container_spec.image if revision is not None else ""
         state = self._next_state(task, image)
         if state is not task.state:

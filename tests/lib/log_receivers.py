@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 
 class Receiver:
@@ -16,7 +16,7 @@ class Receiver:
         self.socket = own
 
     async def next(self) -> bytes:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             return await asyncio.get_running_loop().sock_recv(self.socket, 1 << 20)
 
 
@@ -38,12 +38,12 @@ async def listening(port: int = 0) -> AsyncIterator[tuple[int, Callable[[], Awai
         received.set_result(await reader.read())
         writer.close()
 
-    async def said() -> bytes:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+    async def received_data() -> bytes:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             return await received
 
     async with await asyncio.start_server(serve, "127.0.0.1", port) as server:
-        yield server.sockets[0].getsockname()[1], said
+        yield server.sockets[0].getsockname()[1], received_data
 
 
 def journal_fields(entry: bytes) -> dict[str, bytes]:

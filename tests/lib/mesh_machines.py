@@ -19,13 +19,13 @@ from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Peer, Share
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.node_network import PLAIN, Joining, NodeNetwork, Ports
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 T = TypeVar("T")
 
 CLIENT, CLIENT6 = "10.9.0.100", "fd09::100"
 ANSWER_SECONDS = 10.0
-SILENCE_SECONDS = 0.1
+NO_REPLY_SECONDS = 0.1
 """How long to wait when no reply is expected. The kernel replies within the sender's call, in microseconds."""
 
 
@@ -67,13 +67,13 @@ def ask(namespace: Path, address: str, port: int, kind: int = socket.SOCK_STREAM
     if kind == socket.SOCK_DGRAM:
         with socket_in(namespace, address, kind) as client:
             client.connect((address, port))
-            return say(client)
+            return query_udp(client)
     connection, name, seen = connect(namespace, address, port)
     connection.close()
     return name, seen
 
 
-def say(client: socket.socket) -> tuple[str, str]:
+def query_udp(client: socket.socket) -> tuple[str, str]:
     """Return the name of the `Program` that answers a connected UDP socket, and the client address it sees."""
     client.send(b"?")
     name, seen, _ = client.recv(200).decode().split()
@@ -89,7 +89,7 @@ def echoes(connection: socket.socket, size: int = 1) -> bool:
 
 def reaches(namespace: Path, address: str, port: int) -> bool:
     with socket_in(namespace, address) as client:
-        client.settimeout(SILENCE_SECONDS)
+        client.settimeout(NO_REPLY_SECONDS)
         return client.connect_ex((address, port)) == 0
 
 
@@ -171,13 +171,13 @@ class Node:
         del self._ports[name]
         self.do(self.network.detach(name))
 
-    def tell(self, news: News) -> None:
-        self.views, changes = after(self.views, [news])
+    def apply_update(self, news: NetworkUpdate) -> None:
+        self.views, changes = apply_updates(self.views, [news])
         self.do(self.network.follow(self.views, changes))
 
-    def look(self) -> None:
+    def resync(self) -> None:
         """Run one iteration of the periodic resync."""
-        self.do(self.network.look())
+        self.do(self.network.resync())
 
     def restart(self, **settings: Any) -> None:
         self.do(self.network.close())
@@ -207,7 +207,7 @@ class Machines:
     def __init__(self, directory: Path, mtus: Sequence[int]) -> None:
         self.client = directory / "client"
         self.nodes = [Node(directory / f"n{n}", n, mtu=mtu) for n, mtu in enumerate(mtus, start=1)]
-        namespaces.furnish(self.client, lambda: None)
+        namespaces.create_and_run(self.client, lambda: None)
         lines = ["link add name switch address 02:00:00:00:00:64 mtu 1500 up type bridge", "link set lo up"]
         lines += [f"address add {CLIENT}/24 dev switch", f"address add {CLIENT6}/64 dev switch nodad"]
         for node in self.nodes:
@@ -216,25 +216,25 @@ class Machines:
             lines += [f"link add to{node.number} {pair}", f"link set to{node.number} master switch up"]
         ip_batch(self.client, *lines, "link set switch mtu 1499", "link set switch mtu 1500")
         with ThreadPoolExecutor() as threads:
-            list(threads.map(self._plug_in, self.nodes))
+            list(threads.map(self._connect_node, self.nodes))
 
-    def tell(self, *shares: Share, peers: Iterable[Peer] = (), gone_peers: Iterable[int] = ()) -> None:
+    def send_update(self, *shares: Share, peers: Iterable[Peer] = (), gone_peers: Iterable[int] = ()) -> None:
         """Send a mesh update to all nodes."""
         for node in self.nodes:
-            node.tell(News(mesh=(MeshNews(False, shares, tuple(peers), tuple(gone_peers)),)))
+            node.apply_update(NetworkUpdate(mesh=(MeshNews(False, shares, tuple(peers), tuple(gone_peers)),)))
 
-    def tell_whole(self, *shares: Share) -> None:
+    def send_full_state(self, *shares: Share) -> None:
         """Make all nodes ingress nodes, and send them the complete list of shares."""
         mesh = MeshNews(True, shares, tuple(node.peer for node in self.nodes))
         for node in self.nodes:
-            node.tell(News(place=OwnPlace(node.number, 4789, is_entry=True), mesh=(mesh,)))
+            node.apply_update(NetworkUpdate(place=OwnPlace(node.number, 4789, is_entry=True), mesh=(mesh,)))
 
     def end(self) -> None:
         with ThreadPoolExecutor() as threads:  # the kernel waits a while for each link that goes
             list(threads.map(Node.end, self.nodes))
         namespaces.remove(self.client)
 
-    def _plug_in(self, node: Node) -> None:
+    def _connect_node(self, node: Node) -> None:
         set_switch(node.path, "ipv4/conf/all/rp_filter", 1)
         set_switch(node.path, "ipv6/conf/uplink/accept_dad", 0)
         with suppress(FileNotFoundError):  # a kernel whose bridges never do
@@ -243,7 +243,7 @@ class Machines:
         addresses = [f"address add {node.address}/24 dev uplink", f"address add {node.address6}/64 dev uplink nodad"]
         ip_batch(node.path, "link set lo up", *addresses, "link set uplink up")
         for namespace, link in ((node.path, "uplink"), (self.client, f"to{node.number}"), (self.client, "switch")):
-            with namespaces.within(namespace, rtnetlink.Door) as door:
-                while not door.carries(link):
+            with namespaces.within(namespace, rtnetlink.RtnetlinkSocket) as netlink:
+                while not netlink.carries(link):
                     pass  # the kernel activates a link asynchronously, and drops packets until then
         node.do(node.network.start({}))

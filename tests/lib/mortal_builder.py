@@ -36,10 +36,10 @@ if __name__ == "__main__":
 import asyncio
 
 from lib.building import BuildHost
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 
-class Mortals:
+class KillableDaemons:
     def __init__(self, node: BuildHost, parent: asyncio.subprocess.Process) -> None:
         self._node = node
         self._parent = parent
@@ -47,13 +47,13 @@ class Mortals:
     @asynccontextmanager
     async def daemon(self, at: int) -> AsyncIterator[int]:
         """Yield the pid of a daemon that dies `at` steps after SIGUSR2, or else at the end of the block."""
-        asking, told, socket = self._parent.stdin, self._parent.stdout, self._node.paths.runtime_socket
-        assert asking is not None
-        assert told is not None
-        asking.write(b"%d\n" % at)
-        pid = int(await asyncio.wait_for(told.readline(), PATIENCE_SECONDS))
+        requests, replies, socket = self._parent.stdin, self._parent.stdout, self._node.paths.runtime_socket
+        assert requests is not None
+        assert replies is not None
+        requests.write(b"%d\n" % at)
+        pid = int(await asyncio.wait_for(replies.readline(), TIMEOUT_SECONDS))
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 while not socket.exists():  # noqa: ASYNC110
                     await asyncio.sleep(0.005)
                 await self._node.connect()
@@ -61,13 +61,13 @@ class Mortals:
         finally:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            await told.readline()
-            asking.write(b"\n")
+            await replies.readline()
+            requests.write(b"\n")
             socket.unlink(missing_ok=True)
 
 
 @asynccontextmanager
-async def mortals(node: BuildHost) -> AsyncIterator[Mortals]:
+async def mortals(node: BuildHost) -> AsyncIterator[KillableDaemons]:
     """The node's regular daemon is stopped meanwhile."""
     await node.kill_daemon()
     with (node.paths.logs / "runtime.log").open("ab") as log:
@@ -75,7 +75,7 @@ async def mortals(node: BuildHost) -> AsyncIterator[Mortals]:
             sys.executable, __file__, "--root", node.root, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
         )
     try:
-        yield Mortals(node, parent)
+        yield KillableDaemons(node, parent)
     finally:
         assert parent.stdin is not None
         parent.stdin.close()

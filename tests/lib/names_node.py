@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.proto import log as logging
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.names.names import Names
+from pyswarm.worker.names.names import DnsController
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.processes import Process
@@ -32,7 +32,7 @@ from pyswarm.worker.supervisor.server import SupervisorServer
 
 GATEWAY = "10.0.0.1"
 CONTAINERS = {"a": "10.0.0.5", "b": "10.0.0.6"}
-PATIENCE_SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 
 
 class NamesNode:
@@ -45,7 +45,7 @@ class NamesNode:
     def build(self) -> None:
         overlay = self.paths.overlay_namespace
         for path in (self.machine, overlay, *self.containers.values()):
-            namespaces.furnish(path, lambda: None)
+            namespaces.create_and_run(path, lambda: None)
         _ip(self.machine, "link set lo up")
         outer = ["link set lo up"]
         for name, address in CONTAINERS.items():
@@ -57,7 +57,7 @@ class NamesNode:
         _ip(overlay, *outer)
         for name, address in CONTAINERS.items():
             inner = ["link set lo up", "link set eth0 up", f"address add {address}/20 dev eth0"]
-            ways = [f"route add {to} via {GATEWAY}" for to in ("default", f"{OWN_RESOLVER} table local")]
+            ways = [f"route add {to} via {GATEWAY}" for to in ("default", f"{EMBEDDED_DNS_ADDRESS} table local")]
             _ip(self.containers[name], *inner, *ways)
         for path in (overlay, *self.containers.values()):
             namespaces.within(path, lambda: Path("/proc/sys/net/ipv4/conf/all/route_localnet").write_text("1"))
@@ -75,22 +75,22 @@ class NamesNode:
         started = namespaces.within(self.machine, lambda: subprocess.Popen(command, cwd=tests, stdout=subprocess.PIPE))
         self._supervisor = started
         assert started.stdout is not None
-        assert select.select([started.stdout], [], [], PATIENCE_SECONDS)[0]
+        assert select.select([started.stdout], [], [], TIMEOUT_SECONDS)[0]
         assert started.stdout.readline()
 
     def end_supervisor(self, number: signal.Signals) -> None:
         supervisor, self._supervisor = self._supervisor, None
         if supervisor is not None:
             supervisor.send_signal(number)
-            supervisor.communicate(timeout=PATIENCE_SECONDS)
+            supervisor.communicate(timeout=TIMEOUT_SECONDS)
 
     def request(self, op: str, **arguments: object) -> dict[str, Any]:
         """Return pyswarmd's final response."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.connect(str(self.paths.supervisor_socket))
             caller.sendall(json.dumps({"op": op, **arguments}).encode() + b"\n")
-            with caller.makefile("rb") as said:
-                answer: dict[str, Any] = json.loads(said.readlines()[-1])
+            with caller.makefile("rb") as responses:
+                answer: dict[str, Any] = json.loads(responses.readlines()[-1])
         return answer
 
     def server(self) -> Process | None:
@@ -105,12 +105,12 @@ class NamesNode:
     def socket_in(self, where: str, kind: int = socket.SOCK_DGRAM) -> socket.socket:
         """Return a socket of a container, or of the "machine"."""
         made = namespaces.within(self.containers.get(where, self.machine), lambda: socket.socket(type=kind))
-        made.settimeout(PATIENCE_SECONDS)
+        made.settimeout(TIMEOUT_SECONDS)
         return made
 
 
 def until(is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not is_so():
         assert time.monotonic() < deadline
         time.sleep(0.002)
@@ -124,15 +124,15 @@ def _ip(namespace: Path, *commands: str) -> None:
 async def _remove_names(paths: NodePaths, module: str, _: dict[str, Any]) -> dict[str, Any]:
     """Do the part of `remains.py` that is about names: this node has no runtime."""
     assert module == "pyswarm.worker.remains"
-    names = Names(paths)
+    names = DnsController(paths)
     await names.remove_everything()
     await names.close()
     return {}
 
 
 async def _supervise(paths: NodePaths) -> None:
-    told = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, told.set)
+    terminated = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
     membership = Membership(paths, partial(_remove_names, paths))
     for daemon in (membership.daemons.runtime, membership.daemons.worker):
         vars(daemon)["start"] = lambda: None
@@ -140,7 +140,7 @@ async def _supervise(paths: NodePaths) -> None:
     await membership.resume()
     await server.start()
     print("listening", flush=True)
-    await told.wait()
+    await terminated.wait()
     await server.close()
     await membership.daemons.stop()
 

@@ -30,7 +30,7 @@ LABEL = "value"
 
 
 @dataclass
-class Seen:
+class Observation:
     """What a client knows of a register: enough to write on that condition. No id: there is no object."""
 
     id: str
@@ -38,7 +38,7 @@ class Seen:
     value: str | None
 
 
-ABSENT = Seen("", 0, None)
+ABSENT = Observation("", 0, None)
 
 
 class Register(Protocol):
@@ -46,9 +46,9 @@ class Register(Protocol):
 
     key: str
 
-    async def read(self, control: control_pb2_grpc.ControlStub) -> Seen: ...
+    async def read(self, control: control_pb2_grpc.ControlStub) -> Observation: ...
 
-    async def act(self, client: "Client", control: control_pb2_grpc.ControlStub, seen: Seen) -> None:
+    async def act(self, client: "Client", control: control_pb2_grpc.ControlStub, observed: Observation) -> None:
         """Do one write of this register's kind, conditional on `observed` if the kind is conditional."""
         ...
 
@@ -70,10 +70,10 @@ class Client:
         """Go on until cancelled. A call under way then counts as unknown."""
         while True:
             register = self.random.choice(registers())
-            seen = await self.read(register)
+            observed = await self.read(register)
             # Sometimes act on an earlier read, as a slow user would, so that conditions fail.
-            if seen is not None and self.random.random() < 0.7:
-                await register.act(self, self.control(), seen)
+            if observed is not None and self.random.random() < 0.7:
+                await register.act(self, self.control(), observed)
             await asyncio.sleep(self.random.expovariate(1 / self.think_seconds))
 
     def control(self) -> control_pb2_grpc.ControlStub:
@@ -83,16 +83,16 @@ class Client:
     def new_value(self) -> str:
         return f"{self.number}.{next(self._values)}"
 
-    async def read(self, register: Register, control: control_pb2_grpc.ControlStub | None = None) -> Seen | None:
+    async def read(self, register: Register, control: control_pb2_grpc.ControlStub | None = None) -> Observation | None:
         """Read a register; None when the read failed."""
         start = self.history.now()
         try:
-            seen = await register.read(control or self.control())
+            observed = await register.read(control or self.control())
         except SwarmError as error:
             self.history.failed(self.number, register.key, Read(), start, error)
             return None
-        self.history.succeeded(self.number, register.key, Read(), start, seen.value)
-        return seen
+        self.history.succeeded(self.number, register.key, Read(), start, observed.value)
+        return observed
 
     async def write(
         self,
@@ -100,7 +100,7 @@ class Client:
         call: CompareAndSet | Write,
         ask: Callable[[], Awaitable[object]],
         *,
-        tells_when_not_met: bool = True,
+        refusal_reveals_value: bool = True,
     ) -> None:
         """Await `ask()` and record it as `call`. Without `refusal_reveals_value`, a refusal implies nothing about the
         value.
@@ -110,7 +110,7 @@ class Client:
             await ask()
         except SwarmError as error:
             end = self.history.failed(self.number, register.key, call, start, error)
-            if end is End.NOT_MET and not tells_when_not_met:
+            if end is End.NOT_MET and not refusal_reveals_value:
                 self.history.operations.pop()
         except asyncio.CancelledError:
             self.history.abandoned(self.number, register.key, call, start)
@@ -127,16 +127,16 @@ class LabelledConfig:
     id: str
     is_conditional: bool
 
-    async def read(self, control: control_pb2_grpc.ControlStub) -> Seen:
+    async def read(self, control: control_pb2_grpc.ControlStub) -> Observation:
         answer = await control.ListConfigs(pb.ListConfigsRequest(ids=[self.id]), timeout=CALL_SECONDS)
         (config,) = answer.configs
-        return Seen(config.id, config.version, config.spec.labels.get(LABEL))
+        return Observation(config.id, config.version, config.spec.labels.get(LABEL))
 
-    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, seen: Seen) -> None:
+    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, observed: Observation) -> None:
         value = client.new_value()
-        version = seen.version if self.is_conditional else 0
+        version = observed.version if self.is_conditional else 0
         request = pb.UpdateConfigRequest(id=self.id, version=version, labels={LABEL: value})
-        call = CompareAndSet(seen.value, value) if self.is_conditional else Write(value)
+        call = CompareAndSet(observed.value, value) if self.is_conditional else Write(value)
         await client.write(self, call, lambda: control.UpdateConfig(request, timeout=CALL_SECONDS))
 
 
@@ -147,17 +147,17 @@ class NamedConfig:
     key: str
     name: str
 
-    async def read(self, control: control_pb2_grpc.ControlStub) -> Seen:
+    async def read(self, control: control_pb2_grpc.ControlStub) -> Observation:
         answer = await control.ListConfigs(pb.ListConfigsRequest(), timeout=CALL_SECONDS)
         for config in answer.configs:
             if config.spec.name == self.name:
-                return Seen(config.id, config.version, config.spec.labels[LABEL])
+                return Observation(config.id, config.version, config.spec.labels[LABEL])
         return ABSENT
 
-    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, seen: Seen) -> None:
-        if seen.id:
-            removal = pb.RemoveConfigRequest(id=seen.id)
-            call = CompareAndSet(seen.value, None)
+    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, observed: Observation) -> None:
+        if observed.id:
+            removal = pb.RemoveConfigRequest(id=observed.id)
+            call = CompareAndSet(observed.value, None)
             await client.write(self, call, lambda: control.RemoveConfig(removal, timeout=CALL_SECONDS))
             return
         value = client.new_value()
@@ -177,17 +177,17 @@ class ScaledService:
     key: str
     id: str
 
-    async def read(self, control: control_pb2_grpc.ControlStub) -> Seen:
+    async def read(self, control: control_pb2_grpc.ControlStub) -> Observation:
         service = await self._service(control)
-        return Seen(service.id, service.version, service.spec.labels.get(LABEL))
+        return Observation(service.id, service.version, service.spec.labels.get(LABEL))
 
-    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, seen: Seen) -> None:
+    async def act(self, client: Client, control: control_pb2_grpc.ControlStub, observed: Observation) -> None:
         value = client.new_value()
         spec = impossible_service(self.key, value, replicas=client.random.randrange(4))
-        request = pb.UpdateServiceRequest(id=self.id, version=seen.version, spec=spec)
-        call = CompareAndSet(seen.value, value)
+        request = pb.UpdateServiceRequest(id=self.id, version=observed.version, spec=spec)
+        call = CompareAndSet(observed.value, value)
         await client.write(
-            self, call, lambda: control.UpdateService(request, timeout=CALL_SECONDS), tells_when_not_met=False
+            self, call, lambda: control.UpdateService(request, timeout=CALL_SECONDS), refusal_reveals_value=False
         )
 
     async def _service(self, control: control_pb2_grpc.ControlStub) -> types_pb2.Service:

@@ -74,7 +74,7 @@ class History:
             end = End.UNEXPECTED  # every object that is read without a name exists throughout
         self.ends[f"{_name(call)} {end.value}"] += 1
         if end is End.UNEXPECTED:
-            self.unexpected.append(_told(client, key, call, start, self.now(), error))
+            self.unexpected.append(_describe_failure(client, key, call, start, self.now(), error))
         elif isinstance(call, Read):
             pass  # a failed read carries no information
         elif end is End.NOT_MET:
@@ -82,7 +82,7 @@ class History:
         elif end is End.UNKNOWN:
             self.operations.append(Operation(client, key, call, None, start, None))
         else:
-            self.refused.append(_told(client, key, call, start, self.now(), error))
+            self.refused.append(_describe_failure(client, key, call, start, self.now(), error))
         return end
 
     def abandoned(self, client: int, key: str, call: Call, start: float) -> None:
@@ -116,7 +116,7 @@ def keys_of(operations: Iterable[Operation]) -> set[str]:
     return {operation.key for operation in operations}
 
 
-def _told(client: int, key: str, call: Call, start: float, end: float, error: SwarmError) -> str:
+def _describe_failure(client: int, key: str, call: Call, start: float, end: float, error: SwarmError) -> str:
     return f"[{start:.6f} {end:.6f}] client {client} {key}: {call} -> {type(error).__name__}: {error.message}"
 
 

@@ -93,7 +93,7 @@ class NemesisHost:
     def fill_disk(self) -> None:
         """Take every free byte."""
         assert self.host.init is not None
-        ballast = self._seen_from_here(self._ballast)
+        ballast = self._outside_path(self._ballast)
         with ballast.open("ab") as file:
             for size in (1 << 24, 1 << 20, 1 << 16, 1 << 12):
                 while True:
@@ -104,7 +104,7 @@ class NemesisHost:
                         break  # full to within `size`
 
     def free_disk(self) -> None:
-        self._seen_from_here(self._ballast).unlink(missing_ok=True)
+        self._outside_path(self._ballast).unlink(missing_ok=True)
 
     # -- the clock
 
@@ -121,7 +121,7 @@ class NemesisHost:
         seen = float(self.host.run("date", "+%s.%N").stdout)
         return seen - time.time()
 
-    def _seen_from_here(self, path: Path) -> Path:
+    def _outside_path(self, path: Path) -> Path:
         assert self.host.init is not None
         return Path(f"/proc/{self.host.init.pid}/root") / path.relative_to("/")
 

@@ -46,7 +46,7 @@ RECOVERY_SECONDS = 30.0
 again that keeps dying is at most 5 s, and one of them may have to be sent a snapshot."""
 
 T = TypeVar("T")
-Say = Callable[[str], None]
+Echo = Callable[[str], None]
 
 
 @dataclass(frozen=True)
@@ -116,18 +116,18 @@ def nemesis_lab(options: NemesisOptions, directory: Path) -> Iterator[list[Nemes
         lab.down()
 
 
-def run_nemesis(options: NemesisOptions, directory: Path, say: Say = lambda _: None) -> NemesisReport:
+def run_nemesis(options: NemesisOptions, directory: Path, echo: Echo = lambda _: None) -> NemesisReport:
     """Run all rounds and check the history. A history that fails the check is saved in `directory`."""
     with nemesis_lab(options, directory / "labs") as hosts:
-        return asyncio.run(_run(options, hosts, directory, say))
+        return asyncio.run(_run(options, hosts, directory, echo))
 
 
-async def _run(options: NemesisOptions, hosts: Sequence[NemesisHost], directory: Path, say: Say) -> NemesisReport:
+async def _run(options: NemesisOptions, hosts: Sequence[NemesisHost], directory: Path, echo: Echo) -> NemesisReport:
     async with AsyncExitStack() as stack:
         channels = [open_unix_channel(host.socket) for host in hosts]
         for channel in channels:
             stack.push_async_callback(channel.close, None)
-        run = _Run(options, hosts, channels, say)
+        run = _Run(options, hosts, channels, echo)
         try:
             report = await run.all_rounds()
         except BaseException:
@@ -144,12 +144,12 @@ class _Run:
         options: NemesisOptions,
         hosts: Sequence[NemesisHost],
         channels: Sequence[grpc.aio.Channel],
-        say: Say,
+        echo: Echo,
     ) -> None:
         self._options = options
         self._hosts = hosts
         self._controls = [control_pb2_grpc.ControlStub(channel) for channel in channels]
-        self._say = say
+        self._echo = echo
         self.history = History(now=asyncio.get_running_loop().time)
         self._driver = NemesisDriver(hosts, self._leader)
         source = random.Random(options.seed ^ 0xC11E)
@@ -197,7 +197,7 @@ class _Run:
             async with asyncio.TaskGroup() as group:
                 clients = [group.create_task(client.run(lambda: self._registers)) for client in self._clients]
                 for planned in rounds:
-                    self._say(f"round {planned.number}: {', '.join(map(name_of, planned.faults))}")
+                    self._echo(f"round {planned.number}: {', '.join(map(name_of, planned.faults))}")
                     await self._driver.run(planned)
                 for client in clients:
                     client.cancel()

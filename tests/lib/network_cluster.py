@@ -16,18 +16,18 @@ from typing import Any, TypeVar
 import pytest
 from lib.overlay_nodes import PORT, Box, Switch
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import MeshNews, NetworkNews, OwnPlace, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.names import names
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 from pyswarm.worker.network import namespaces, node_network
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.overlay import overlay, router
 from pyswarm.worker.network.path import guard, lookout
-from pyswarm.worker.network.views import News
-from pyswarm.worker.network.wiring import Wish
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.wiring import NetworkRequest
 
 T = TypeVar("T")
 
@@ -63,18 +63,18 @@ class ClusterNode:
         """Run a coroutine in the node's event loop."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(TIMEOUT_SECONDS)
 
-    def join(self, wish: Wish) -> Box:
+    def join(self, request: NetworkRequest) -> Box:
         """Return the namespace of a new task."""
-        return Box(Path(self.call(self.networks.join(wish)).namespace), self._stack)
+        return Box(Path(self.call(self.networks.join(request)).namespace), self._stack)
 
-    async def take(self, news: News) -> None:
-        self.networks.take(news)
+    async def take(self, update: NetworkUpdate) -> None:
+        self.networks.take(update)
         await self.networks.in_force()
 
     @contextmanager
     def running(self) -> Iterator[None]:
         async def start() -> asyncio.Task[None]:
-            return asyncio.create_task(self.networks.keep())
+            return asyncio.create_task(self.networks.run())
 
         async def stop(task: asyncio.Task[None]) -> None:
             if task.done():
@@ -91,7 +91,7 @@ class ClusterNode:
             self.call(stop(task))
 
     async def _start(self) -> Networks:
-        networks = Networks(self.paths, USUAL, DataPath(self.peer.address, self.peer.mtu))
+        networks = Networks(self.paths, DEFAULT_SETTINGS, DataPath(self.peer.address, self.peer.mtu))
         await networks.start({})
         return networks
 
@@ -109,7 +109,7 @@ class NetworkCluster:
         with ExitStack() as self.stack:
             patch = self.stack.enter_context(pytest.MonkeyPatch.context())
             for method in ("make", "withdraw"):
-                patch.setattr(Demand, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
+                patch.setattr(ServerActivation, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
             for module, name in _INTERVALS:
                 patch.setattr(module, name, _INTERVAL_SECONDS)
             self._switch = Switch(self._namespace("switch").path)
@@ -127,7 +127,7 @@ class NetworkCluster:
         """Send every node the same network and routing mesh, as the managers would. The nodes must be running."""
         for node in self.nodes:
             place = OwnPlace(node.peer.number, PORT, is_entry=True)
-            node.call(node.take(News(place=place, networks=(network,), mesh=(mesh,))))
+            node.call(node.take(NetworkUpdate(place=place, networks=(network,), mesh=(mesh,))))
 
     @contextmanager
     def running(self) -> Iterator[None]:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from lib.builders import a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.heard import Untold
+from pyswarm.manager.dispatcher.heard import PendingUpdate
 from pyswarm.manager.dispatcher.mesh import (
     cluster_spec,
     has_mesh,
@@ -20,14 +20,14 @@ from pyswarm.manager.dispatcher.mesh import (
     is_published_for_ipv6,
     place_of,
 )
-from pyswarm.manager.dispatcher.networks import is_placed, is_serving, peer_of, whole_news
+from pyswarm.manager.dispatcher.networks import full_network_update, is_placed, is_serving, peer_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.network_views import MeshNews, NetworkNews, Share
 from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task
 from pyswarm.proto.model.spec import PortConfig
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 ALL_KINDS = ("task", "payload", "volume", "place", "network", "mesh", "packed")
 
@@ -68,29 +68,29 @@ def a_service_on(
     return replace(service, virtual_addresses=(VirtualAddress(networks[0], virtual),) if virtual else ())
 
 
-def news_of(untold: Untold, *, is_complete: bool = False) -> News:
+def update_from(pending: PendingUpdate, *, is_complete: bool = False) -> NetworkUpdate:
     """Return the update that a node decodes from the dispatcher's pending chunks."""
-    told = [piece.news() for piece in untold.pieces]
-    return News(
+    updates = [chunk.news() for chunk in pending.chunks]
+    return NetworkUpdate(
         is_complete,
-        untold.place,
-        tuple(news for news in told if isinstance(news, NetworkNews)),
-        tuple(news for news in told if isinstance(news, MeshNews)),
-        tuple(id for kind, id in untold.gone if kind == "network"),
-        ("mesh", "") in untold.gone,
+        pending.place,
+        tuple(update for update in updates if isinstance(update, NetworkNews)),
+        tuple(update for update in updates if isinstance(update, MeshNews)),
+        tuple(id for kind, id in pending.withdrawn if kind == "network"),
+        ("mesh", "") in pending.withdrawn,
     )
 
 
-def views_due(seen: Snapshot, node_id: str) -> Views:
+def expected_views(snapshot: Snapshot, node_id: str) -> Views:
     """Return the views that a connected node should have."""
-    node = seen.node(node_id)
+    node = snapshot.node(node_id)
     assert node is not None
-    own = [(task, revision) for task, revision, _ in _placed(seen) if task.node_id == node_id]
+    own = [(task, revision) for task, revision, _ in _placed(snapshot) if task.node_id == node_id]
     ids = {on.network_id for _, revision in own for on in revision.task_template.networks}
-    ids |= {attachment.network_id for attachment in seen.found_by(Attachment, "node", node_id)}
-    networks = tuple(whole_news(seen, network) for network in seen.all(Network) if network.id in ids)
-    news = News(True, place_of(node, cluster_spec(seen)), networks, _mesh_due(seen, node))
-    return after(Views(), [news])[0]
+    ids |= {attachment.network_id for attachment in snapshot.found_by(Attachment, "node", node_id)}
+    networks = tuple(full_network_update(snapshot, network) for network in snapshot.all(Network) if network.id in ids)
+    update = NetworkUpdate(True, place_of(node, cluster_spec(snapshot)), networks, _expected_mesh(snapshot, node))
+    return apply_updates(Views(), [update])[0]
 
 
 def same_views(one: Views, other: Views) -> bool:
@@ -98,30 +98,30 @@ def same_views(one: Views, other: Views) -> bool:
     return replace(one, peers=other.peers) == other and set(one.peers) == set(other.peers)
 
 
-def _placed(seen: Snapshot) -> Iterator[tuple[Task, Revision, Node]]:
-    for task in seen.tasks():
-        revision, node = seen.revision_of(task), seen.node(task.node_id)
+def _placed(snapshot: Snapshot) -> Iterator[tuple[Task, Revision, Node]]:
+    for task in snapshot.tasks():
+        revision, node = snapshot.revision_of(task), snapshot.node(task.node_id)
         if is_placed(task) and revision is not None and node is not None:
             yield task, revision, node
 
 
-def _mesh_due(seen: Snapshot, own: Node) -> tuple[MeshNews, ...]:
-    holding = [
+def _expected_mesh(snapshot: Snapshot, own: Node) -> tuple[MeshNews, ...]:
+    publishing = [
         (task, revision, node, ports)
-        for task, revision, node in _placed(seen)
+        for task, revision, node in _placed(snapshot)
         if has_mesh(node) and (ports := ingress_ports(revision.task_template, revision.ports))
     ]
-    entries = [node for node in seen.nodes() if is_entry(node, cluster_spec(seen))]
-    is_published = holding or any(ingress_ports(s.spec.task_template, s.ports) for s in seen.services())
-    if not is_published or own not in [*entries, *(node for _, _, node, _ in holding)]:
+    entries = [node for node in snapshot.nodes() if is_entry(node, cluster_spec(snapshot))]
+    is_published = publishing or any(ingress_ports(s.spec.task_template, s.ports) for s in snapshot.services())
+    if not is_published or own not in [*entries, *(node for _, _, node, _ in publishing)]:
         return ()
     tasks: Counter[tuple[str, int, int]] = Counter()
     with_ipv6 = set()
-    for task, revision, node, ports in holding:
+    for task, revision, node, ports in publishing:
         for port in ports if is_serving(task) and not is_lost(node) else ():
             tasks[*port, node.number] += 1
-            if is_published_for_ipv6(seen, revision.task_template):
+            if is_published_for_ipv6(snapshot, revision.task_template):
                 with_ipv6.add((*port, node.number))
-    nodes = [*entries, *(node for _, _, node, _ in holding if not is_lost(node))]
+    nodes = [*entries, *(node for _, _, node, _ in publishing if not is_lost(node))]
     peers = tuple(replace(peer, is_down=is_lost(node)) for node in nodes if (peer := peer_of(node)))
     return (MeshNews(True, tuple(Share(*key, count, key in with_ipv6) for key, count in tasks.items()), peers),)

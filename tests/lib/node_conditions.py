@@ -23,7 +23,7 @@ class GrayWorld(World):
         """The node of each rejection so far."""
 
     def set_conditions(self, node_id: str, *types: str) -> None:
-        node = self.seen.node(node_id)
+        node = self.snapshot.node(node_id)
         assert node is not None
         self.apply([Update(with_conditions(node, *types))])
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Protocol
 
 from lib.oci_bundle import CPUS, MEMORY_BYTES, PIDS, oci_config
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.private_mounts import private_mounts
 
 from pyswarm.agent_runtime.kernel import cgroup_layout, syscalls
@@ -189,7 +189,7 @@ class Docker:
             follow = subprocess.Popen(["tail", "-f", "-n", "+1", log.name], stdout=subprocess.PIPE, text=True)
         assert follow.stdout is not None
         signal.signal(signal.SIGALRM, lambda *_: follow.kill())
-        signal.setitimer(signal.ITIMER_REAL, PATIENCE_SECONDS)
+        signal.setitimer(signal.ITIMER_REAL, TIMEOUT_SECONDS)
         try:
             if not any("API listen on" in line for line in follow.stdout):
                 raise RuntimeError(f"dockerd did not start:\n{(self._folder / 'log').read_text()}")
@@ -233,7 +233,7 @@ def _await_ends_of_members(processes: Path) -> None:
         with suppress(ProcessLookupError):
             pidfd = os.pidfd_open(int(pids[0]))
             try:
-                ended, _, _ = select.select([pidfd], [], [], PATIENCE_SECONDS)
+                ended, _, _ = select.select([pidfd], [], [], TIMEOUT_SECONDS)
             finally:
                 os.close(pidfd)
             assert ended, f"process {pids[0]} lives on in {processes.parent}"

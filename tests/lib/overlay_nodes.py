@@ -19,18 +19,18 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkServ
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces, rtnetlink
-from pyswarm.worker.network.data_path import stand_in
+from pyswarm.worker.network.data_path import tunnel_address
 from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door
-from pyswarm.worker.network.views import News, Turn, Views, after
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, RtnetlinkSocket
+from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_updates
 
 T = TypeVar("T")
 
 PORT = 4789
-PATIENCE_SECONDS = 5.0
+TIMEOUT_SECONDS = 5.0
 
-_TELLS_ERRORS, _TELLS_ERRORS6 = (socket.IPPROTO_IP, 11), (socket.IPPROTO_IPV6, 25)
+_RECVERR, _RECVERR6 = (socket.IPPROTO_IP, 11), (socket.IPPROTO_IPV6, 25)
 """`IP_RECVERR` and `IPV6_RECVERR`."""
 
 NETWORKS = {
@@ -53,20 +53,24 @@ class Switch(Machine):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
-        with self.run(Door) as door:
-            door.ask([rtnetlink.new_bridge("switch", "02:00:00:00:00:00")])
+        with self.run(RtnetlinkSocket) as connection:
+            connection.ask([rtnetlink.new_bridge("switch", "02:00:00:00:00:00")])
 
     def join(self, namespace: Path, link: str, number: int, addresses: dict[str, int], *, mtu: int = 1500) -> None:
         """Give a namespace a link to the switch with these addresses and their prefix lengths, unless it has it."""
-        port, deadline = f"port{number}", time.monotonic() + PATIENCE_SECONDS
-        with self.run(Door) as door, namespaces.within(namespace, Door) as inside, self.path.open("rb") as own:
+        port, deadline = f"port{number}", time.monotonic() + TIMEOUT_SECONDS
+        with (
+            self.run(RtnetlinkSocket) as connection,
+            namespaces.within(namespace, RtnetlinkSocket) as inside,
+            self.path.open("rb") as own,
+        ):
             if inside.link(link) is not None:
                 return
             hardware = f"02:00:00:00:00:{number:02x}"
             inside.ask([rtnetlink.new_veth(link, hardware, index=0, peer=port, peer_namespace=own.fileno(), mtu=mtu)])
-            door.ask([rtnetlink.port_up(port, bridge=door.existing_link("switch").ifindex)])
-            for each, name in ((inside, link), (door, port), (door, "switch")):
-                assert each.await_passage(name, deadline=deadline)
+            connection.ask([rtnetlink.port_up(port, bridge=connection.existing_link("switch").ifindex)])
+            for each, name in ((inside, link), (connection, port), (connection, "switch")):
+                assert each.await_carrier(name, deadline=deadline)
             index = inside.existing_link(link).ifindex
             inside.ask([rtnetlink.new_address(index, *given) for given in addresses.items()], accept=EXISTS)
 
@@ -79,18 +83,18 @@ class PlainCable:
         self._switch = switch
 
     def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
-        self._switch.join(namespace, ENCRYPTING_DEVICE, place.number, {stand_in(place.number): 8}, mtu=mtu)
+        self._switch.join(namespace, ENCRYPTING_DEVICE, place.number, {tunnel_address(place.number): 8}, mtu=mtu)
         self.peers = {peer.number for peer in peers}
         return []
 
-    def follow(self, turns: Iterable[Turn[Peer]], /) -> None:
+    def follow(self, turns: Iterable[Delta[Peer]], /) -> None:
         for old, new in turns:
             self.peers = (self.peers - {old.number} if old else self.peers) | ({new.number} if new else set())
 
     def remove(self, namespace: Path, /) -> None:
         self.peers = set()
-        with namespaces.within(namespace, Door) as door:
-            door.ask([rtnetlink.del_link(ENCRYPTING_DEVICE)], accept=GONE)
+        with namespaces.within(namespace, RtnetlinkSocket) as connection:
+            connection.ask([rtnetlink.del_link(ENCRYPTING_DEVICE)], accept=GONE)
 
     def close(self) -> None:
         self.peers = set()
@@ -107,7 +111,7 @@ class Box(Machine):
         """Return a socket of the family of `address`."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         made = self._stack.enter_context(namespaces.within(self.path, lambda: socket.socket(family, kind, protocol)))
-        made.settimeout(PATIENCE_SECONDS)
+        made.settimeout(TIMEOUT_SECONDS)
         return made
 
     def listen(self, address: str, port: int = 0, kind: int = socket.SOCK_STREAM) -> socket.socket:
@@ -127,7 +131,7 @@ class Box(Machine):
     def ask(self, address: str) -> None:
         """Send a question over UDP, and raise the OSError that it is refused with."""
         made = self.call(address, 53, socket.SOCK_DGRAM)
-        made.setsockopt(*(_TELLS_ERRORS6 if ":" in address else _TELLS_ERRORS), 1)
+        made.setsockopt(*(_RECVERR6 if ":" in address else _RECVERR), 1)
         made.send(b"question")
         made.recv(16)
 
@@ -186,22 +190,22 @@ class Nodes:
     def box(self, name: str) -> Box:
         made = Box(self.directory / name, self.stack)
         self.stack.callback(namespaces.remove, made.path)
-        with made.run(Door) as door:
-            door.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
+        with made.run(RtnetlinkSocket) as connection:
+            connection.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
         made.run(lambda: Path("/proc/sys/net/ipv4/conf/all/rp_filter").write_text("1"))
         return made
 
-    def tell(self, *networks: NetworkNews, gone: tuple[str, ...] = (), only: Collection[int] = ()) -> None:
+    def send_update(self, *networks: NetworkNews, gone: tuple[str, ...] = (), only: Collection[int] = ()) -> None:
         """Apply a network update on all nodes, or `only` on some."""
         for node in (self.all[number] for number in only or self.all):
-            node.views, changes = after(node.views, [News(networks=networks, gone_networks=gone)])
+            node.views, changes = apply_updates(node.views, [NetworkUpdate(networks=networks, gone_networks=gone)])
             self.run(node.overlay.follow(node.views, changes))
 
     def begin(self, *endpoints: Endpoint, vips: dict[str, str] | None = None) -> list[Box]:
         """Announce these endpoints, their networks, and services by id; return a container for each endpoint."""
         peers = tuple(node.peer for node in self.all.values())
         services = [NetworkService(id, virtual_address=vip) for id, vip in (vips or {}).items()]
-        self.tell(
+        self.send_update(
             *(
                 NetworkNews(
                     id,
@@ -213,12 +217,12 @@ class Nodes:
                 for id in sorted({network_of(each.address) for each in endpoints})
             )
         )
-        return [self.plug(each) for each in endpoints]
+        return [self.attach(each) for each in endpoints]
 
-    def plug(self, told: Endpoint, box: Box | None = None, *, link: str = "eth0") -> Box:
-        box = box or self.box(told.container_id)
-        overlay, network_id = self.all[told.node_number].overlay, network_of(told.address)
-        self.run(overlay.plug(box.path.name, box.path, network_id=network_id, address=told.address, link=link))
+    def attach(self, spec: Endpoint, box: Box | None = None, *, link: str = "eth0") -> Box:
+        box = box or self.box(spec.container_id)
+        overlay, network_id = self.all[spec.node_number].overlay, network_of(spec.address)
+        self.run(overlay.attach(box.path.name, box.path, network_id=network_id, address=spec.address, link=link))
         return box
 
     def restart(self, number: int) -> Node:
@@ -238,7 +242,7 @@ def port_of(listening: socket.socket) -> int:
     return int(listening.getsockname()[1])
 
 
-def caller_seen(client: Box, server: Box, address: str, *, at: str = "") -> str:
+def observed_source(client: Box, server: Box, address: str, *, at: str = "") -> str:
     """Return the source address that a server at `address` sees on a call that it answers. `at` dials
     another address.
     """

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
-from lib.own_node import IMAGE, OwnNode, Stubs
-from lib.patience import PATIENCE_SECONDS
+from lib.own_node import IMAGE, StandaloneNode, Stubs
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotFound, Unavailable
@@ -26,46 +26,46 @@ def a_spec(script: str = STAYS, restart: str = "", container: dict[str, Any] | N
     return OwnSpec(container_spec=wanted, restart=OwnRestart(policy, int(attempts or 0)), **own)
 
 
-class Own:
+class StandaloneClient:
     def __init__(self, stubs: Stubs) -> None:
         self.local, self.runtime, self.networks = stubs.local, stubs.runtime, stubs.networks
         self.made: list[str] = []
 
     async def create(self, spec: OwnSpec) -> str:
         request = pb.CreateOwnContainerRequest(spec=to_message(spec, pb.OwnSpec))
-        self.made.append((await self.local.CreateOwnContainer(request, timeout=PATIENCE_SECONDS)).container.id)
+        self.made.append((await self.local.CreateOwnContainer(request, timeout=TIMEOUT_SECONDS)).container.id)
         return self.made[-1]
 
     async def start(self, container: str) -> pb.OwnChange:
-        return await self.local.StartOwnContainer(pb.OwnContainerName(container=container), timeout=PATIENCE_SECONDS)
+        return await self.local.StartOwnContainer(pb.OwnContainerName(container=container), timeout=TIMEOUT_SECONDS)
 
     async def run(self, spec: OwnSpec) -> str:
         """Create and start it; with STAYS, return once it listens to signals."""
         id = await self.create(spec)
         await self.start(id)
         if STAYS in spec.container_spec.args[-1]:
-            await self.until_lives(id, 1)
+            await self.until_runs(id, 1)
         return id
 
     async def stop(self, container: str, **how: Any) -> pb.OwnChange:
         request = pb.StopOwnContainerRequest(container=container, **how)
-        return await self.local.StopOwnContainer(request, timeout=PATIENCE_SECONDS)
+        return await self.local.StopOwnContainer(request, timeout=TIMEOUT_SECONDS)
 
     async def kill(self, container: str, signal: str = "") -> None:
         await self.local.KillOwnContainer(pb.KillOwnContainerRequest(container=container, signal=signal))
 
     async def remove(self, container: str, **how: bool) -> None:
         request = pb.RemoveOwnContainerRequest(container=container, **how)
-        await self.local.RemoveOwnContainer(request, timeout=PATIENCE_SECONDS)
+        await self.local.RemoveOwnContainer(request, timeout=TIMEOUT_SECONDS)
 
     async def waiting(self, container: str, condition: str = "") -> Awaitable[int]:
         """Return its exit code to come, once the wait is in place."""
         request = pb.WaitOwnContainerRequest(container=container, condition=condition)
-        said = aiter(self.local.WaitOwnContainer(request, timeout=PATIENCE_SECONDS))
-        assert not (await anext(said)).has_ended
+        responses = aiter(self.local.WaitOwnContainer(request, timeout=TIMEOUT_SECONDS))
+        assert not (await anext(responses)).has_ended
 
         async def exit_code() -> int:
-            (end,) = [each async for each in said]
+            (end,) = [each async for each in responses]
             return end.exit_code
 
         return exit_code()
@@ -76,20 +76,20 @@ class Own:
     async def ids(self) -> set[str]:
         return {each.id for each in (await self.local.ListOwnContainers(pb.ListOwnContainersRequest())).containers}
 
-    async def seen(self, id: str) -> runtime_pb2.Container:
+    async def runtime_container(self, id: str) -> runtime_pb2.Container:
         return await self.runtime.GetContainer(runtime_pb2.ContainerId(id=id))
 
     async def output(self, id: str) -> list[str]:
         request = runtime_pb2.ReadLogsRequest(id=id, tail=-1)
         return [record.data.decode() async for record in self.runtime.ReadLogs(request)]
 
-    async def until_lives(self, id: str, count: int) -> None:
+    async def until_runs(self, id: str, count: int) -> None:
         """Wait until STAYS runs for the `count`th time."""
         await self.until(lambda: self.output(id), lambda lines: lines.count("up") == count)
 
     async def until(self, ask: Callable[[], Awaitable[Any]], holds: Callable[[Any], bool]) -> None:
         """Poll until the result satisfies `holds`; a daemon may be down meanwhile."""
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             while True:
                 try:
                     if holds(await ask()):
@@ -100,10 +100,10 @@ class Own:
 
 
 @asynccontextmanager
-async def own_containers(node: OwnNode, *, kept: bool = False) -> AsyncIterator[Own]:
+async def own_containers(node: StandaloneNode, *, kept: bool = False) -> AsyncIterator[StandaloneClient]:
     """What was created is removed at the end, unless it is to be `kept`."""
     async with node.stubs() as stubs:
-        own = Own(stubs)
+        own = StandaloneClient(stubs)
         try:
             yield own
         finally:

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab
@@ -43,7 +43,7 @@ class Stubs:
     runtime: runtime_pb2_grpc.RuntimeStub
 
 
-class OwnNode:
+class StandaloneNode:
     """`host.run` runs any command on it; `lab.switch.command` one beside it, which reaches it at `host.address`.
 
     `paths` are as the node itself sees them. Its sockets lie on a file system of its own: see `socket`.
@@ -118,7 +118,7 @@ class OwnNode:
 
     def until(self, holds: Callable[[], bool], what: str) -> None:
         """Wait for a condition that is visible from outside. A failure shows the tails of the daemons' logs."""
-        deadline = time.monotonic() + 2 * PATIENCE_SECONDS
+        deadline = time.monotonic() + 2 * TIMEOUT_SECONDS
         while not holds():
             if time.monotonic() > deadline:
                 raise TimeoutError(f"waited in vain for {what}\n{self.logs()}")
@@ -143,11 +143,11 @@ def busybox_image(**config: object) -> images.Image:
 
 
 @contextmanager
-def own_node(directory: Path, *, with_registry: bool = False) -> Iterator[OwnNode]:
+def own_node(directory: Path, *, with_registry: bool = False) -> Iterator[StandaloneNode]:
     """`directory` has a short path, as sockets lie below it. The registry is `topology.REGISTRY` to the node."""
     # Its cgroups are called after it, and sessions run side by side.
     lab = Lab.create(f"o{os.getpid():x}n{next(_numbers)}", managers=1, workers=0, labs=directory)
-    node = OwnNode(lab)
+    node = StandaloneNode(lab)
     try:
         if with_registry:
             lab.start_network()

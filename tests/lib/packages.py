@@ -18,7 +18,7 @@ WAITS = ("sh", "-c", "echo kept > /data/file; trap 'exit 0' TERM; sleep 100000 &
 
 
 @dataclass(frozen=True)
-class Built:
+class BuiltPackages:
     folder: Path
 
     def one(self, pattern: str) -> Path:
@@ -35,14 +35,14 @@ class Built:
         return self.folder / "image.tar"
 
 
-def built(folder: Path, *pythons: str) -> Built:
+def built(folder: Path, *pythons: str) -> BuiltPackages:
     """Build for these interpreters, unless PYSWARM_PACKAGES names a folder that `make package` has filled."""
     if given := os.environ.get("PYSWARM_PACKAGES"):
         subprocess.run(["cp", "-a", f"{given}/.", folder], check=True)
     else:
         subprocess.run([sys.executable, "-m", "pyswarm.deploy.package", "--out", folder, *pythons], check=True)
-    images.write_layout(busybox_image(), Built(folder).image, IMAGE)
-    return Built(folder)
+    images.write_layout(busybox_image(), BuiltPackages(folder).image, IMAGE)
+    return BuiltPackages(folder)
 
 
 def listening(machine: AnyMachine) -> list[str]:

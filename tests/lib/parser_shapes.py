@@ -54,11 +54,11 @@ from pyswarm.proto.codec import (
 )
 from pyswarm.proto.codec.detach_keys import parse_keys
 from pyswarm.proto.codec.docker import filters as docker_filters
-from pyswarm.proto.codec.docker.container_body.create import read_creation
+from pyswarm.proto.codec.docker.container_body.create import parse_create_request
 from pyswarm.proto.codec.docker.image_login import login_of
 from pyswarm.proto.codec.docker.image_progress import platform_in
-from pyswarm.proto.codec.docker.members import Members, parse_json
-from pyswarm.proto.codec.docker.times import parse_moment, parse_time_or_age
+from pyswarm.proto.codec.docker.members import JsonObject, parse_json
+from pyswarm.proto.codec.docker.times import parse_time_or_age, parse_timestamp
 from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.codec.node_settings import read as node_settings
 from pyswarm.proto.codec.stack_file import comments, document
@@ -103,7 +103,7 @@ def parsers_of_the_source() -> Iterator[str]:
 
 def _payload(text: str) -> object:
     values = dict.fromkeys(placeholders.PLACEHOLDERS, "x")
-    return payload_template.filled_payload(text.encode(), values, env=str, secret=str, config=str)
+    return payload_template.render_payload(text.encode(), values, env=str, secret=str, config=str)
 
 
 def _service(text: str) -> object:
@@ -128,8 +128,10 @@ def _creation(text: str) -> object:
     host = {"Binds": many, "Links": many, "ExtraHosts": many, "PortBindings": {"80": [{"HostIp": text}]}}
     body = {"Image": text, "Env": many, "Volumes": dict.fromkeys(many), "HostConfig": host}
     with suppress(SwarmError):
-        read_creation(Members(body), name=text, version=(1, 44))
-    return read_creation(Members({**body, "HostConfig": {**host, "PortBindings": None}}), name=text, version=(1, 44))
+        parse_create_request(JsonObject(body), name=text, version=(1, 44))
+    return parse_create_request(
+        JsonObject({**body, "HostConfig": {**host, "PortBindings": None}}), name=text, version=(1, 44)
+    )
 
 
 def _network(text: str) -> object:
@@ -160,7 +162,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
         json.dumps({"label": text.split(",")}), ["label"]
     ).labels({}),
     "proto/codec/docker/members.py:parse_json": parse_json,
-    "proto/codec/docker/times.py:parse_moment": partial(parse_moment, what="since"),
+    "proto/codec/docker/times.py:parse_timestamp": partial(parse_timestamp, what="since"),
     "proto/codec/docker/times.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
     "proto/codec/docker/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
     "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
@@ -221,16 +223,18 @@ PARSERS: Final[Mapping[str, Parser]] = {
         text, container_id="1", name="a", image_id="2", image="b"
     ),
     "proto/codec/object_name.py:is_object_name": object_name.is_object_name,
-    "proto/codec/payload_template.py:filled_payload": _payload,
+    "proto/codec/payload_template.py:render_payload": _payload,
     "proto/codec/payload_template.py:template_problems": lambda t: [*payload_template.template_problems(t.encode())],
     "proto/codec/placeholders.py:placeholder_problems": lambda t: [*placeholders.placeholder_problems("tag", t)],
-    "proto/codec/placeholders.py:names_in": lambda text: [*placeholders.names_in(text)],
+    "proto/codec/placeholders.py:placeholder_names": lambda text: [*placeholders.placeholder_names(text)],
     "proto/codec/placeholders.py:has_placeholder": placeholders.has_placeholder,
-    "proto/codec/placeholders.py:filled_in": lambda text: placeholders.filled_in(text, {".Task.ID": "x"}),
+    "proto/codec/placeholders.py:expand_placeholders": lambda text: placeholders.expand_placeholders(
+        text, {".Task.ID": "x"}
+    ),
     "proto/codec/node_settings/read.py:read_text": lambda t: node_settings.read_text(t.encode()),
     "proto/codec/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
     "proto/codec/ports.py:without_address": ports.without_address,
-    "proto/codec/docker/container_body/create.py:read_creation": _creation,
+    "proto/codec/docker/container_body/create.py:parse_create_request": _creation,
     "proto/codec/docker/image_progress.py:platform_in": platform_in,
     "proto/codec/docker/image_login.py:login_of": login_of,
     "proto/codec/ports.py:port_range": lambda text: ports.port_range(text, text),
@@ -248,7 +252,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "proto/codec/subnet_text.py:parse_usable_subnet": subnet_text.parse_usable_subnet,
     "proto/codec/subnet_text.py:parse_address": subnet_text.parse_address,
     "proto/codec/template.py:render": lambda text: template.render(text, {"A": "x"}),
-    "proto/codec/template.py:compiled": template.compiled,
+    "proto/codec/template.py:compile_template": template.compile_template,
     "proto/codec/template.py:unescape": template.unescape,
     "proto/codec/template.py:heading": lambda text: template.heading(text, str.upper),
     "proto/codec/template_actions.py:actions_in": lambda text: [*template_actions.actions_in(text)],
@@ -272,7 +276,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "proto/codec/volume_name.py:check_volume_name": volume_name.check_volume_name,
 }
 
-_PIECES: Final = (
+_FRAGMENTS: Final = (
     *("a", "1", " ", "-", ".", ":", "/", ",", "=", "$", "#", "|", "(", "[", "{", '"', "'", "`", "\\", "\n", "é"),
     *(
         "{{",
@@ -323,12 +327,12 @@ DOCUMENTS: Final[Mapping[str, Callable[[int], str]]] = {
 """Stack files that are right, mostly, and long."""
 
 
-def unlucky_texts(parser: str, size: int) -> Iterator[tuple[str, str]]:
+def adversarial_texts(parser: str, size: int) -> Iterator[tuple[str, str]]:
     """Yield (what it is, text) of about `size` characters."""
-    for piece in _PIECES:
-        yield f"{piece!r} repeated", piece * (size // len(piece))
-    for piece in ("a", "1", "-", "a.", "a-", "a/", "a=b,", " "):
-        yield f"a wrong end after {piece!r}", f"a{piece * (size // len(piece))}\0"
+    for fragment in _FRAGMENTS:
+        yield f"{fragment!r} repeated", fragment * (size // len(fragment))
+    for fragment in ("a", "1", "-", "a.", "a-", "a/", "a=b,", " "):
+        yield f"a wrong end after {fragment!r}", f"a{fragment * (size // len(fragment))}\0"
     yield "an expression that nests", f"{{{{{'(' * (size // 2)}.A{')' * (size // 2)}}}}}"
     if parser.endswith(":parse_dockerfile"):
         for name, line in dockerfile_shapes.LINES.items():
@@ -351,7 +355,7 @@ def growth_of(name: str, sizes: Sequence[int] = SIZES) -> dict[str, float]:
     """Return by text the exponent with which the parser's steps grow."""
     texts: dict[str, dict[int, str]] = {}
     for size in sizes:
-        for what, text in unlucky_texts(name, size):
+        for what, text in adversarial_texts(name, size):
             texts.setdefault(what, {})[size] = text
 
     def work(by_size: Mapping[int, str], size: int) -> Callable[[], Any]:

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Callable
 
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 """Not a measure of speed: a busy machine can stall for seconds. Half of pytest's limit for a whole test."""
 
 
-async def eventually(holds: Callable[[], bool], seconds: float = PATIENCE_SECONDS) -> None:
+async def eventually(holds: Callable[[], bool], seconds: float = TIMEOUT_SECONDS) -> None:
     """Wait for a state that no event announces."""
     async with asyncio.timeout(seconds):
         while not holds():  # noqa: ASYNC110

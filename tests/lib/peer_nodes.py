@@ -12,8 +12,8 @@ from lib.network_machine import Machine
 
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace, Peer
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.rtnetlink import Door
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 T = TypeVar("T")
 
@@ -24,14 +24,14 @@ def peer(number: int, **others: Any) -> Peer:
     return Peer(**{"number": number, "hostname": f"n{number}", "address": f"10.9.0.{number}", "mtu": 1500} | others)
 
 
-def news_of(own: int, *peers: Peer, port: int = PORT, **settings: Any) -> News:
+def full_update(own: int, *peers: Peer, port: int = PORT, **settings: Any) -> NetworkUpdate:
     """Return the complete update that node `own` receives for one network with these peers."""
     network = NetworkNews("net", NetworkSettings(name="net", subnet="10.0.16.0/20", **settings), peers=peers)
-    return News(is_complete=True, place=OwnPlace(own, port, is_entry=True), networks=(network,))
+    return NetworkUpdate(is_complete=True, place=OwnPlace(own, port, is_entry=True), networks=(network,))
 
 
 def views_of(own: int, *peers: Peer, **settings: Any) -> Views:
-    return after(Views(), [news_of(own, *peers, **settings)])[0]
+    return apply_updates(Views(), [full_update(own, *peers, **settings)])[0]
 
 
 class Node(Machine):
@@ -69,6 +69,6 @@ def nodes_on_a_switch(folder: Path, count: int) -> Iterator[list[Node]]:
             )
         for number, node in enumerate(made[1:], start=1):
             for owner, link in ((node, "uplink"), (made[0], f"port{number}")):
-                with owner.run(Door) as door:
-                    assert door.await_passage(link, deadline=time.monotonic() + 30)
+                with owner.run(RtnetlinkSocket) as connection:
+                    assert connection.await_carrier(link, deadline=time.monotonic() + 30)
         yield made

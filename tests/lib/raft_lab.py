@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lib.certificates import CertificateMaker
 from lib.faulty_disk import FaultyDisk
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.ports import free_port
 
 from pyswarm.manager.raft.engine import RaftEngine
@@ -34,15 +34,15 @@ class Ledger:
         return b"%d" % len(self.entries)
 
     def snapshot(self) -> Iterable[bytes]:
-        return self._pieces(tuple(self.entries))
+        return self._chunks(tuple(self.entries))
 
     @staticmethod
-    def _pieces(entries: tuple[bytes, ...]) -> Iterator[bytes]:
+    def _chunks(entries: tuple[bytes, ...]) -> Iterator[bytes]:
         for entry in entries:
             yield len(entry).to_bytes(4, "big") + entry
 
-    def restore(self, index: int, pieces: Iterable[bytes]) -> None:
-        self.entries = [piece[4:] for piece in pieces]
+    def restore(self, index: int, chunks: Iterable[bytes]) -> None:
+        self.entries = [chunk[4:] for chunk in chunks]
         self.restored_at.append(index)
 
 
@@ -91,7 +91,7 @@ class LabMember:
         assert task is not None
         self.task = None
         # At once: a step that is planned already would write behind what is dropped here.
-        engine._standing.close()
+        engine._participation.close()
         engine._journal._operations.clear()
         engine._journal._taken_position = engine._journal.position
         task.cancel()
@@ -136,7 +136,7 @@ class RaftLab:
         running = [m for m in self.members if m.is_running and among(m)]
         tasks = [asyncio.ensure_future(watch(m)) for m in running]
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             return done.pop().result()
         finally:
@@ -182,7 +182,7 @@ async def leads_on(member: LabMember) -> None:
         assert member.engine.leadership.is_leader
 
 
-async def caught_up(member: LabMember, index: int, seconds: float = PATIENCE_SECONDS) -> None:
+async def caught_up(member: LabMember, index: int, seconds: float = TIMEOUT_SECONDS) -> None:
     """Wait until `member` has applied the entry at `index`."""
     async with asyncio.timeout(seconds):
         while member.engine.applied_index < index:  # noqa: ASYNC110 - no event announces it

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.ports import free_port
 
 _CONFIG = """\
@@ -64,7 +64,7 @@ def docker_registry(*, wants_login: bool = False) -> Iterator[LocalRegistry]:
 
 
 def _wait_until_it_answers(process: subprocess.Popen[bytes], port: int, log: Path) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             socket.create_connection(("127.0.0.1", port), 1).close()

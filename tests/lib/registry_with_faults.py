@@ -13,7 +13,7 @@ _OWN = {"Transfer-Encoding", "Connection", "Keep-Alive"}
 
 
 @dataclass
-class Door:
+class FaultyProxy:
     """`kind`: `503`, `cut` (the connection ends while the request is read) or `late` (it was carried out, and
     the answer is lost)."""
 
@@ -28,17 +28,17 @@ class Door:
 
 
 @asynccontextmanager
-async def door_to(registry: LocalRegistry) -> AsyncIterator[Door]:
-    door = Door()
+async def proxy_to(registry: LocalRegistry) -> AsyncIterator[FaultyProxy]:
+    proxy = FaultyProxy()
 
     async def answer(request: web.Request) -> web.StreamResponse:
-        fails = door.is_to_fail()
-        if fails and door.kind == "cut":
+        fails = proxy.is_to_fail()
+        if fails and proxy.kind == "cut":
             await request.content.read(_CHUNK_BYTES)
             return _hang_up(request)
         body = await request.read()
-        if fails and door.kind == "503":
-            return web.Response(status=int(door.kind))
+        if fails and proxy.kind == "503":
+            return web.Response(status=int(proxy.kind))
         headers = {name: value for name, value in request.headers.items() if name not in _OWN}
         url = f"{registry.url}{request.raw_path}"
         async with session.request(request.method, url, headers=headers, data=body, allow_redirects=False) as real:
@@ -55,8 +55,8 @@ async def door_to(registry: LocalRegistry) -> AsyncIterator[Door]:
         await runner.setup()
         try:
             await web.TCPSite(runner, "127.0.0.1", 0).start()
-            door.host = f"127.0.0.1:{runner.addresses[0][1]}"
-            yield door
+            proxy.host = f"127.0.0.1:{runner.addresses[0][1]}"
+            yield proxy
         finally:
             await runner.cleanup()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.deploy.lab.machine import LabHost
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-_ROOMS = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+_PACKAGES = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""
 
@@ -26,8 +26,8 @@ def built(commit: str, folder: Path) -> Path:
     """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
     archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
     subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
-    rooms = [room for room in _ROOMS if (folder / room).is_dir()]
-    for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *rooms]):
+    packages = [package for package in _PACKAGES if (folder / package).is_dir()]
+    for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *packages]):
         subprocess.run([sys.executable, *step], cwd=folder, check=True)
     return importable(folder, folder / "importable")
 
@@ -36,18 +36,18 @@ def importable(sources: Path, folder: Path) -> Path:
     """Make `folder` an entry for PYTHONPATH under which `pyswarm` is these sources and nothing else; return it."""
     (folder / "pyswarm").mkdir(parents=True)
     (folder / "pyswarm/__init__.py").touch()
-    for room in _ROOMS:
-        if (sources / room).is_dir():
-            (folder / "pyswarm" / room).symlink_to(sources / room)
+    for package in _PACKAGES:
+        if (sources / package).is_dir():
+            (folder / "pyswarm" / package).symlink_to(sources / package)
     return folder
 
 
 def install(version: Path, host: LabHost) -> None:
     """Have the host's daemons be of this version from their next start on. The first call comes before its boot."""
     host.state.mkdir(parents=True, exist_ok=True)
-    aside = host.state / "installed.new"
-    aside.symlink_to(version)
-    host.extra_environment["PYTHONPATH"] = str(aside.rename(host.state / "installed"))
+    temporary = host.state / "installed.new"
+    temporary.symlink_to(version)
+    host.extra_environment["PYTHONPATH"] = str(temporary.rename(host.state / "installed"))
 
 
 def command_line(version: Path) -> tuple[str, ...]:

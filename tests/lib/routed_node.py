@@ -16,11 +16,11 @@ from typing import Any
 from lib.firewall_probes import run_in
 from lib.mesh_machines import ip_batch, set_switch
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec, PortBinding
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.machine.ipam import address6_of
 from pyswarm.worker.network.networks import Networks
@@ -39,14 +39,14 @@ def published(port: int, address: str = "") -> tuple[PortBinding, ...]:
 
 
 class RoutedNode:
-    own: OwnNetworks
+    own: StandaloneNetworks
 
     def __init__(self, directory: Path) -> None:
         self.paths = NodePaths(directory / "node")
         self.host = directory / "host"
         self.specs: dict[str, OwnSpec] = {}
         self._neighbours: list[Path] = []
-        namespaces.furnish(self.host, lambda: None)
+        namespaces.create_and_run(self.host, lambda: None)
         # A new namespace copies these from the machine that runs the tests.
         for name in ("ip_forward", "conf/all/rp_filter", "conf/default/rp_filter"):
             set_switch(self.host, f"ipv4/{name}", 0)
@@ -57,7 +57,7 @@ class RoutedNode:
     def add_neighbour(self, name: str, number: int, *, behind_bridge: bool = False) -> Path:
         """Return a namespace at 10.NUMBER.0.2 and fd0NUMBER::2, on the node's interface `name`."""
         path = self.host.with_name(name)
-        namespaces.furnish(path, lambda: None)
+        namespaces.create_and_run(path, lambda: None)
         self._neighbours.append(path)
         set_switch(path, "ipv6/conf/default/accept_dad", 0)
         port = f"{name}p" if behind_bridge else name
@@ -70,7 +70,7 @@ class RoutedNode:
             lines = []
         ip_batch(path, f"route add default via 10.{number}.0.1", f"route add default via fd0{number}::1")
         for namespace, link in ((self.host, port), (self.host, name), (path, "eth0")):
-            with namespaces.within(namespace, rtnetlink.Door) as connection:
+            with namespaces.within(namespace, rtnetlink.RtnetlinkSocket) as connection:
                 while not connection.carries(link):
                     pass  # the kernel activates a link asynchronously
         return path
@@ -85,13 +85,15 @@ class RoutedNode:
         namespaces.within(self.host, lambda: asyncio.run(bounded()))
 
     @asynccontextmanager
-    async def worker(self, **settings: Any) -> AsyncIterator[OwnNetworks]:
+    async def worker(self, **settings: Any) -> AsyncIterator[StandaloneNetworks]:
         """Run a worker with these settings. It takes over the containers of the previous one."""
 
         async def ignore_event(*_: object) -> None:
             pass
 
-        self.own = OwnNetworks(self.paths, replace(USUAL, **settings), tell=ignore_event, is_in_cluster=False)
+        self.own = StandaloneNetworks(
+            self.paths, replace(DEFAULT_SETTINGS, **settings), tell=ignore_event, is_in_cluster=False
+        )
         async with asyncio.TaskGroup() as group:
             running = group.create_task(self.own.run())
             try:
@@ -103,11 +105,11 @@ class RoutedNode:
 
     @property
     def networks(self) -> Networks:
-        assert self.own.standing.now is not None, "the first container starts the network"
-        return self.own.standing.now
+        assert self.own.provider.current is not None, "the first container starts the network"
+        return self.own.provider.current
 
     async def periodic_check(self) -> None:
-        await self.networks.machine.look()
+        await self.networks.machine.resync()
 
     async def create_network(self, name: str, **spec: Any) -> None:
         await self.own.catalogue.create(NetworkSpec(name, **spec), ())

@@ -17,7 +17,7 @@ from typing import Any
 
 import grpc.aio
 from lib import runtime_process
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import cgroup_layout
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
@@ -73,7 +73,7 @@ class RuntimeHost:
                 env={**os.environ, **self.environment},
                 start_new_session=True,
             )
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not self.paths.runtime_socket.exists():
             if self.daemon.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the daemon did not start:\n{self.log()}")
@@ -92,7 +92,7 @@ class RuntimeHost:
         """Signal the daemon and wait for its end."""
         assert self.daemon is not None
         self.daemon.send_signal(number)
-        await asyncio.to_thread(self.daemon.wait, PATIENCE_SECONDS)
+        await asyncio.to_thread(self.daemon.wait, TIMEOUT_SECONDS)
         self.paths.runtime_socket.unlink(missing_ok=True)
 
     def spawner_pid(self) -> int | None:
@@ -117,7 +117,7 @@ class RuntimeHost:
         try:
             poll = select.poll()
             poll.register(pidfd, 0 if reaped else select.POLLIN)  # POLLHUP always counts: it was reaped
-            ready = await asyncio.to_thread(poll.poll, PATIENCE_SECONDS * 1000)
+            ready = await asyncio.to_thread(poll.poll, TIMEOUT_SECONDS * 1000)
             assert ready, f"process {pid} lives on"
         finally:
             os.close(pidfd)
@@ -137,15 +137,13 @@ class RuntimeHost:
         await self.create(name, *args, **config)
         return await self.stub.StartContainer(pb.ContainerId(id=name))
 
-    async def create_own(self, container_id: str, /, *args: str, **config: Any) -> pb.Container:
+    async def create_standalone(self, container_id: str, /, *args: str, **config: Any) -> pb.Container:
         """Create a container as the worker does for standalone containers."""
         wanted = pb.ContainerConfig(args=args, restartable=True, keeps_volumes=True, **{"image": "rootfs", **config})
         return await self.stub.CreateContainer(pb.CreateContainerRequest(id=container_id, config=wanted))
 
     async def start_in(self, name: str, **network: Any) -> pb.Container:
-        return await self.stub.StartContainerIn(
-            pb.StartContainerInRequest(id=name, **network), timeout=PATIENCE_SECONDS
-        )
+        return await self.stub.StartContainerIn(pb.StartContainerInRequest(id=name, **network), timeout=TIMEOUT_SECONDS)
 
     async def live(self, name: str, **network: Any) -> pb.Container:
         """Start a restartable container; return it when it has stopped."""
@@ -153,21 +151,21 @@ class RuntimeHost:
         return await self.wait(name)
 
     async def wait(self, name: str) -> pb.Container:
-        return await self.stub.WaitContainer(pb.ContainerId(id=name), timeout=PATIENCE_SECONDS)
+        return await self.stub.WaitContainer(pb.ContainerId(id=name), timeout=TIMEOUT_SECONDS)
 
     async def get(self, name: str) -> pb.Container:
         return await self.stub.GetContainer(pb.ContainerId(id=name))
 
     async def stop(self, name: str, grace_seconds: float = 10.0) -> pb.Container:
         return await self.stub.StopContainer(
-            pb.StopContainerRequest(id=name, grace_seconds=grace_seconds), timeout=grace_seconds + PATIENCE_SECONDS
+            pb.StopContainerRequest(id=name, grace_seconds=grace_seconds), timeout=grace_seconds + TIMEOUT_SECONDS
         )
 
     async def kill(self, name: str, number: str = "KILL") -> None:
         await self.stub.KillContainer(pb.KillContainerRequest(id=name, signal=number))
 
     async def remove(self, name: str, *, force: bool = False) -> None:
-        await self.stub.RemoveContainer(pb.RemoveContainerRequest(id=name, force=force), timeout=PATIENCE_SECONDS)
+        await self.stub.RemoveContainer(pb.RemoveContainerRequest(id=name, force=force), timeout=TIMEOUT_SECONDS)
 
     async def records(self, name: str, *, tail: int = -1, follow: bool = False, since: float = 0) -> list[pb.LogRecord]:
         request = pb.ReadLogsRequest(id=name, tail=tail, follow=follow, since=since)
@@ -180,7 +178,7 @@ class RuntimeHost:
         """Return the events from time `since` up to the first one named `last`."""
         call = self.stub.WatchEvents(pb.WatchEventsRequest(since=since))
         heard = []
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             async for event in call:
                 heard.append(event)
                 if event.action == last:
@@ -191,7 +189,7 @@ class RuntimeHost:
     async def follow_until(self, name: str, text: str) -> list[str]:
         """Read the log as it grows until a line is `text`."""
         seen: list[str] = []
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             async for record in self.stub.ReadLogs(pb.ReadLogsRequest(id=name, tail=-1, follow=True)):
                 seen.append(record.data.decode())
                 if seen[-1] == text:
@@ -220,7 +218,7 @@ class RuntimeHost:
         """Run `pyswarm container WORDS…`; return its exit status, output and errors."""
         whole = (*self.pyswarm, "container", *words)
         done = await asyncio.to_thread(
-            subprocess.run, whole, input=data, capture_output=True, timeout=PATIENCE_SECONDS, check=False
+            subprocess.run, whole, input=data, capture_output=True, timeout=TIMEOUT_SECONDS, check=False
         )
         return done.returncode, done.stdout, done.stderr
 
@@ -238,7 +236,7 @@ class RuntimeHost:
     async def erased(self) -> None:
         """Return when everything is erased that removed containers, or those of a killed daemon, left on disk."""
         folder = self.paths.runtime / "containers"
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             while any(folder.glob(".*")):  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
 

@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.kernel import process
 from pyswarm.agent_runtime.main import run, serve
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import begin_with_settings
+from pyswarm.proto.settings_file import load_startup_settings
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 OLD_KERNEL = "OLD_KERNEL"
@@ -75,5 +75,5 @@ if __name__ == "__main__":
     if OLD_KERNEL in os.environ:
         process.kernel_version = lambda: (6, 1)
     paths = NodePaths(Path(sys.argv[1]))
-    settings = begin_with_settings(paths, component="runtime")
+    settings = load_startup_settings(paths, component="runtime")
     run(serve(paths, settings, lambda: DirectoryImages(Path(sys.argv[2]))))

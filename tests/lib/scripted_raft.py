@@ -12,7 +12,7 @@ from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore, SnapshotWriter
 from pyswarm.manager.raft.guard.core import Core, RaftNode, core_configuration
 from pyswarm.manager.raft.guard.guard import Guard
-from pyswarm.manager.raft.guard.install import FramesAhead, SnapshotSender
+from pyswarm.manager.raft.guard.install import FramePrefetcher, SnapshotSender
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     Append,
@@ -47,10 +47,10 @@ def command(text: bytes) -> bytes:
     return encode_batch([text])
 
 
-def all_pieces(store: SnapshotStore, *, stream: int, term: int) -> list[SnapshotPiece]:
+def all_chunks(store: SnapshotStore, *, stream: int, term: int) -> list[SnapshotPiece]:
     """Return the chunks of the store's small snapshot, as a leader sends them."""
-    frames = FramesAhead(store, lambda work: work())
-    return SnapshotSender(frames, stream=stream, now=0.0).next_pieces(term, 0.0)
+    frames = FramePrefetcher(store, lambda work: work())
+    return SnapshotSender(frames, stream=stream, now=0.0).next_chunks(term, 0.0)
 
 
 class ScriptedMember:
@@ -188,7 +188,7 @@ class ScriptedMember:
     def was_removed(self, raft_id: str) -> bool:
         return raft_id in self.removed and self.settings.rules.refuse_removed
 
-    def beside(self, work: Callable[[], None]) -> None:
+    def run_in_thread(self, work: Callable[[], None]) -> None:
         work()
 
     def replace_snapshot(self, why: Exception) -> None:

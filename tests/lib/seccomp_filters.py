@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pyseccomp
 
-from pyswarm.agent_runtime.kernel.seccomp import answer_unknown, newest_known_call
+from pyswarm.agent_runtime.kernel.seccomp import enosys_for_unknown_calls, newest_known_call
 from pyswarm.agent_runtime.kernel.seccomp_profile import ENOSYS, EPERM, Profile
 
 Instructions = list[tuple[int, int, int, int]]
@@ -25,7 +25,7 @@ def made_by_libseccomp(wanted: Profile) -> bytes:
     with os.fdopen(os.memfd_create("seccomp"), "w+b") as exported:
         compiled.export_bpf(exported)
         exported.seek(0)
-        return answer_unknown(newest_known_call()) + exported.read()
+        return enosys_for_unknown_calls(newest_known_call()) + exported.read()
 
 
 def _add(compiled: "pyseccomp.SyscallFilter", action: int, name: str, *arguments: "pyseccomp.Arg") -> None:

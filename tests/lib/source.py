@@ -17,7 +17,7 @@ ROOMS = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy
 @cache
 def product_files() -> tuple[Path, ...]:
     """Return every Python file of the product's packages except the generated ones, relative to the root."""
-    found = (p for room in ROOMS for p in (ROOT / room).rglob("*.py"))
+    found = (p for package in ROOMS for p in (ROOT / package).rglob("*.py"))
     return tuple(sorted(p.relative_to(ROOT) for p in found if "_pb2" not in p.name and "__pycache__" not in p.parts))
 
 

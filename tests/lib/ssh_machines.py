@@ -107,7 +107,7 @@ def ssh_machines(folder: Path, names: Sequence[str]) -> Iterator[SshMachines]:
             (folder / name).mkdir()
             machine = made.machines[name] = stack.enter_context(bare_machine(None, at=folder / name, shown=ROOT))
             machine.check("ip", "link", "delete", "eth0")
-            made.switch.plug_in(name, machine.init, f"{made.address(name)}/{PREFIX_LENGTH}")
+            made.switch.attach(name, machine.init, f"{made.address(name)}/{PREFIX_LENGTH}")
             host_key = machine.shell(_PREPARE.format(name=name, cgroup=f"{cgroups}/{name}", key=key))
             made.start_sshd(name)
             known += f"{made.address(name)} {host_key}"

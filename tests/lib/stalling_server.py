@@ -21,7 +21,7 @@ async def raw_server(respond: Respond) -> AsyncIterator[str]:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-async def say_nothing(request: bytes, writer: asyncio.StreamWriter) -> None:
+async def never_respond(request: bytes, writer: asyncio.StreamWriter) -> None:
     """Accept and never answer."""
 
 

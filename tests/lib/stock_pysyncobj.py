@@ -110,7 +110,7 @@ class StockMember:
         for node in self.nodes.values():
             self.wire._onNodeConnected(node)
 
-    def hear(self, sender: str, **message: Any) -> None:
+    def receive(self, sender: str, **message: Any) -> None:
         node = self.nodes.get(sender) or stock().node.Node(sender)
         self.wire._onMessageReceived(node, message)
 
@@ -125,7 +125,7 @@ class StockMember:
         """Bring it to leadership, with its first entry acknowledged by the voters."""
         self.wait(1.0)
         for voter in voters:
-            self.hear(voter, type="response_vote", term=self.term)
+            self.receive(voter, type="response_vote", term=self.term)
         assert self.core._isLeader()
         for voter in voters:
             self.acknowledge(voter, self.last_index)
@@ -134,7 +134,7 @@ class StockMember:
         self.sent.clear()
 
     def acknowledge(self, follower: str, index: int) -> None:
-        self.hear(follower, type="next_node_idx", next_node_idx=index + 1, reset=False, success=True)
+        self.receive(follower, type="next_node_idx", next_node_idx=index + 1, reset=False, success=True)
 
     @property
     def term(self) -> int:

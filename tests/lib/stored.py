@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import Callable
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 
 
-async def until(store: Store, holds: Callable[[Snapshot], bool], *, seconds: float = PATIENCE_SECONDS) -> Snapshot:
+async def until(store: Store, holds: Callable[[Snapshot], bool], *, seconds: float = TIMEOUT_SECONDS) -> Snapshot:
     """Return the first view of which `holds`. Raises TimeoutError."""
     seen, commits = store.view_and_watch()
     with commits:

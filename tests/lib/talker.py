@@ -50,7 +50,7 @@ def inside(lab: Lab, host: str, container: str, *words: str) -> list[str]:
     )
 
 
-def said(command: Sequence[str]) -> dict[str, Any]:
+def result_of(command: Sequence[str]) -> dict[str, Any]:
     found: dict[str, Any] = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
     return found
 

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from lib.cluster import Cluster, Replica
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.worker.network import namespaces
 
@@ -29,7 +29,7 @@ for line in lines:
 """
 
 
-class Talking:
+class ConnectivityProbe:
     """A cluster whose services run `talker`; one of them publishes `PORT`."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -60,10 +60,10 @@ class Talking:
         """Return a socket in a task's network."""
         inside = self.lab.host(task.host).manager_socket.with_name("netns") / task.id
         made = namespaces.within(inside, lambda: socket.socket(type=kind))
-        made.settimeout(PATIENCE_SECONDS)
+        made.settimeout(TIMEOUT_SECONDS)
         return made
 
-    def seen_as(self, kind: str, *hosts: str, own_port: int = 0) -> list[str]:
+    def observed_sources(self, kind: str, *hosts: str, own_port: int = 0) -> list[str]:
         """Call the published port on these hosts or addresses at once, from outside; return the sources the
         task sees.
         """

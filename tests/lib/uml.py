@@ -59,11 +59,11 @@ async def run(command: list[str], *, directory: Path, scratch: Path, timeout_sec
     )  # fmt: skip
     try:
         async with asyncio.timeout(timeout_seconds):
-            said, _ = await kernel.communicate()
+            raw_output, _ = await kernel.communicate()
     finally:
         if kernel.returncode is None:
             os.killpg(kernel.pid, 9)
             await kernel.wait()
-    output = said.decode(errors="replace")
+    output = raw_output.decode(errors="replace")
     _, found, status = output.rpartition(_STATUS)
     return Ran(int(status.split()[0]) if found else -1, output)

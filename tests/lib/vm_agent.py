@@ -46,14 +46,14 @@ class GuestAgent:
         self._line.settimeout(min(seconds, _ANSWER_SECONDS))
         pid = self._ask("guest-exec", path=command[0], arg=list(command[1:]), **{"capture-output": True})["pid"]
         pause = _FIRST_PAUSE_SECONDS
-        while not (said := self._ask("guest-exec-status", pid=pid))["exited"]:
+        while not (status := self._ask("guest-exec-status", pid=pid))["exited"]:
             if time.monotonic() > deadline:
                 self._ask("guest-exec", path="/bin/kill", arg=["-9", str(pid)])
                 raise TimeoutError(f"{' '.join(command)[:200]} did not end within {seconds:.0f} s")
             time.sleep(pause)  # the agent sends no notifications
             pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)
-        texts = [base64.b64decode(said.get(name, "")).decode(errors="replace") for name in ("out-data", "err-data")]
-        return Ran(said.get("exitcode", 128 + said.get("signal", 0)), texts[0], texts[1])
+        texts = [base64.b64decode(status.get(name, "")).decode(errors="replace") for name in ("out-data", "err-data")]
+        return Ran(status.get("exitcode", 128 + status.get("signal", 0)), texts[0], texts[1])
 
     def _ask(self, command: str, **arguments: object) -> Any:
         self._line.sendall(_command(command, **arguments))

@@ -80,11 +80,11 @@ class Cluster:
         ran = self.worker.run("ip", "netns", "exec", "client", "curl", "--silent", "--fail", "--max-time", "15", url)
         return "" if ran.status else ran.output
 
-    def troubles(self) -> str:
+    def problems(self) -> str:
         """Return the network problems that the nodes report."""
         names = [machine.name for machine in self.machines]
         nodes = json.loads(self.manager.check("pyswarm", "node", "inspect", *names))
         return "\n".join(each["What"] for node in nodes for each in node["Status"].get("NetworkTroubles") or ())
 
-    def await_no_troubles(self) -> None:
-        until("no node has a trouble", lambda: not self.troubles())
+    def await_no_problems(self) -> None:
+        until("no node has a trouble", lambda: not self.problems())

@@ -71,13 +71,13 @@ class Machine:
         assert self._process is not None
         assert self._agent is not None
         deadline = time.monotonic() + BOOT_SECONDS
-        patience = 1.0
+        timeout_seconds = 1.0
         while True:
             with suppress(TimeoutError, ConnectionError):
-                self._agent.synchronize(patience)
+                self._agent.synchronize(timeout_seconds)
                 return
             # Questions pile up during a slow boot, and user-mode Linux stops reading a line that was once full.
-            patience *= 1.25
+            timeout_seconds *= 1.25
             if self._process.poll() is not None:
                 raise RuntimeError(f"the machine switched itself off: {self.console[-2000:]}")
             if time.monotonic() > deadline:
@@ -92,8 +92,8 @@ class Machine:
         """Run a command and return what it printed. Raises CommandFailed with its output."""
         ran = self.run(*command, seconds=seconds)
         if ran.status:
-            said = f"{ran.output[-3000:]}{ran.errors[-3000:]}"
-            raise CommandFailed(f"{' '.join(command)[:500]}: exit status {ran.status}\n{said}")
+            output_tail = f"{ran.output[-3000:]}{ran.errors[-3000:]}"
+            raise CommandFailed(f"{' '.join(command)[:500]}: exit status {ran.status}\n{output_tail}")
         return ran.output
 
     def shell(self, script: str, *, seconds: float = COMMAND_SECONDS) -> str:
@@ -106,18 +106,18 @@ class Machine:
     def reboot(self) -> float:
         """Reboot it as its administrator would; returns, once commands can be run again, how many seconds it took to go
         down."""
-        told_at = time.time()
+        requested_at = time.time()
         self.check("systemctl", "reboot")
-        while (booted_at := self._booted_at()) < told_at:
+        while (booted_at := self._booted_at()) < requested_at:
             time.sleep(2.0)  # it still goes down
-        return booted_at - told_at
+        return booted_at - requested_at
 
     def _booted_at(self) -> float:
         """Return when it was switched on or rebooted, by this machine's clock; 0 if it goes down while it is asked."""
         self._until_it_answers()
         with suppress(TimeoutError):
-            told = self.run("grep", "btime", "/proc/stat", seconds=_GOING_DOWN_SECONDS).output
-            return float(told.split()[1])
+            btime_line = self.run("grep", "btime", "/proc/stat", seconds=_GOING_DOWN_SECONDS).output
+            return float(btime_line.split()[1])
         return 0.0
 
     def cut_power(self) -> None:

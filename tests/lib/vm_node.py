@@ -22,10 +22,10 @@ WAIT_SECONDS = 300.0
 _Found = TypeVar("_Found")
 
 
-def until(what: str, look: Callable[[], _Found | None]) -> _Found:
+def until(what: str, probe: Callable[[], _Found | None]) -> _Found:
     """Poll until `probe` returns a result; the machine sends no notifications."""
     deadline = time.monotonic() + WAIT_SECONDS
-    while not (found := look()):
+    while not (found := probe()):
         assert time.monotonic() < deadline, f"after {WAIT_SECONDS:.0f} s still not: {what}"
         time.sleep(0.5)
     return found
@@ -40,11 +40,11 @@ def records(machine: Machine, *words: str) -> list[dict[str, Any]]:
 def container_of(machine: Machine, service: str) -> str:
     """Return the id of the one running container of a service, once there is one."""
 
-    def look() -> str | None:
+    def probe() -> str | None:
         found = records(machine, "container", "ls", "--no-trunc", "--filter", f"name={service}")
         return str(found[0]["ID"]) if len(found) == 1 else None
 
-    return until(f"a container of {service}", look)
+    return until(f"a container of {service}", probe)
 
 
 def in_cgroup(machine: Machine, container: str, file: str) -> str:

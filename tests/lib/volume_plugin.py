@@ -35,11 +35,11 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        told = json.dumps(self.server.answer(self.path.removeprefix("/VolumeDriver."), body)).encode()
+        response = json.dumps(self.server.answer(self.path.removeprefix("/VolumeDriver."), body)).encode()
         self.send_response(200)
-        self.send_header("Content-Length", str(len(told)))
+        self.send_header("Content-Length", str(len(response)))
         self.end_headers()
-        self.wfile.write(told)
+        self.wfile.write(response)
 
     def log_message(self, *_: object) -> None:
         """Log nothing: a unix socket's clients have no address."""

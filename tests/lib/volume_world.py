@@ -11,7 +11,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.orchestrator.nodes import remove_node
 from pyswarm.manager.orchestrator.services import remove_service
 from pyswarm.manager.scheduler.schedule import schedule
@@ -50,13 +50,13 @@ def mounting(*mounts: Mount, name: str = "db", image: str = "db:1", on: str = ""
 class VolumeWorld(World):
     def __init__(self, nodes: int = 3, *, old_agents: tuple[str, ...] = ()) -> None:
         super().__init__(nodes)
-        self._waiting = Waiting(self.seen)
+        self._waiting = PendingTasks(self.snapshot)
         self._stop_rounds: Counter[str] = Counter()
         self.hung: set[str] = set()
         """Tasks that do not stop."""
         self.has_overlapped = False
         """Whether two tasks have ever run with the same writable storage. Tasks of a lost node count as running."""
-        for node in list(self.seen.nodes()):
+        for node in list(self.snapshot.nodes()):
             features = () if node.id in old_agents else (EXCLUSIVE_MOUNTS,)
             description = replace(node.description, features=features, allowance=Allowance())
             self.apply([Update(replace(node, description=description))])
@@ -64,7 +64,7 @@ class VolumeWorld(World):
     def run(self, *specs: ServiceSpec) -> None:
         """Create or update the services together, and settle."""
         for spec in specs:
-            if self.seen.service_by_name(spec.name) is None:
+            if self.snapshot.service_by_name(spec.name) is None:
                 self.create(spec)
             else:
                 self.update(spec)
@@ -75,14 +75,14 @@ class VolumeWorld(World):
             self.round(not_after=self.clock.now() + 30)
 
     def remove(self, name: str) -> None:
-        self.apply(remove_service(self.seen, self.service(name).id).changes)
+        self.apply(remove_service(self.snapshot, self.service(name).id).changes)
 
     def remove_node(self, node_id: str) -> None:
-        self.apply(remove_node(self.seen, node_id, force=True, now=self.clock.now()).changes)
+        self.apply(remove_node(self.snapshot, node_id, force=True, now=self.clock.now()).changes)
 
     def elect(self) -> None:
         """A new leader knows only what is stored."""
-        self._waiting = Waiting(self.seen)
+        self._waiting = PendingTasks(self.snapshot)
 
     def nodes_of(self, name: str) -> list[str]:
         return sorted(task.node_id for task in self.running(name))
@@ -95,14 +95,14 @@ class VolumeWorld(World):
         return reason
 
     def warnings(self, *specs: ServiceSpec) -> list[str]:
-        return volume_warnings(self.seen, specs)
+        return volume_warnings(self.snapshot, specs)
 
     def _schedule(self) -> bool:
         changed = False
         while not self._waiting.is_done:
-            tasks = self._waiting.take(100, self.seen)
-            changes = schedule(self.seen, tasks, now=self.clock.now(), table=self._waiting.table).changes
-            self._waiting.decided(tasks, changes, self.seen)
+            tasks = self._waiting.take(100, self.snapshot)
+            changes = schedule(self.snapshot, tasks, now=self.clock.now(), table=self._waiting.table).changes
+            self._waiting.decided(tasks, changes, self.snapshot)
             changed |= self.apply(changes)
         return changed
 
@@ -116,11 +116,11 @@ class VolumeWorld(World):
         return super()._agent_step(task)
 
     def _commit(self, changes: list[Change]) -> None:
-        self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
-        self._waiting.after(Commit(self.seen.version, events, self.seen))
+        self.snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+        self._waiting.apply_commit(Commit(self.snapshot.version, events, self.snapshot))
         writers: Counter[tuple[str, str]] = Counter()
-        for task in self.seen.tasks():
-            if task.state is TaskState.RUNNING and (revision := self.seen.revision_of(task)) is not None:
+        for task in self.snapshot.tasks():
+            if task.state is TaskState.RUNNING and (revision := self.snapshot.revision_of(task)) is not None:
                 for mount in revision.task_template.container_spec.mounts:
                     source = mount.source.replace("{{.Task.Slot}}", str(task.slot))
                     writers[source, "" if mount.volume else task.node_id] += not mount.read_only

@@ -16,7 +16,7 @@ from lib.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator import services
-from pyswarm.manager.orchestrator.network_ends import tidy
+from pyswarm.manager.orchestrator.network_ends import plan_cleanup
 from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
@@ -43,7 +43,7 @@ class World:
         self.ids = (f"id{n:05}" for n in count(1))
         cluster = replace(a_cluster(), format=FORMAT)
         places = [with_overlay(a_node(f"n{n}"), n) for n in range(1, nodes + 1)]
-        self.seen = Snapshot.of(cluster, *places, version=1)
+        self.snapshot = Snapshot.of(cluster, *places, version=1)
         self.broken: set[str] = set()
         """Images whose containers end at once."""
         self.missing: set[str] = set()
@@ -59,16 +59,16 @@ class World:
     # -- user actions
 
     def create(self, spec: ServiceSpec) -> Service:
-        self.apply(services.create_service(self.seen, spec, new_id=self.new_id).changes)
+        self.apply(services.create_service(self.snapshot, spec, new_id=self.new_id).changes)
         return self.service(spec.name)
 
     def create_network(self, name: str, **of_spec: Any) -> Network:
-        self.apply(create_network(self.seen, NetworkSpec(name, **of_spec), new_id=self.new_id)[0].changes)
+        self.apply(create_network(self.snapshot, NetworkSpec(name, **of_spec), new_id=self.new_id)[0].changes)
         return self.network(name)
 
     def update(self, spec: ServiceSpec) -> None:
         service = self.service(spec.name)
-        self.apply(services.update_service(self.seen, service.id, service.version, spec).changes)
+        self.apply(services.update_service(self.snapshot, service.id, service.version, spec).changes)
 
     def scale(self, name: str, replicas: int) -> None:
         spec = self.service(name).spec
@@ -84,7 +84,7 @@ class World:
     def boot(self, node_id: str) -> None:
         """The node comes back; its containers died with it."""
         self.dead.discard(node_id)
-        for task in self.seen.tasks_of_node(node_id):
+        for task in self.snapshot.tasks_of_node(node_id):
             if TaskState.STARTING <= task.state <= TaskState.RUNNING:
                 self._report(task, TaskState.FAILED, "the machine went down")
         self._set_node(node_id, NodeState.READY)
@@ -98,7 +98,7 @@ class World:
         self, node_id: str, availability: Availability = Availability.DRAIN, *, timeout_seconds: float = 0.0
     ) -> None:
         """Change a node's availability; tasks of a drained one may stay for so long until others run."""
-        node = self.seen.node(node_id)
+        node = self.snapshot.node(node_id)
         assert node is not None
         spec = replace(node.spec, availability=availability, drain_timeout_seconds=timeout_seconds)
         self.apply([Update(replace(node, spec=spec, availability_since=self.clock.now()))])
@@ -117,17 +117,17 @@ class World:
     # -- queries
 
     def service(self, name: str) -> Service:
-        found = self.seen.service_by_name(name)
+        found = self.snapshot.service_by_name(name)
         assert found is not None
         return found
 
     def network(self, name: str) -> Network:
-        found = self.seen.named(Network, name)
+        found = self.snapshot.named(Network, name)
         assert found is not None
         return found
 
     def tasks(self, name: str) -> tuple[Task, ...]:
-        return self.seen.tasks_of_service(self.service(name).id)
+        return self.snapshot.tasks_of_service(self.service(name).id)
 
     def fresh(self, name: str) -> list[Task]:
         """Live tasks of the service's present version."""
@@ -142,54 +142,56 @@ class World:
 
     def settle(self) -> None:
         for _ in range(ROUNDS_MAX):
-            moment = self.round()
-            if moment is None:
+            wake_at = self.round()
+            if wake_at is None:
                 return
         raise AssertionError(f"the world did not come to rest in {ROUNDS_MAX} rounds")
 
     def round(self, *, not_after: float = inf) -> float | None:
         """Decide, act, and advance to the next timer; return None when settled, else the time."""
-        moments = []
+        wake_times = []
         changed = False
-        for service_id in sorted({s.id for s in self.seen.services()} | {t.service_id for t in self.seen.tasks()}):
+        for service_id in sorted(
+            {s.id for s in self.snapshot.services()} | {t.service_id for t in self.snapshot.tasks()}
+        ):
             plan = self._decide(service_id)
             changed |= bool(plan.changes)
             if plan.look_again_at is not None:
-                moments.append(plan.look_again_at)
+                wake_times.append(plan.look_again_at)
         changed |= self._schedule()
-        changed |= self.apply(tidy(self.seen)[0].changes)
+        changed |= self.apply(plan_cleanup(self.snapshot)[0].changes)
         changed |= self._agents_act()
         for hook in self.after_round:
             hook(self)
         if changed:
             self.clock.advance(0.05)
             return self.clock.now()
-        moments += [t.status.timestamp + WORK_SECONDS for t in self._at_work()]
-        moments += [moment for t in self.seen.tasks() if (moment := self._crashes_at(t)) is not None]
-        later = [m for m in moments if m > self.clock.now()]
+        wake_times += [t.status.timestamp + WORK_SECONDS for t in self._at_work()]
+        wake_times += [wake_at for t in self.snapshot.tasks() if (wake_at := self._crashes_at(t)) is not None]
+        later = [m for m in wake_times if m > self.clock.now()]
         if not later:
             return None
         self.clock.advance(min(*later, not_after) - self.clock.now())
         return self.clock.now()
 
     def _schedule(self) -> bool:
-        waiting = [t for t in self.seen.tasks() if t.state is TaskState.PENDING]
-        return self.apply(schedule(self.seen, waiting, now=self.clock.now()).changes)
+        waiting = [t for t in self.snapshot.tasks() if t.state is TaskState.PENDING]
+        return self.apply(schedule(self.snapshot, waiting, now=self.clock.now()).changes)
 
     def _decide(self, service_id: str) -> Plan:
-        service = self.seen.service(service_id)
+        service = self.snapshot.service(service_id)
         now = self.clock.now()
-        plan = Plan() if service is None else reconcile(self.seen, service, now=now, new_id=self.new_id)
+        plan = Plan() if service is None else reconcile(self.snapshot, service, now=now, new_id=self.new_id)
         if not plan.changes:
-            plan = plan + reap(self.seen, service_id, now=now)
+            plan = plan + reap(self.snapshot, service_id, now=now)
         self.apply(plan.changes)
         return plan
 
     def _agents_act(self) -> bool:
         """Each live agent takes one step for each of its tasks."""
         acted = False
-        for task in list(self.seen.tasks()):
-            node = self.seen.node(task.node_id)
+        for task in list(self.snapshot.tasks()):
+            node = self.snapshot.node(task.node_id)
             if node is None or node.id in self.dead or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
                 continue
             acted |= self._agent_step(task)
@@ -217,7 +219,7 @@ class World:
         return False
 
     def _image(self, task: Task) -> str:
-        revision = self.seen.revision_of(task)
+        revision = self.snapshot.revision_of(task)
         assert revision is not None
         return revision.task_template.container_spec.image
 
@@ -231,7 +233,7 @@ class World:
         """Tasks of jobs that are running and will complete."""
         return [
             task
-            for task in self.seen.tasks()
+            for task in self.snapshot.tasks()
             if task.desired_state is TaskState.COMPLETE
             and task.state is TaskState.RUNNING
             and task.node_id not in self.dead
@@ -251,7 +253,7 @@ class World:
         return bool(changes)
 
     def _commit(self, changes: list[Change]) -> None:
-        self.seen = self.seen.with_changes(changes, version=self.seen.version + 1)
+        self.snapshot = self.snapshot.with_changes(changes, version=self.snapshot.version + 1)
 
     def _report(self, task: Task, state: TaskState, err: str = "") -> bool:
         now = self.clock.now()
@@ -260,7 +262,7 @@ class World:
         return self.apply([Update(replace(task, status=status))])
 
     def _set_node(self, node_id: str, state: NodeState) -> None:
-        node = self.seen.node(node_id)
+        node = self.snapshot.node(node_id)
         assert node is not None
         status = replace(node.status, state=state, changed_at=self.clock.now())
         self.apply([Update(replace(node, status=status))])

@@ -19,7 +19,7 @@ run(wait_for_ever())
 """
 
 
-def test_a_thread_that_dies_ends_the_manager_and_says_so():
+def test_a_crashed_thread_ends_the_manager_with_an_error():
     ended = subprocess.run([sys.executable, "-c", DIES], capture_output=True, text=True, timeout=60, check=False)
     assert ended.returncode == os.EX_SOFTWARE
     assert "ValueError: a fault" in ended.stderr

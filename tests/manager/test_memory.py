@@ -26,7 +26,7 @@ def _run(program: str) -> None:
 @pytest.mark.skipif(
     not _ENABLED.exists() or "[never]" in _ENABLED.read_text(), reason="the kernel lacks transparent huge pages"
 )
-def test_what_is_remembered_lies_in_huge_pages_and_what_is_forgotten_is_given_back() -> None:
+def test_objects_are_allocated_in_huge_pages_and_freed_memory_is_returned() -> None:
     _run("""
 before = [str(number) for number in range(500_000)]
 small = mib("AnonHugePages")
@@ -42,7 +42,7 @@ assert mib("Rss") < full + 10, (full, mib("Rss"))
 """)
 
 
-def test_threads_that_come_and_go_have_stacks_of_their_own() -> None:
+def test_thread_frame_stacks_bypass_the_huge_page_allocator() -> None:
     """Python takes the frames of a thread from where it takes arenas, in other sizes."""
     _run("""
 import threading
@@ -67,7 +67,7 @@ for _ in range(20):
 """)
 
 
-def test_a_process_without_room_for_them_goes_on_in_small_pages() -> None:
+def test_a_process_without_enough_address_space_falls_back_to_small_pages() -> None:
     _run("""
 resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
 assert not use_huge_pages()

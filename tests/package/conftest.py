@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.packages import Built, built
+from lib.packages import BuiltPackages, built
 
 TEST_SECONDS = 1800
 """The first test builds the packages and a Debian system."""
@@ -18,5 +18,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="session")
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Built:
+def packages(tmp_path_factory: pytest.TempPathFactory) -> BuiltPackages:
     return built(tmp_path_factory.mktemp("dist"), *os.environ.get("PYTHONS", sys.executable).split())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from lib.bare_machine import BareMachine, bare_machine, debian
 from lib.own_node import IMAGE
-from lib.packages import VOLUMES, WAITS, Built, files_of_ours, listening, processes
+from lib.packages import VOLUMES, WAITS, BuiltPackages, files_of_ours, listening, processes
 from lib.vm_image import ADDRESS
 from lib.vm_node import records, until
 
@@ -20,14 +20,14 @@ CONFIG = "/etc/pyswarm/config.toml"
 
 
 @contextmanager
-def a_machine(suite: str, packages: Built, at: Path) -> Iterator[BareMachine]:
+def a_machine(suite: str, packages: BuiltPackages, at: Path) -> Iterator[BareMachine]:
     if not list(packages.folder.glob(f"*-py{PYTHON_OF[suite]}_*.deb")):
         pytest.skip(f"{suite} has Python {PYTHON_OF[suite]}: name one in PYTHONS")
     with bare_machine(None if suite == "copy" else debian(suite), at=at, shown=packages.folder) as machine:
         yield machine
 
 
-def to_install(kind: str, packages: Built, python: str = "3.11") -> str:
+def to_install(kind: str, packages: BuiltPackages, python: str = "3.11") -> str:
     if kind == "deb":
         return f"dpkg -i {packages.one(f'*-py{python}_*.deb')}"
     return f"cd $(mktemp -d); tar -xf {packages.one(f'*-py{python}-*.tar.gz')}; pyswarm/install; rm -r $PWD"
@@ -36,7 +36,7 @@ def to_install(kind: str, packages: Built, python: str = "3.11") -> str:
 TO_PURGE = {"deb": "dpkg --purge pyswarm", "tarball": "/opt/pyswarm/uninstall --purge"}
 
 
-def test_the_checksums_are_those_of_all_files(packages: Built):
+def test_the_checksums_are_those_of_all_files(packages: BuiltPackages):
     checked = subprocess.run(["sha256sum", "-c", "SHA256SUMS"], cwd=packages.folder, capture_output=True, check=True)
     assert len(checked.stdout.splitlines()) == len(list(packages.folder.glob("pyswarm*"))) >= 4
 
@@ -46,7 +46,7 @@ def test_the_checksums_are_those_of_all_files(packages: Built):
     [("copy", "deb"), ("bookworm", "deb"), ("trixie", "deb"), ("bookworm", "tarball"), ("trixie", "tarball")],
 )
 def test_a_node_is_installed_upgraded_under_its_containers_and_purged(
-    suite: str, kind: str, packages: Built, tmp_path: Path
+    suite: str, kind: str, packages: BuiltPackages, tmp_path: Path
 ):
     with a_machine(suite, packages, tmp_path) as machine:
         install, network = to_install(kind, packages, PYTHON_OF[suite]), machine.network()
@@ -80,7 +80,7 @@ def test_a_node_is_installed_upgraded_under_its_containers_and_purged(
 
 
 @pytest.mark.parametrize("kind", ["deb", "tarball"])
-def test_purging_leaves_nothing_and_deletes_nothing_through_a_mount(kind: str, packages: Built, tmp_path: Path):
+def test_purging_leaves_nothing_and_deletes_nothing_through_a_mount(kind: str, packages: BuiltPackages, tmp_path: Path):
     with a_machine("bookworm", packages, tmp_path) as machine:
         machine.shell(f"""
             {to_install(kind, packages)}
@@ -92,7 +92,7 @@ def test_purging_leaves_nothing_and_deletes_nothing_through_a_mount(kind: str, p
         assert files_of_ours(machine) == []
 
 
-def test_what_cannot_be_installed_says_why_and_changes_nothing(packages: Built, tmp_path: Path):
+def test_a_refused_install_explains_why_and_changes_nothing(packages: BuiltPackages, tmp_path: Path):
     def refusal(script: str) -> str:
         ran = machine.run("bash", "-ec", script)
         assert ran.status != 0

@@ -7,7 +7,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from lib.packages import Built
+from lib.packages import BuiltPackages
 from lib.source import ROOT
 
 pytestmark = pytest.mark.e2e
@@ -44,7 +44,9 @@ def run(*command: str | Path) -> str:
         pytest.param("git", PYTHONS[-1], [], id="git, newest"),
     ],
 )
-def test_what_pip_installs_runs_a_lab(what: str, python: str, beside: list[str], packages: Built, tmp_path: Path):
+def test_what_pip_installs_runs_a_lab(
+    what: str, python: str, beside: list[str], packages: BuiltPackages, tmp_path: Path
+):
     minor = run(python, "-c", "import sys; print(sys.version_info.minor)").strip()
     source = {
         "wheel": packages.one(f"*-cp3{minor}-*.whl"),

@@ -23,7 +23,7 @@ from typing import NoReturn
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.oci_command import PROGRAM
-from outcomes import judge
+from outcomes import summarize
 from source_package import ROOT, source
 
 EXPECTED = {
@@ -72,7 +72,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         _prepare(Path(folder))
         results = run_all(set(sys.argv[1:]))
-    sys.exit(tell(results))
+    sys.exit(report(results))
 
 
 def _prepare(folder: Path) -> None:
@@ -101,7 +101,7 @@ def run_all(wanted: set[str]) -> dict[str, str]:
     _, terminal = os.openpty()
     # One waits to be called, which has happened by then or never will.
     socket.setdefaulttimeout(1)
-    signal.signal(signal.SIGALRM, _too_late)
+    signal.signal(signal.SIGALRM, _on_timeout)
     found = {}
     with _redirected(0, terminal), _redirected(1, terminal):
         for path in sorted((source("crun") / "tests").glob("test_*.py")):
@@ -115,8 +115,8 @@ def run_all(wanted: set[str]) -> dict[str, str]:
 
 def run(test: Callable[[], int]) -> str:
     with (
-        tempfile.TemporaryFile("w+") as said, redirect_stdout(said), redirect_stderr(said),
-        _redirected(2, said.fileno()),
+        tempfile.TemporaryFile("w+") as output, redirect_stdout(output), redirect_stderr(output),
+        _redirected(2, output.fileno()),
     ):  # fmt: skip
         signal.alarm(_SECONDS)
         try:
@@ -127,8 +127,8 @@ def run(test: Callable[[], int]) -> str:
             print(getattr(error, "output", ""))
         finally:
             signal.alarm(0)
-        said.seek(0)
-        return {0: "passed", _SKIPPED: "skipped"}.get(code) or f"returned {code}\n{said.read()}"
+        output.seek(0)
+        return {0: "passed", _SKIPPED: "skipped"}.get(code) or f"returned {code}\n{output.read()}"
 
 
 @contextmanager
@@ -143,17 +143,17 @@ def _redirected(descriptor: int, to: int) -> Iterator[None]:
         os.close(kept)
 
 
-def _too_late(*_: object) -> NoReturn:
+def _on_timeout(*_: object) -> NoReturn:
     raise TimeoutError(f"not done after {_SECONDS} s")
 
 
-def tell(results: dict[str, str]) -> int:
+def report(results: dict[str, str]) -> int:
     """Print what failed, and a line of figures; return the exit code."""
-    outcomes = [(name, said if said in ("passed", "skipped") else "failed") for name, said in results.items()]
+    outcomes = [(name, output if output in ("passed", "skipped") else "failed") for name, output in results.items()]
     for name, outcome in outcomes:
         if outcome == "failed":
             print(f"{name}: expected: {EXPECTED[name]}" if name in EXPECTED else f"{name}: FAILED: {results[name]}")
-    return judge(outcomes, EXPECTED)
+    return summarize(outcomes, EXPECTED)
 
 
 if __name__ == "__main__":

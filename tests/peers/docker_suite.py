@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib import oci_peers
 from lib.busybox import make_rootfs
 from lib.oci_command import PROGRAM
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from peers.source_package import PEERS
 
 _CGROUP_PARENT = f"pyswarm-docker-{os.getpid()}"
@@ -181,7 +181,7 @@ def main() -> int:
             docker = oci_peers.Docker(folder, make_rootfs(folder / "rootfs"), _CGROUP_PARENT, runtime=PROGRAM)
             try:
                 for command in commands:
-                    theirs, ours = both.map(partial(_say, docker, command, folder / "shared"), ("runc", "ours"))
+                    theirs, ours = both.map(partial(_run_command, docker, command, folder / "shared"), ("runc", "ours"))
                     if theirs[:2] != ours[:2]:
                         differing += 1
                         print(f"docker {command}\n  runc: {theirs}\n  ours: {ours}", flush=True)
@@ -196,7 +196,7 @@ def _lines(text: str) -> list[str]:
     return text.replace("\\\n ", "").strip().splitlines()
 
 
-def _say(docker: oci_peers.Docker, command: str, shared: Path, runtime: str) -> tuple[int, str, str]:
+def _run_command(docker: oci_peers.Docker, command: str, shared: Path, runtime: str) -> tuple[int, str, str]:
     """Return exit code, standard output without what differs between any two containers, and errors."""
     for name, value in (("image", "bench:latest"), ("name", f"one-{runtime}"), ("shared", str(shared))):
         command = command.replace(f"{{{name}}}", value)
@@ -206,14 +206,14 @@ def _say(docker: oci_peers.Docker, command: str, shared: Path, runtime: str) -> 
         options += ["--network", "none"]
     done = subprocess.run(
         docker.command(verb, *options, *more), input="said\n", capture_output=True, text=True,
-        timeout=PATIENCE_SECONDS, check=False,
+        timeout=TIMEOUT_SECONDS, check=False,
     )  # fmt: skip
-    said = done.stdout.replace(runtime, "RUNTIME")
+    output = done.stdout.replace(runtime, "RUNTIME")
     if verb == "top":
-        said = re.sub(r"\d+", "PID", said)
-    if "--detach" in more or verb == "create" or said.startswith("OCI runtime exec failed"):
-        said = ""
-    return done.returncode, said, done.stderr
+        output = re.sub(r"\d+", "PID", output)
+    if "--detach" in more or verb == "create" or output.startswith("OCI runtime exec failed"):
+        output = ""
+    return done.returncode, output, done.stderr
 
 
 if __name__ == "__main__":

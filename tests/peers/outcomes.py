@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 
 
-def judge(outcomes: Sequence[tuple[str, str]], expected: Collection[str]) -> int:
+def summarize(outcomes: Sequence[tuple[str, str]], expected: Collection[str]) -> int:
     """Print a line of counts, after the tests that pass although they are expected to fail; return the exit code.
 
     `outcomes` are (test, "passed", "failed" or "skipped"). The code is 1 if any of them is a surprise.

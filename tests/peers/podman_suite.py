@@ -28,8 +28,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.busybox import GROUP, PASSWD, make_rootfs
 from lib.oci_command import PROGRAM
 from lib.oci_peers import remove_cgroups
-from lib.patience import PATIENCE_SECONDS
-from peers.outcomes import judge
+from lib.patience import TIMEOUT_SECONDS
+from peers.outcomes import summarize
 from peers.source_package import PEERS, ROOT, source
 
 PACKAGES = ("bats", "buildah", "catatonit", "conmon", "jq", "podman", "socat")
@@ -131,7 +131,7 @@ def main() -> int:
     chosen = ["--filter", arguments.only] if arguments.only else []
     for name in arguments.files:
         file = next(tests.glob(f"[0-9]*-{name}.bats"))
-        _be_patient(file)
+        _extend_timeouts(file)
         chosen.append(str(file))
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # clean up then, too
     with tempfile.TemporaryDirectory(prefix="podman-", dir=PEERS) as folder:
@@ -140,12 +140,12 @@ def main() -> int:
             outcomes = _run(Path(folder), chosen, runtime=shutil.which(arguments.runtime) or arguments.runtime)
         finally:
             remove_cgroups(_OWN_CGROUP)
-    return judge(outcomes, _EXPECTED)
+    return summarize(outcomes, _EXPECTED)
 
 
-def _be_patient(file: Path) -> None:
+def _extend_timeouts(file: Path) -> None:
     """Raise the tests' timeouts of a few seconds to what a busy machine may need."""
-    file.write_text(re.sub(r'-le \d+ (".*took too long")', rf"-le {PATIENCE_SECONDS:.0f} \1", file.read_text()))
+    file.write_text(re.sub(r'-le \d+ (".*took too long")', rf"-le {TIMEOUT_SECONDS:.0f} \1", file.read_text()))
 
 
 def _make_image(folder: Path) -> None:
@@ -179,7 +179,7 @@ def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str
     shell = ("sh", "-euc")
     command = [*shell, _ENTER_NAMESPACES, "sh", *shell, _PREPARE, "sh", "bats", "--tap", *chosen]
     outcomes: list[tuple[str, str]] = []
-    planned, is_told = 0, False
+    planned, is_reported = 0, False
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
@@ -188,8 +188,8 @@ def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str
                     planned = int(plan[1])
                 elif result := re.match(r"(not )?ok \d+ (.*?)( # skip.*)?$", line):
                     outcomes.append((result[2], "skipped" if result[3] else "failed" if result[1] else "passed"))
-                    is_told = outcomes[-1][1] == "failed" and result[2] not in _EXPECTED
-                if is_told:
+                    is_reported = outcomes[-1][1] == "failed" and result[2] not in _EXPECTED
+                if is_reported:
                     print(line, end="", flush=True)
         finally:
             # Killing the pid namespace's first process kills all others, and it ignores milder signals.

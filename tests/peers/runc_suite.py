@@ -26,7 +26,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.busybox import make_rootfs
 from lib.oci_command import PROGRAM
 from lib.oci_peers import remove_cgroups
-from peers.outcomes import judge
+from peers.outcomes import summarize
 from peers.source_package import PEERS, ROOT, source
 
 PACKAGES = ("bats", "busybox-static", "gawk", "golang-github-opencontainers-runc-dev", "golang-go", "jq")
@@ -63,7 +63,7 @@ class Outcome(NamedTuple):
     test: str
     result: str
     """`passed`, `failed` or `skipped`."""
-    said: str
+    output: str
 
 
 def prepare() -> Path:
@@ -119,30 +119,30 @@ def run(file: Path, runtime: Path) -> list[Outcome]:
     master, terminal = os.openpty()  # some tests want to be called from one
     with tempfile.TemporaryDirectory() as scratch:
         try:
-            said = subprocess.run(
+            output = subprocess.run(
                 [*alone, "bats", "--formatter", "tap", str(file)],
                 env={**os.environ, "RUNC": str(runtime), "TMPDIR": scratch},
                 stdin=terminal, stdout=subprocess.PIPE, check=False, timeout=_SECONDS,
             ).stdout  # fmt: skip
         except subprocess.TimeoutExpired as error:
-            said = (error.stdout or b"") + f"\nnot ok 0 ends within {_SECONDS:.0f} s".encode()
+            output = (error.stdout or b"") + f"\nnot ok 0 ends within {_SECONDS:.0f} s".encode()
         finally:
             os.close(master)
             os.close(terminal)
             remove_cgroups(_CGROUPS)
-    return parse(file.stem, said.decode(errors="replace"))
+    return parse(file.stem, output.decode(errors="replace"))
 
 
 def parse(name: str, tap: str) -> list[Outcome]:
     """Return the outcomes that bats has written in the Test Anything Protocol."""
-    found: list[Outcome] = []
+    outcomes: list[Outcome] = []
     for line in tap.splitlines():
         if test := re.fullmatch(r"(not )?ok \d+ (.*?)( # skip ?(.*))?", line):
             result = "failed" if test[1] else "skipped" if test[3] else "passed"
-            found.append(Outcome(f"{name}: {test[2]}", result, test[4] or ""))
-        elif line.startswith("#") and found:
-            found[-1] = found[-1]._replace(said=f"{found[-1].said}\n   {line[1:]}")
-    return found
+            outcomes.append(Outcome(f"{name}: {test[2]}", result, test[4] or ""))
+        elif line.startswith("#") and outcomes:
+            outcomes[-1] = outcomes[-1]._replace(output=f"{outcomes[-1].output}\n   {line[1:]}")
+    return outcomes
 
 
 def main() -> None:
@@ -156,13 +156,13 @@ def main() -> None:
     tests = prepare()
     outcomes = []
     for name in arguments.files or sorted(path.stem for path in tests.glob("*.bats")):
-        for test, result, said in run(tests / f"{name}.bats", arguments.runtime):
+        for test, result, output in run(tests / f"{name}.bats", arguments.runtime):
             outcomes.append((test, result))
             if result == "failed" and test in expected:
-                said = f"as expected: {expected[test]}"
+                output = f"as expected: {expected[test]}"
             if result != "passed":
-                print(f"{result} {test}: {said}", flush=True)
-    sys.exit(judge(outcomes, expected))
+                print(f"{result} {test}: {output}", flush=True)
+    sys.exit(summarize(outcomes, expected))
 
 
 if __name__ == "__main__":

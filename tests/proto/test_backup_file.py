@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyswarm.proto.backup_facts import BackupFacts
+from pyswarm.proto.backup_facts import BackupMetadata
 from pyswarm.proto.backup_file import (
     KEY_PREFIX,
     BackupReader,
@@ -19,27 +19,27 @@ from pyswarm.proto.backup_file import (
 from pyswarm.proto.errors import InvalidArgument
 
 KEY = parse_key(new_key())
-FACTS = BackupFacts("cluster1", 42, 1000.5, "0.1.0")
-PIECES = [b"one", b"", b"three" * 1000]
+METADATA = BackupMetadata("cluster1", 42, 1000.5, "0.1.0")
+CHUNKS = [b"one", b"", b"three" * 1000]
 
 
 def written(directory: Path) -> Path:
     path = directory / "backup"
-    writer = BackupWriter(path, KEY, FACTS)
-    for piece in PIECES:
-        writer.add(piece)
+    writer = BackupWriter(path, KEY, METADATA)
+    for chunk in CHUNKS:
+        writer.add(chunk)
     writer.finish()
     return path
 
 
-def read(path: Path, key: bytes = KEY) -> tuple[BackupFacts, list[bytes]]:
+def read(path: Path, key: bytes = KEY) -> tuple[BackupMetadata, list[bytes]]:
     with BackupReader(path, key) as backup:
-        return backup.facts, list(backup.pieces())
+        return backup.metadata, list(backup.chunks())
 
 
 def test_what_was_written_is_read(tmp_path: Path):
     path = written(tmp_path)
-    assert read(path) == (FACTS, PIECES)
+    assert read(path) == (METADATA, CHUNKS)
     assert path.stat().st_mode & 0o7777 == 0o600
     assert b"cluster1" not in path.read_bytes()
 
@@ -65,7 +65,7 @@ def test_a_file_that_is_cut_anywhere_is_refused(whole: bytes, tmp_path_factory: 
 
 @settings(max_examples=150, deadline=None)
 @given(place=st.integers(0, 5100), bit=st.integers(0, 7))
-def test_a_flipped_bit_is_never_read_over(whole: bytes, tmp_path_factory: pytest.TempPathFactory, place: int, bit: int):
+def test_a_flipped_bit_is_always_detected(whole: bytes, tmp_path_factory: pytest.TempPathFactory, place: int, bit: int):
     damaged = bytearray(whole)
     damaged[place % len(whole)] ^= 1 << bit
     path = tmp_path_factory.getbasetemp() / "flipped"
@@ -74,10 +74,10 @@ def test_a_flipped_bit_is_never_read_over(whole: bytes, tmp_path_factory: pytest
         read(path)
 
 
-def test_a_backup_that_is_given_up_leaves_nothing_and_the_old_one_stays(tmp_path: Path):
+def test_an_aborted_backup_leaves_no_file_and_keeps_the_old_one(tmp_path: Path):
     path = written(tmp_path)
     before = path.read_bytes()
-    writer = BackupWriter(path, KEY, FACTS)
+    writer = BackupWriter(path, KEY, METADATA)
     writer.add(b"half")
     writer.abort()
     assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], before)
@@ -88,9 +88,9 @@ def fill(writer: BackupWriter) -> None:
         writer.add(bytes(1000))
 
 
-def test_a_full_disk_gets_its_room_back(tmp_path: Path):
+def test_aborting_on_a_full_disk_frees_the_space(tmp_path: Path):
     _, most = resource.getrlimit(resource.RLIMIT_FSIZE)
-    writer = BackupWriter(tmp_path / "backup", KEY, FACTS)
+    writer = BackupWriter(tmp_path / "backup", KEY, METADATA)
     resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, most))
     try:
         with pytest.raises(OSError):
@@ -103,16 +103,16 @@ def test_a_full_disk_gets_its_room_back(tmp_path: Path):
 
 def test_two_backups_of_one_name_do_not_mix(tmp_path: Path):
     path = tmp_path / "backup"
-    one, two = (BackupWriter(path, KEY, FACTS) for _ in range(2))
+    one, two = (BackupWriter(path, KEY, METADATA) for _ in range(2))
     for writer in (one, two):
-        writer.add(PIECES[0])
+        writer.add(CHUNKS[0])
     one.finish()
-    assert read(path) == (FACTS, PIECES[:1])
+    assert read(path) == (METADATA, CHUNKS[:1])
     two.abort()
-    assert read(path) == (FACTS, PIECES[:1])
+    assert read(path) == (METADATA, CHUNKS[:1])
 
 
 @pytest.mark.parametrize("text", ["", "hunter2", KEY_PREFIX, KEY_PREFIX + "abc", KEY_PREFIX + "!" * 52])
-def test_what_is_no_key_is_refused(text: str):
+def test_an_invalid_key_is_rejected(text: str):
     with pytest.raises(InvalidArgument, match="not the key of a backup"):
         parse_key(text)

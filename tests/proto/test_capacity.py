@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.proto.capacity import allocatable, within_own_container
-from pyswarm.proto.codec.node_settings.read import USUAL, settings_of
+from pyswarm.proto.capacity import allocatable, cap_to_enclosing_cgroup
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS, settings_of
 from pyswarm.proto.model.resources import Resources
 
 MIB = 1 << 20
@@ -25,7 +25,7 @@ def machine(memory_mib: int, pids: int = 32768) -> Resources:
     ],
 )
 def test_the_default_reserve_grows_with_the_machine(capacity: Resources, expected: Resources):
-    assert allocatable(capacity, USUAL) == expected
+    assert allocatable(capacity, DEFAULT_SETTINGS) == expected
 
 
 def test_without_a_reserve_everything_is_allocatable():
@@ -40,4 +40,4 @@ def test_a_reserve_larger_than_the_machine_leaves_containers_a_minimum():
 def test_a_node_in_a_container_has_only_that_containers_limits(tmp_path: Path):
     (tmp_path / "memory.max").write_text(f"{512 * MIB}\n")
     (tmp_path / "pids.max").write_text("max\n")
-    assert within_own_container(machine(4000), tmp_path) == machine(512)
+    assert cap_to_enclosing_cgroup(machine(4000), tmp_path) == machine(512)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.proto.free_memory import Rest
+from pyswarm.proto.free_memory import IdleTrimmer
 
 
 @pytest.mark.parametrize(
@@ -14,9 +14,9 @@ from pyswarm.proto.free_memory import Rest
         pytest.param([1.0, 1.001, 1.013, 1.025], [1.001, 1.025], id="after little work that adds up"),
     ],
 )
-def test_memory_is_given_back_at_rest(used: list[float], given_at: list[float]):
+def test_the_heap_is_trimmed_when_idle(used: list[float], given_at: list[float]):
     given: list[float] = []
-    rest = Rest(lambda: given.append(seconds))
+    rest = IdleTrimmer(lambda: given.append(seconds))
     for seconds in used:
-        rest.look(seconds)
+        rest.check(seconds)
     assert given == given_at

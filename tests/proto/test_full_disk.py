@@ -30,5 +30,5 @@ def test_a_disk_that_is_full(
     assert (found and found.message) == (told and f"the disk of /node/var/log/pyswarm is full: {told}")
 
 
-def test_a_disk_without_room_for_a_segment_of_the_journal_counts_as_full() -> None:
+def test_a_disk_without_space_for_a_journal_segment_counts_as_full() -> None:
     assert RaftSettings().segment_bytes < STATE_MIB_MIN * MIB

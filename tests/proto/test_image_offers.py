@@ -42,16 +42,18 @@ def offers(pushes: list[str], refusal: SwarmError | None = None) -> ImageOffers:
     ],
 )
 @pytest.mark.parametrize("only_looks", [False, True])
-async def test_who_comes_first(kept: Any, offer: Any, registry: Any, image: object, only_looks: bool) -> None:
+async def test_precedence_of_image_sources(
+    kept: Any, offer: Any, registry: Any, image: object, only_looks: bool
+) -> None:
     async def ask() -> Any:
         return registry
 
     pushes: list[str] = []
-    assert (await offers(pushes).resolve("app:1", (kept, offer), ask, only_looks=only_looks)).image == image
+    assert (await offers(pushes).resolve("app:1", (kept, offer), ask, dry_run=only_looks)).image == image
     assert bool(pushes) == (image == OWN and not only_looks)
 
 
-async def test_managers_that_refuse_leave_the_name_to_each_node_and_say_why() -> None:
+async def test_a_rejected_push_leaves_the_name_unresolved_with_the_reason() -> None:
     async def ask() -> SwarmError:
         return NO_REGISTRY
 

@@ -10,7 +10,7 @@ import pytest
 @pytest.mark.parametrize(
     ("module", "words"), [("worker.node", []), ("cli.main", ["lab", "up", "--managers", "0"])], ids=["pyswarmd", "lab"]
 )
-def test_a_python_without_process_descriptors_is_named_with_the_way_out(module: str, words: list[str], tmp_path: Path):
+def test_a_python_without_pidfd_is_rejected_with_a_remedy(module: str, words: list[str], tmp_path: Path):
     script = f"import os; del os.pidfd_open; os.geteuid = lambda: 0; from pyswarm.{module} import main; main()"
     command = [sys.executable, "-c", script, *words]
     done = subprocess.run(command, env={"PYSWARM_ROOT": str(tmp_path)}, capture_output=True, text=True, timeout=60)

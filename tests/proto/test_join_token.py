@@ -11,7 +11,7 @@ ROOT = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 
 
 @given(st.text(min_size=1, max_size=200), st.binary(min_size=16, max_size=16))
-def test_a_token_says_again_what_it_was_made_of(root: str, secret: bytes):
+def test_a_token_round_trips(root: str, secret: bytes):
     text = make_join_token(root, secret)
     token = parse_join_token(text)
     assert str(token) == text

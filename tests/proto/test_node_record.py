@@ -48,9 +48,9 @@ def test_a_damaged_record_is_refused(stored: object):
         from_json(stored)
 
 
-def test_the_data_path_address_is_written_only_where_it_was_said() -> None:
-    unsaid = NodeRecord(node_id="n", cluster_id="c", role="worker")
-    said = NodeRecord(node_id="n", cluster_id="c", role="worker", data_path_addr="192.168.7.2")
+def test_the_data_path_address_is_written_only_if_set() -> None:
+    without_address = NodeRecord(node_id="n", cluster_id="c", role="worker")
+    with_address = NodeRecord(node_id="n", cluster_id="c", role="worker", data_path_addr="192.168.7.2")
 
-    assert "data_path_addr" not in to_json(unsaid)
-    assert [from_json(to_json(record)) for record in (unsaid, said)] == [unsaid, said]
+    assert "data_path_addr" not in to_json(without_address)
+    assert [from_json(to_json(record)) for record in (without_address, with_address)] == [without_address, with_address]

@@ -15,7 +15,7 @@ from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.identity import NodeIdentity
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import LOOK_SECONDS, PREMATURE_SECONDS, keep_renewed
+from pyswarm.proto.renewal import CHECK_SECONDS, PREMATURE_SECONDS, run_renewal
 
 
 class Node:
@@ -43,7 +43,7 @@ async def renewing() -> AsyncIterator[Node]:
     node = Node()
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
-            keep_renewed(lambda: node.certificate, node.renew, clock=node.clock, entropy=SeededEntropy(1))
+            run_renewal(lambda: node.certificate, node.renew, clock=node.clock, entropy=SeededEntropy(1))
         )
         await time_passes(60.0)
         yield node
@@ -54,7 +54,7 @@ async def renewing() -> AsyncIterator[Node]:
 async def test_a_certificate_is_renewed_soon_after_all_clocks_were_set_forward():
     async with renewing() as node:
         node.clock.offset = node.ca_clock.offset = 100 * DAY
-        await time_passes(LOOK_SECONDS)
+        await time_passes(CHECK_SECONDS)
         assert node.attempts == 1
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import begin_with_settings, check_settings, settings_in_force
+from pyswarm.proto.settings_file import check_settings, load_startup_settings, settings_in_force
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def _logging(monkeypatch: pytest.MonkeyPatch):
 
 
 def labels(paths: NodePaths) -> dict[str, str]:
-    return dict(begin_with_settings(paths, component="worker").labels)
+    return dict(load_startup_settings(paths, component="worker").labels)
 
 
 def test_a_node_goes_on_with_what_was_in_force_while_the_file_has_a_mistake(
@@ -42,10 +42,10 @@ def test_a_node_goes_on_with_what_was_in_force_while_the_file_has_a_mistake(
         paths.config_file.write_text(mistaken)
         assert labels(paths) == {"disk": "ssd"}
         assert "config.toml has a mistake" in capfd.readouterr().err
-        told = settings_in_force(paths)
-        assert told.settings["labels"] == ["disk=ssd"]
-        assert str(paths.config_file) in told.warnings[0]
-        assert "keeps the settings" in told.warnings[-1]
+        in_force = settings_in_force(paths)
+        assert in_force.settings["labels"] == ["disk=ssd"]
+        assert str(paths.config_file) in in_force.warnings[0]
+        assert "keeps the settings" in in_force.warnings[-1]
     paths.config_file.write_text('labels = ["disk=hdd"]')
     assert "restart pyswarmd" in settings_in_force(paths).warnings[0]
     assert labels(paths) == {"disk": "hdd"}
@@ -87,8 +87,8 @@ def test_the_file_is_checked_before_a_restart(paths: NodePaths):
     paths.config_file.write_text('labels = ["disk=ssd"]')
     assert validate() == (0, f"{paths.config_file} is right\n")
     paths.config_file.write_text("a = 1\n")
-    code, said = validate()
-    assert (code, said.splitlines()[0]) == (1, f"{paths.config_file}: there is no setting a")
+    code, output = validate()
+    assert (code, output.splitlines()[0]) == (1, f"{paths.config_file}: there is no setting a")
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_the_file_is_checked_before_a_restart(paths: NodePaths):
     ["manager.member.bootstrap", "manager.member.restore", "worker.agent.enroll"],
     ids=["init", "restore", "join"],
 )
-def test_nobody_begins_with_a_mistake(paths: NodePaths, one_shot: str):
+def test_no_node_is_created_with_an_invalid_file(paths: NodePaths, one_shot: str):
     paths.config_file.write_text("a = 1\n")
     command = [sys.executable, "-m", f"pyswarm.{one_shot}", "--root", str(paths.root)]
     done = subprocess.run(command, input="{}", capture_output=True, text=True, check=False)

@@ -10,9 +10,9 @@ from pyswarm.proto import silence
 from pyswarm.proto.silence import (
     BLIP_SECONDS,
     HANDSHAKE_SECONDS,
-    IN_LINE_SECONDS,
     NEW_LEADER_SECONDS,
-    OUTAGE_RETURN_SECONDS,
+    OUTAGE_RECONNECT_SECONDS,
+    QUEUED_NOTICE_SECONDS,
     grace_seconds,
 )
 
@@ -28,10 +28,10 @@ ELECTION_SECONDS = 1.5
 
 def attempts(period: float, draws: list[float], *, unanswered: int = 0) -> Iterator[tuple[float, float]]:
     """Yield when an agent that was last heard at 0 tries to connect, and until when at most, if nothing answers."""
-    now = period + silence.answer_seconds(period, unanswered)
+    now = period + silence.heartbeat_timeout_seconds(period, unanswered)
     silent_since, seconds = None, silence.CONNECT_SECONDS
     for attempt, draw in enumerate(itertools.cycle(draws)):
-        now += silence.pauses(period).delay_seconds(attempt, draw)
+        now += silence.reconnect_backoff(period).delay_seconds(attempt, draw)
         if attempt > 0:
             silent_since = now if silent_since is None else silent_since
             seconds = silence.connect_seconds(seconds, silent_for=now - silent_since, period=period)
@@ -66,7 +66,7 @@ def test_a_node_is_heard_in_time_when_its_only_manager_is_back_with_another_netw
     reached = max(away, STALE_SECONDS)
     heard = next(at for at, _ in attempts(period, draws) if at >= reached)
     assert heard + HANDSHAKE_SECONDS <= max(
-        away + OUTAGE_RETURN_SECONDS, period + silence.answer_seconds(period, 0) + 1
+        away + OUTAGE_RECONNECT_SECONDS, period + silence.heartbeat_timeout_seconds(period, 0) + 1
     )
 
 
@@ -75,13 +75,13 @@ def test_no_attempt_of_a_small_cluster_lasts_longer_than_two_seconds(period: flo
     last = silence.CONNECT_SECONDS * 4.0**attempt
     assert silence.connect_seconds(last, silent_for=silent_for, period=period) <= 2.0
     assert silence.connect_seconds(last, silent_for=silent_for, period=None) <= 2.0
-    assert silence.greeting_seconds(last, period) <= 2.0
+    assert silence.handshake_timeout_seconds(last, period) <= 2.0
 
 
 @given(st.none() | PERIODS, st.integers(0, 50))
-def test_who_stands_in_line_is_told_so_before_it_gives_up(period: float | None, attempts_in_vain: int):
-    assert silence.opening_seconds(attempts_in_vain, period) > IN_LINE_SECONDS
-    assert silence.LINE_SILENT_SECONDS > IN_LINE_SECONDS
+def test_a_queued_node_is_notified_before_it_times_out(period: float | None, attempts_in_vain: int):
+    assert silence.session_open_seconds(attempts_in_vain, period) > QUEUED_NOTICE_SECONDS
+    assert silence.QUEUED_TIMEOUT_SECONDS > QUEUED_NOTICE_SECONDS
 
 
 def test_a_dead_node_of_a_small_cluster_is_found_early_enough_to_replace_its_tasks_within_five_seconds():
@@ -89,6 +89,6 @@ def test_a_dead_node_of_a_small_cluster_is_found_early_enough_to_replace_its_tas
 
 
 def test_a_manager_that_is_slow_to_open_a_session_is_given_longer_at_each_attempt_in_a_large_cluster():
-    assert [silence.opening_seconds(n, None) for n in (0, 1, 2, 3, 50)] == [5.0, 10.0, 20.0, 40.0, 40.0]
-    assert [silence.opening_seconds(n, 20.0) for n in (0, 3, 50)] == [5.0, 40.0, 40.0]
-    assert silence.opening_seconds(50, 0.5) == 3.0
+    assert [silence.session_open_seconds(n, None) for n in (0, 1, 2, 3, 50)] == [5.0, 10.0, 20.0, 40.0, 40.0]
+    assert [silence.session_open_seconds(n, 20.0) for n in (0, 3, 50)] == [5.0, 40.0, 40.0]
+    assert silence.session_open_seconds(50, 0.5) == 3.0

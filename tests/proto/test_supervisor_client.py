@@ -6,36 +6,36 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto import supervisor_client
-from pyswarm.proto.supervisor_client import tell_each_supervisor
+from pyswarm.proto.supervisor_client import notify_each_supervisor
 
 
-class Teller:
+class Notifier:
     def __init__(self) -> None:
         self.is_heard = True
-        self.told = 0
-        self._news = asyncio.Event()
+        self.calls = 0
+        self._called = asyncio.Event()
 
-    async def tell(self) -> bool:
-        self.told += 1
-        self._news.set()
+    async def notify(self) -> bool:
+        self.calls += 1
+        self._called.set()
         return self.is_heard
 
-    async def until_told(self, times: int) -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS):
-            while self.told < times:
-                self._news.clear()
-                await self._news.wait()
+    async def until_called(self, times: int) -> None:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            while self.calls < times:
+                self._called.clear()
+                await self._called.wait()
 
 
 @asynccontextmanager
-async def telling(socket: Path) -> AsyncIterator[Teller]:
-    teller = Teller()
-    running = asyncio.create_task(tell_each_supervisor(socket, teller.tell))
+async def notifying(socket: Path) -> AsyncIterator[Notifier]:
+    notifier = Notifier()
+    running = asyncio.create_task(notify_each_supervisor(socket, notifier.notify))
     try:
-        yield teller
+        yield notifier
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
@@ -60,26 +60,26 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> asyncio.Semaphore:
 
     monkeypatch.setattr(supervisor_client, "_identity", counted)
     # Files are stamped every 10 ms at worst: in three looks, so that no socket is taken for the one before it.
-    monkeypatch.setattr(supervisor_client, "LOOK_SECONDS", 0.005)
+    monkeypatch.setattr(supervisor_client, "POLL_SECONDS", 0.005)
     return looks
 
 
-async def test_each_supervisor_is_told_once(tmp_path: Path, looks: asyncio.Semaphore):
+async def test_each_supervisor_is_notified_once(tmp_path: Path, looks: asyncio.Semaphore):
     socket = tmp_path / "pyswarmd.sock"
-    async with telling(socket) as teller:
+    async with notifying(socket) as notifier:
         for number in (1, 2, 3):
             async with a_supervisor(socket):
-                await teller.until_told(number)
+                await notifier.until_called(number)
                 while not looks.locked():
                     await looks.acquire()
                 for _ in range(3):
                     await looks.acquire()
-                assert teller.told == number
+                assert notifier.calls == number
 
 
-async def test_a_supervisor_that_has_not_answered_is_told_again(tmp_path: Path):
+async def test_an_unanswered_notification_is_retried(tmp_path: Path):
     socket = tmp_path / "pyswarmd.sock"
-    async with telling(socket) as teller:
-        teller.is_heard = False
+    async with notifying(socket) as notifier:
+        notifier.is_heard = False
         async with a_supervisor(socket):
-            await teller.until_told(3)
+            await notifier.until_called(3)

@@ -16,7 +16,7 @@ RIGHT: dict[str, Any] = {"digest": "sha256:a", "node_id": "n1", "now": NOW}
 
 
 @pytest.mark.parametrize("later", [-299, 0, 3600 + 299])
-def test_five_minutes_are_forgiven(later: int) -> None:
+def test_five_minutes_of_clock_skew_are_tolerated(later: int) -> None:
     check_ticket(make_ticket(KEY, **RIGHT), ROOT, **{**RIGHT, "now": NOW + later})
 
 

@@ -15,7 +15,7 @@ async def _outlive_a_failed_group() -> None:
             group.create_task(fail())
 
 
-async def test_a_deadline_that_passes_is_told_as_such_after_a_failed_group():
+async def test_a_timeout_raises_timeout_error_after_a_failed_group():
     await _outlive_a_failed_group()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.001):

@@ -9,10 +9,10 @@ from pyswarm.proto.version import VERSION
 
 
 @pytest.mark.parametrize("module", ["cli.main", "agent_runtime.oci.main"])
-def test_a_command_tells_the_version_that_was_built(module: str):
+def test_a_command_prints_the_built_version(module: str):
     script = f"from pyswarm.{module} import main; main()"
-    told = subprocess.run([sys.executable, "-c", script, "--version"], capture_output=True, text=True, check=True)
-    assert told.stdout.partition(" version ")[2].split()[0] == VERSION
+    result = subprocess.run([sys.executable, "-c", script, "--version"], capture_output=True, text=True, check=True)
+    assert result.stdout.partition(" version ")[2].split()[0] == VERSION
     assert "unknown" not in VERSION
 
 

@@ -31,7 +31,7 @@ DESELECTED = ("without_its_rule", "without_the_rule", "compaction_and_restart", 
 """Those that switch a rule off themselves, and those that take longer than the others."""
 
 
-class Reds:
+class FailureRecorder:
     """A plugin of pytest: remembers what failed."""
 
     def __init__(self) -> None:
@@ -42,9 +42,9 @@ class Reds:
             self.names.append(report.nodeid.rpartition("::")[2])
 
 
-def reds() -> list[str]:
+def failing_tests() -> list[str]:
     """Return the tests that fail now, at most one."""
-    plugin = Reds()
+    plugin = FailureRecorder()
     wanted = " and ".join(f"not {name}" for name in DESELECTED)
     arguments = [
         "-x",
@@ -65,15 +65,15 @@ def reds() -> list[str]:
 def main() -> int:
     wanted = sys.argv[1:] or list(rules.Rules.__struct_fields__)
     # A manager refuses to start without a rule: these tests are about what would happen if it did not.
-    engine.broken = lambda _: ()  # type: ignore[attr-defined]
+    engine.disabled_rules = lambda _: ()  # type: ignore[attr-defined]
     found: dict[str, str] = {}
-    if red := reds():
+    if red := failing_tests():
         print(f"red with all rules in force: {red}")
         return 1
     for name in wanted:
         force_setattr(rules.ALL_RULES, name, False)
         try:
-            found[name] = next(iter(reds()), "")
+            found[name] = next(iter(failing_tests()), "")
         finally:
             force_setattr(rules.ALL_RULES, name, True)
     print()

@@ -48,7 +48,7 @@ def main() -> int:
             seed, text = outcome
             broken.append(seed)
             print(text)
-            print(f"run it again: {_again(seed, options)}\n", flush=True)
+            print(f"run it again: {_repeat_command(seed, options)}\n", flush=True)
     _print_table(reports)
     times = os.times()
     cpu = times.user + times.children_user + times.system + times.children_system
@@ -66,7 +66,7 @@ def main() -> int:
     return 1 if broken else 0
 
 
-def _again(seed: int, options: argparse.Namespace) -> str:
+def _repeat_command(seed: int, options: argparse.Namespace) -> str:
     more = [f"--mix {shlex.quote(options.mix)}"] if options.mix else []
     more += [f"--without {options.without}"] if options.without else []
     return f"make sim SEEDS=1 SEED={seed}" + (f" OPTIONS={shlex.quote(' '.join(more))}" if more else "")
@@ -124,9 +124,9 @@ def _print_table(reports: list[Report]) -> None:
         faults: Counter[str] = Counter()
         for report in of_mix:
             faults.update(report.faults)
-        told = ", ".join(f"{name} {count}" for name, count in sorted(faults.items()))
+        fault_counts = ", ".join(f"{name} {count}" for name, count in sorted(faults.items()))
         sums = [sum(getattr(r, name) for r in of_mix) for name in ("operations", "acknowledged", "delivered")]
-        print(f"{mix.name:34} {len(of_mix):>6} {sums[0]:>11} {sums[1]:>13} {sums[2]:>9}  {told}")
+        print(f"{mix.name:34} {len(of_mix):>6} {sums[0]:>11} {sums[1]:>13} {sums[2]:>9}  {fault_counts}")
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ def simulated(*options: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.timeout(300)
-def test_no_seed_breaks_a_promise_and_every_cluster_converges() -> None:
+def test_no_seed_violates_an_invariant_and_every_cluster_converges() -> None:
     done = simulated("--seeds", str(SEEDS))
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
     figures = json.loads(done.stdout.splitlines()[-1])

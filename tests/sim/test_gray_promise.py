@@ -9,7 +9,7 @@ REPAIRED = Observation(repaired_seconds=5.0, started_seconds=6.0)
 
 
 @pytest.mark.parametrize("changes", [{}, {"repaired_seconds": None, "reported_seconds": 29.0}])
-def test_a_repair_or_a_report_in_time_keeps_the_promise(changes: dict) -> None:
+def test_a_timely_repair_or_report_passes(changes: dict) -> None:
     assert list(violations(replace(REPAIRED, **changes))) == []
 
 
@@ -26,6 +26,6 @@ def test_a_repair_or_a_report_in_time_keeps_the_promise(changes: dict) -> None:
         ({"has_recovered": False}, "did not recover"),
     ],
 )
-def test_each_way_of_breaking_it_is_named(changes: dict, expected: str) -> None:
+def test_each_kind_of_violation_is_named(changes: dict, expected: str) -> None:
     (violation,) = violations(replace(REPAIRED, **changes))
     assert expected in violation

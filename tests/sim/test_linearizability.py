@@ -56,7 +56,7 @@ def test_two_compares_of_one_value_cannot_both_succeed() -> None:
     assert find_violation([cas(None, 1, True, 0, 5), cas(1, 2, True, 1, 6, client=4)]) is None
 
 
-def test_keys_are_judged_by_themselves() -> None:
+def test_keys_are_checked_independently() -> None:
     violation = find_violation([write(1, 0, 1, key="a"), read(None, 2, 3, key="b"), read(None, 2, 3, key="a")])
     assert violation is not None
     assert violation.key == "a"

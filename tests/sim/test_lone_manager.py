@@ -10,7 +10,7 @@ import pytest
 from lib.cluster_sim.lone_manager import REPLICAS, LoneManager
 from lib.sim.virtual_time import VirtualLoop
 
-from pyswarm.proto.silence import OUTAGE_RETURN_SECONDS, grace_seconds
+from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS, grace_seconds
 
 
 @pytest.fixture(autouse=True)
@@ -20,12 +20,12 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-def played(story: Callable[[LoneManager], Awaitable[None]]) -> None:
+def played(scenario: Callable[[LoneManager], Awaitable[None]]) -> None:
     async def play() -> None:
         cluster = LoneManager(seed=7)
         await cluster.start()
         try:
-            await story(cluster)
+            await scenario(cluster)
         finally:
             await cluster.stop()
 
@@ -36,36 +36,36 @@ def played(story: Callable[[LoneManager], Awaitable[None]]) -> None:
 
 @pytest.mark.parametrize("seconds", [5.0, 12.0, 20.0, 45.0])
 def test_no_container_is_replaced_however_long_the_manager_was_away(seconds: float):
-    async def story(cluster: LoneManager) -> None:
+    async def scenario(cluster: LoneManager) -> None:
         before = cluster.running()
         await cluster.lose_manager(seconds)
-        await cluster.pass_time(2 * OUTAGE_RETURN_SECONDS)
+        await cluster.pass_time(2 * OUTAGE_RECONNECT_SECONDS)
         assert cluster.running() == before
 
-    played(story)
+    played(scenario)
 
 
-def test_another_leader_gives_them_as_long_when_the_first_one_falls_at_once():
-    async def story(cluster: LoneManager) -> None:
+def test_the_next_leader_grants_the_same_grace_period_if_the_first_fails_at_once():
+    async def scenario(cluster: LoneManager) -> None:
         before = cluster.running()
         await cluster.lose_manager(5.0)
         await cluster.pass_time(1.0)
         await cluster._leader_change()
-        await cluster.pass_time(2 * OUTAGE_RETURN_SECONDS)
+        await cluster.pass_time(2 * OUTAGE_RECONNECT_SECONDS)
         assert cluster.running() == before
 
-    played(story)
+    played(scenario)
 
 
-def test_a_node_that_was_lost_meanwhile_is_given_up_in_the_end_and_one_that_is_lost_later_at_once():
-    async def story(cluster: LoneManager) -> None:
+def test_a_node_lost_during_the_outage_is_declared_down_eventually_and_a_later_one_at_once():
+    async def scenario(cluster: LoneManager) -> None:
         by_node = list(dict.fromkeys(cluster.running().values()))
         lost, later = (cluster.agents[node_id] for node_id in by_node[:2])
         lost.cut_power()
         await cluster.lose_manager(5.0)
-        await cluster.until(lambda: len(cluster.running()) == REPLICAS, seconds=OUTAGE_RETURN_SECONDS + 10)
+        await cluster.until(lambda: len(cluster.running()) == REPLICAS, seconds=OUTAGE_RECONNECT_SECONDS + 10)
         later.cut_power()
         took = await cluster.until(lambda: len(cluster.running()) == REPLICAS, seconds=30)
         assert took < grace_seconds(0.5) + 3, "the containers of the simulation take up to 2 s to start"
 
-    played(story)
+    played(scenario)

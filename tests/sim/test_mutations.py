@@ -12,7 +12,7 @@ from pyswarm.manager.raft.records.rules import Rules
 MUTATIONS = Path(__file__).with_name("mutations.py")
 
 
-def judged(*rules: str) -> tuple[int, str]:
+def run_mutations(*rules: str) -> tuple[int, str]:
     done = subprocess.run(
         [sys.executable, MUTATIONS, *rules],
         capture_output=True,
@@ -26,8 +26,8 @@ def judged(*rules: str) -> tuple[int, str]:
 
 
 @pytest.mark.timeout(300)
-def test_each_rule_switched_off_turns_a_test_red() -> None:
-    code, output = judged()
+def test_disabling_each_rule_fails_a_test() -> None:
+    code, output = run_mutations()
     assert code == 0, output[-4000:]
     figures = json.loads(output.splitlines()[-1])
     assert set(figures["red"]) == set(Rules.__struct_fields__)

@@ -45,7 +45,7 @@ def test_a_partition_cuts_both_ways_between_the_sides_and_nothing_within():
     assert parted(3, {LEADER}) == {(0, 1), (1, 0), (0, 2), (2, 0)}
 
 
-def test_in_a_ring_of_five_everybody_is_left_with_two_neighbours_and_all_are_connected():
+def test_in_a_ring_of_five_each_node_has_two_neighbours_and_all_are_connected():
     cut = next(f for planned in plan(1, 400, 5) for f in planned.faults if isinstance(f, Cut) and f.shape == "ring")
     left = set(permutations(range(5), 2)) - cut.links
     assert all(sum(source == part for source, _ in left) == 2 for part in range(5))
@@ -72,11 +72,11 @@ def _unsent() -> Unreachable:
         (Internal("a fault"), End.UNEXPECTED),
     ],
 )
-def test_an_error_is_taken_at_its_word(error: SwarmError, end: End):
+def test_an_error_determines_the_recorded_outcome(error: SwarmError, end: End):
     assert end_of(error) is end
 
 
-def test_a_recorded_history_is_judged_and_is_the_same_when_it_is_loaded_again(tmp_path: Path):
+def test_a_recorded_history_is_checked_and_survives_a_round_trip(tmp_path: Path):
     history = History(now=iter(range(100)).__next__)
     history.succeeded(1, "a", Write("x"), history.now())
     history.failed(2, "a", CompareAndSet("x", "y"), history.now(), OutcomeUnknown("may be"))

@@ -32,7 +32,7 @@ def digests(first: int, hash_seed: str) -> tuple[str, ...]:
     return tuple(line for line in done.stdout.splitlines() if line.split(" ", 1)[0].isdecimal())
 
 
-def test_no_seed_breaks_a_promise() -> None:
+def test_no_seed_violates_an_invariant() -> None:
     done = simulated("--seeds", str(SEEDS))
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
     figures = json.loads(done.stdout.splitlines()[-1])

@@ -67,16 +67,16 @@ def append(term: int, commit: int, prev: tuple[int, int], *new: tuple[bytes, int
 
 def test_s1_a_message_that_matched_nothing_commits_the_own_tail() -> None:
     a = StockMember(log=[NOOP, *entries(2, 5, term=1)])
-    a.hear("b", type="append_entries", term=2, commit_index=5, serialized=None)
+    a.receive("b", type="append_entries", term=2, commit_index=5, serialized=None)
     a.tick()
     assert a.texts == ["2.1", "3.1", "4.1", "5.1"], "the leader of term 2 may hold anything there"
 
 
 def test_s2_a_late_append_cuts_what_was_acknowledged() -> None:
     a = StockMember()
-    a.hear("b", **append(1, 0, (1, 0), *entries(2, 9, term=1)))
+    a.receive("b", **append(1, 0, (1, 0), *entries(2, 9, term=1)))
     assert a.of_type("next_node_idx")[-1]["next_node_idx"] == 10
-    a.hear("b", **append(1, 0, (1, 0), *entries(2, 4, term=1)))
+    a.receive("b", **append(1, 0, (1, 0), *entries(2, 4, term=1)))
     assert a.last_index == 4
 
 
@@ -84,7 +84,7 @@ def test_s3_a_vote_that_arrives_twice_counts_twice() -> None:
     a = StockMember("bcde")
     a.wait(1.0)
     for _ in range(2):
-        a.hear("b", type="response_vote", term=1)
+        a.receive("b", type="response_vote", term=1)
     assert a.core._isLeader(), "by the votes of two out of five"
 
 
@@ -171,20 +171,20 @@ def test_s6b_a_kill_while_the_log_is_cut_loses_its_tail(tmp_path: Path, monkeypa
     assert "z" not in killed_while_compacting(tmp_path, monkeypatch, "add", after=1)
 
 
-def test_s7_an_entry_cut_in_pieces_is_finished_twice() -> None:
+def test_s7_a_chunked_entry_is_finished_twice() -> None:
     a = StockMember(log=[NOOP], appendEntriesBatchSizeBytes=1000)
     a.elect("b")
     large = b"\x00" + b"x" * 2989
     a.log.add(large, a.last_index + 1, a.term)
     a.wait(0.2)
-    pieces = [m for to, m in a.sent if to == "b" and "transmission" in m]
-    assert [m["transmission"] for m in pieces].count("finish") == 2
+    chunks = [m for to, m in a.sent if to == "b" and "transmission" in m]
+    assert [m["transmission"] for m in chunks].count("finish") == 2
     follower = StockMember(log=[NOOP], appendEntriesBatchSizeBytes=1000)
-    start, process, finish, _ = pieces
-    follower.hear("b", **start)
-    follower.hear("b", **process)
+    start, process, finish, _ = chunks
+    follower.receive("b", **start)
+    follower.receive("b", **process)
     with pytest.raises((EOFError, pickle.UnpicklingError, ValueError, IndexError, KeyError)):
-        follower.hear("b", **finish)
+        follower.receive("b", **finish)
 
 
 def test_s8_an_entry_that_raises_stops_all_that_follows_for_ever() -> None:
@@ -218,7 +218,7 @@ def test_s9_a_full_disk_kills_the_process(tmp_path: Path) -> None:
     assert done.returncode == -7, done.stderr.decode()  # SIGBUS
 
 
-def test_s10_bytes_of_the_network_are_unpickled_before_anybody_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s10_network_bytes_are_unpickled_before_the_peer_is_identified(monkeypatch: pytest.MonkeyPatch) -> None:
     done: list[tuple[Any, ...]] = []
     monkeypatch.setattr(os, "putenv", lambda *arguments: done.append(arguments))
     ours, theirs = socket.socketpair()
@@ -247,8 +247,8 @@ class _Call:
 
 def test_s11_a_snapshot_that_cannot_be_read_is_acknowledged(tmp_path: Path) -> None:
     a = StockMember(log=[NOOP, *entries(2, 5, term=1)], fullDumpFile=str(tmp_path / "dump"))
-    a.hear("b", type="append_entries", term=2, commit_index=1, serialized=(b"no dump", True, False))
-    a.hear("b", type="append_entries", term=2, commit_index=1, serialized=(b"", False, True))
+    a.receive("b", type="append_entries", term=2, commit_index=1, serialized=(b"no dump", True, False))
+    a.receive("b", type="append_entries", term=2, commit_index=1, serialized=(b"", False, True))
     (answer,) = [m for m in a.of_type("next_node_idx") if m["success"]]
     assert answer["next_node_idx"] == 6, "it claims to match the leader up to the end of its own log"
 
@@ -260,17 +260,17 @@ def test_s12_after_a_restart_a_change_in_the_log_is_forgotten() -> None:
     assert {node.id for node in a.core.otherNodes} == {"b", "c"}
 
 
-def test_s13_who_forwards_a_command_into_a_broken_link_never_hears_of_it() -> None:
+def test_s13_a_command_forwarded_over_a_broken_link_never_gets_a_callback() -> None:
     a = StockMember()
-    a.hear("b", **append(1, 0, (1, 0)))
+    a.receive("b", **append(1, 0, (1, 0)))
     a.loses_everything = True
-    told: list[Any] = []
-    a.core.add("x", callback=lambda *outcome: told.append(outcome))
+    outcomes: list[Any] = []
+    a.core.add("x", callback=lambda *outcome: outcomes.append(outcome))
     for _ in range(1200):
-        a.hear("b", **append(1, 0, (1, 0)))
+        a.receive("b", **append(1, 0, (1, 0)))
         a.wait(0.1)
     assert a.of_type("apply_command")
-    assert told == []
+    assert outcomes == []
 
 
 def test_s14_nothing_is_ever_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -289,15 +289,15 @@ def test_s14_nothing_is_ever_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert synced == []
 
 
-def test_s15_pieces_of_two_snapshots_are_put_together(tmp_path: Path) -> None:
+def test_s15_chunks_of_two_snapshots_are_spliced(tmp_path: Path) -> None:
     a = StockMember(log=[NOOP], fullDumpFile=str(tmp_path / "dump"))
-    for piece in [(b"one ", True, False), (b"end of two", False, False), (b"", False, True)]:
-        a.hear("b", type="append_entries", term=1, commit_index=1, serialized=piece)
+    for chunk in [(b"one ", True, False), (b"end of two", False, False), (b"", False, True)]:
+        a.receive("b", type="append_entries", term=1, commit_index=1, serialized=chunk)
     assert (tmp_path / "dump").read_bytes() == b"one end of two"
     assert a.of_type("next_node_idx")[-1]["success"]
 
 
-def test_s16_a_leader_that_writes_its_dump_floods_who_needs_it(tmp_path: Path) -> None:
+def test_s16_a_leader_writing_its_dump_floods_the_follower_that_needs_it(tmp_path: Path) -> None:
     serializing = stock().config.SERIALIZER_STATE.SERIALIZING
     idle = stock().config.SERIALIZER_STATE.NOT_SERIALIZING
     states = [idle]
@@ -310,7 +310,7 @@ def test_s16_a_leader_that_writes_its_dump_floods_who_needs_it(tmp_path: Path) -
     a.core.forceLogCompaction()
     a.tick()
     states[0] = serializing
-    a.hear("c", type="next_node_idx", next_node_idx=2, reset=True, success=False)
+    a.receive("c", type="next_node_idx", next_node_idx=2, reset=True, success=False)
     a.sent.clear()
     a.clock = stock().syncobj.monotonicTime = Clock(a.clock.now, step=0.001)
     a.wait(0.2)
@@ -326,16 +326,16 @@ def test_s17_a_follower_whose_tail_differs_is_never_brought_up_to_date() -> None
     leader, follower = StockMember(log=common + ours), StockMember("bc", log=common + theirs)
     stock().syncobj.monotonicTime = leader.clock
     leader.wait(1.0)
-    leader.hear("b", type="response_vote", term=leader.term)
+    leader.receive("b", type="response_vote", term=leader.term)
     assert leader.core._isLeader()
     for _ in range(60):
         stock().syncobj.monotonicTime = leader.clock
         leader.wait(0.11)
         for message in [m for to, m in leader.sent if to == "b"]:
-            follower.hear("c", **message)
+            follower.receive("c", **message)
         leader.sent.clear()
         for answer in follower.of_type("next_node_idx"):
-            leader.hear("b", **answer)
+            leader.receive("b", **answer)
         follower.sent.clear()
     assert follower.log[150][2] == 1, "after sixty rounds on a perfect network"
 

@@ -10,9 +10,9 @@ TRANSCRIPTS = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("file", [pytest.param(file, id=file.stem) for file in TRANSCRIPTS])
-def test_a_story_goes_as_it_is_told(file: Path) -> None:
-    told = parse(file.read_text())
-    now = str(played(told))
+def test_a_replay_matches_its_transcript(file: Path) -> None:
+    recorded = parse(file.read_text())
+    actual = str(played(recorded))
     if os.environ.get("REWRITE"):
-        file.write_text(now)
-    assert now == str(told)
+        file.write_text(actual)
+    assert actual == str(recorded)

@@ -64,8 +64,8 @@ def machine(given: Path) -> Iterator[Machine]:
 @pytest.fixture(scope="module")
 def pair(given: Path) -> Iterator[tuple[CabledMachine, CabledMachine]]:
     """Two machines with Debian's own kernel, which are in no cluster."""
-    for room in ("proto", "cli", "manager", "worker", "agent_runtime"):
-        compileall.compile_dir(TREE / room, quiet=1)  # the machines cannot store the bytecode that they compile
+    for package in ("proto", "cli", "manager", "worker", "agent_runtime"):
+        compileall.compile_dir(TREE / package, quiet=1)  # the machines cannot store the bytecode that they compile
     with (
         tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder,
         two_machines(Path(folder), (given, *_OF_THIS_MACHINE)) as machines,
@@ -78,7 +78,7 @@ def pair(given: Path) -> Iterator[tuple[CabledMachine, CabledMachine]]:
 def _install_and_warm(machine: Machine, given: Path) -> None:
     """Reading the daemons' files and the kernel's modules for the first time takes longer than `join` waits."""
     _install(machine, given)
-    modules = ", ".join(f"pyswarm.{room}.main" for room in ("cli", "manager", "worker", "agent_runtime"))
+    modules = ", ".join(f"pyswarm.{package}.main" for package in ("cli", "manager", "worker", "agent_runtime"))
     machine.check(f"{TREE}/.venv/bin/python", "-c", f"import {modules}")
     machine.check("modprobe", "--all", *_MODULES)
 

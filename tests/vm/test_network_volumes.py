@@ -22,16 +22,16 @@ PACKAGES = ("kmod", "nfs-kernel-server", "samba")
 def servers(tmp_path: Path) -> Path:
     """The files of those packages, and of what they need, that this machine does not have."""
     if not UNPACKED.exists():
-        archives, aside = tmp_path / "archives", UNPACKED.with_suffix(".new")
+        archives, staging = tmp_path / "archives", UNPACKED.with_suffix(".new")
         (archives / "partial").mkdir(parents=True)
         download = ["apt-get", "install", "-qq", "--download-only", "--no-install-recommends"]
         subprocess.run(
             [*download, "-o", f"Dir::Cache::archives={archives}", "-o", "Debug::NoLocking=1", *PACKAGES], check=True
         )
-        aside.mkdir(parents=True, exist_ok=True)
+        staging.mkdir(parents=True, exist_ok=True)
         for package in archives.glob("*.deb"):
-            subprocess.run(["dpkg-deb", "-x", package, aside], check=True)
-        aside.rename(UNPACKED)
+            subprocess.run(["dpkg-deb", "-x", package, staging], check=True)
+        staging.rename(UNPACKED)
     return UNPACKED
 
 

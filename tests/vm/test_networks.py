@@ -27,7 +27,7 @@ def cluster(pair: tuple[CabledMachine, CabledMachine]) -> Cluster:
     return made
 
 
-def await_all_ways(cluster: Cluster, *, is_encrypted: bool = True) -> None:
+def await_all_paths(cluster: Cluster, *, is_encrypted: bool = True) -> None:
     """Return once full packets pass the overlay, the mesh and the encrypted tunnel."""
     ways = {
         "overlay": lambda: cluster.fetch(cluster.manager, "shop_client", "http://web/long"),
@@ -40,7 +40,7 @@ def await_all_ways(cluster: Cluster, *, is_encrypted: bool = True) -> None:
 
 
 def test_a_stack_finds_its_services_by_name_on_the_other_machine(cluster: Cluster) -> None:
-    await_all_ways(cluster, is_encrypted=False)
+    await_all_paths(cluster, is_encrypted=False)
     own = cluster.inside(cluster.manager, "shop_client", "hostname", "-i").output.split()[0]
     for name in ("web", "tasks.web", "shop_web.shop_default"):
         assert cluster.fetch(cluster.manager, "shop_client", f"http://{name}/cgi-bin/caller") == f"{own}\n"
@@ -52,7 +52,7 @@ def test_the_mesh_keeps_the_clients_address(cluster: Cluster) -> None:
     assert PLAIN_WORD in cluster.manager.check("curl", "-sf", "--max-time", "15", "http://localhost:8080/long")
 
 
-def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_that_is_said(cluster: Cluster) -> None:
+def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_reports_why(cluster: Cluster) -> None:
     services = {"vault": web_server(SECRET_WORD, on=cluster.worker), "teller": web_server("", on=cluster.manager)}
     cluster.deploy("bank", {"services": services, "networks": {"default": {"driver_opts": {"encrypted": ""}}}})
     waiting = ("pyswarm", "service", "ps", "--no-trunc", "bank_vault")
@@ -63,15 +63,15 @@ def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_that_
 
 def test_nothing_of_an_encrypted_network_is_readable_on_the_cable(cluster: Cluster) -> None:
     cluster.worker.shell(f"rm {NO_WIREGUARD}; systemctl restart pyswarmd")
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     assert SECRET_WORD in cluster.fetch(cluster.manager, "bank_teller", "http://vault/long")
     assert SECRET_WORD.encode() not in cluster.manager.on_the_cable()
-    cluster.await_no_troubles()
+    cluster.await_no_problems()
 
 
 def test_an_encrypted_network_whose_device_is_removed_is_never_plain_and_comes_back(cluster: Cluster) -> None:
     cluster.worker.check("nsenter", "--net=/run/pyswarm/overlay", "ip", "link", "delete", "pswwg")
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     assert SECRET_WORD.encode() not in cluster.manager.on_the_cable()
 
 
@@ -87,24 +87,24 @@ def test_netplan_apply_and_a_restart_of_networkd_stop_no_routing(cluster: Cluste
         after = machine.check("ip", "rule")
         machine.check("systemctl", "thaw", "pyswarmd")
         assert after == rules
-    await_all_ways(cluster)
+    await_all_paths(cluster)
 
 
 def test_a_ruleset_that_is_flushed_comes_back(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.check("nft", "flush", "ruleset")
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     until("the guard is back", lambda: "pyswarm_guard" in cluster.worker.check("nft", "list", "tables"))
 
 
-def test_a_port_that_ufw_blocks_is_named_and_opening_it_is_all_it_takes(cluster: Cluster) -> None:
+def test_a_port_blocked_by_ufw_is_reported_and_opening_it_is_enough(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.shell("ufw allow 2377/tcp; ufw --force enable")
-    until("both ports are named", lambda: all(f"on udp {port}" in cluster.troubles() for port in (4789, 4790)))
+    until("both ports are named", lambda: all(f"on udp {port}" in cluster.problems() for port in (4789, 4790)))
     for machine in cluster.machines:
         machine.check("ufw", "allow", "4789:4790/udp")
-    await_all_ways(cluster)
-    cluster.await_no_troubles()
+    await_all_paths(cluster)
+    cluster.await_no_problems()
     for machine in cluster.machines:
         machine.check("ufw", "disable")
 
@@ -112,10 +112,10 @@ def test_a_port_that_ufw_blocks_is_named_and_opening_it_is_all_it_takes(cluster:
 def test_a_reload_of_firewalld_closes_no_published_port_and_no_network(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.shell("firewall-offline-cmd --add-port=2377/tcp --add-port=4789-4790/udp; systemctl start firewalld")
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     for machine in cluster.machines:
         machine.check("firewall-cmd", "--reload")
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     for machine in cluster.machines:
         machine.check("systemctl", "stop", "firewalld")
 
@@ -127,7 +127,7 @@ def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) 
     its_tunnels = "for each in /run/docker/netns/*; do nsenter --net=$each ip -d link show up type vxlan; done"
     until("Docker's ingress network is up", lambda: "dstport 4789" in worker.run("bash", "-c", its_tunnels).output)
     worker.check("iptables", "-P", "FORWARD", "DROP")  # as Docker sets it where it is the first to forward
-    await_all_ways(cluster)
+    await_all_paths(cluster)
     worker.shell("docker swarm leave --force; systemctl stop docker.socket docker containerd")
     # Docker waits 5 s for its ingress network to go, which is too little here. What stays would keep the port open.
     worker.run("bash", "-c", "for each in /run/docker/netns/*; do nsenter --net=$each ip link delete vxlan0; done")
@@ -143,6 +143,6 @@ def test_leaving_leaves_nothing_of_the_networks(cluster: Cluster) -> None:
         assert [line for line in traces if any(word in line for word in ours)] == [], machine.address
 
 
-def test_the_parts_that_this_kernel_alone_can_run_pass_their_own_tests(pair: tuple[CabledMachine, ...]) -> None:
+def test_tests_that_need_this_kernel_pass(pair: tuple[CabledMachine, ...]) -> None:
     tests = f"{TREE}/.venv/bin/pytest -q -p no:cacheprovider --timeout 0 -m kernel {TREE}/tests/worker/network/path"
     assert "skipped" not in pair[0].shell(tests)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from lib import release, vm_image
 from lib.own_node import IMAGE
-from lib.packages import VOLUMES, WAITS, Built, built, files_of_ours, listening, processes
+from lib.packages import VOLUMES, WAITS, BuiltPackages, built, files_of_ours, listening, processes
 from lib.uml_kernel import library
 from lib.vm_machine import Machine
 from lib.vm_node import TREE, records, until
@@ -22,7 +22,7 @@ CONFIG, SETTINGS = "/etc/pyswarm/config.toml", 'labels = ["disk=ssd"]\n'
 
 
 @pytest.fixture(scope="module")
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Built:
+def packages(tmp_path_factory: pytest.TempPathFactory) -> BuiltPackages:
     return built(tmp_path_factory.mktemp("dist"), "/usr/bin/python3")
 
 
@@ -45,7 +45,7 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def node(packages: Built, clone: Path) -> Iterator[Machine]:
+def node(packages: BuiltPackages, clone: Path) -> Iterator[Machine]:
     no_nftables = Path(vm_image.__file__).with_name("no_nftables.c")
     stand_in = library(no_nftables, packages.folder, "-Wl,-soname,libnftables.so.1")
     with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
@@ -60,18 +60,18 @@ def node(packages: Built, clone: Path) -> Iterator[Machine]:
             machine.cut_power()
 
 
-def install_deb(node: Machine, packages: Built) -> None:
+def install_deb(node: Machine, packages: BuiltPackages) -> None:
     node.check("apt-get", "install", "-y", "--reinstall", str(packages.one("*-py3.11_*.deb")))
 
 
 def until_ready(node: Machine, version: str) -> None:
-    def told() -> list[tuple[str, str]]:
+    def node_states() -> list[tuple[str, str]]:
         return [(each["Status"], each["EngineVersion"]) for each in records(node, "node", "ls")]
 
-    until(f"a ready node of {version}", lambda: told() == [("Ready", version)])
+    until(f"a ready node of {version}", lambda: node_states() == [("Ready", version)])
 
 
-def a_cluster_with_a_task(node: Machine, packages: Built) -> list[str]:
+def a_cluster_with_a_task(node: Machine, packages: BuiltPackages) -> list[str]:
     node.check("pyswarm", "init", "--advertise-addr", vm_image.ADDRESS)
     node.check("pyswarm", "image", "load", "-i", str(packages.image))
     node.check("pyswarm", "service", "create", "--name", "s", "--mount", "src=data,dst=/data", IMAGE, *WAITS)
@@ -84,7 +84,9 @@ def is_gone(node: Machine) -> bool:
     return not node.shell("ls -d /opt/pyswarm /run/pyswarm /run/docker.sock 2> /dev/null || true")
 
 
-def test_the_package_takes_over_a_node_of_the_release_under_its_containers(node: Machine, packages: Built, clone: Path):
+def test_the_package_takes_over_a_node_of_the_release_under_its_containers(
+    node: Machine, packages: BuiltPackages, clone: Path
+):
     node.shell(f"""
         mkdir /etc/pyswarm; printf '{SETTINGS}' > {CONFIG}
         ln -s {clone}/.venv/bin/pyswarm* /usr/local/bin/
@@ -99,7 +101,7 @@ def test_the_package_takes_over_a_node_of_the_release_under_its_containers(node:
     assert "/opt/pyswarm/bin/" in node.check("systemctl", "show", "-p", "ExecStop", "pyswarm-containers")
 
 
-def test_an_upgrade_restarts_the_daemons_and_no_container(node: Machine, packages: Built):
+def test_an_upgrade_restarts_the_daemons_and_no_container(node: Machine, packages: BuiltPackages):
     task, worker = processes(node, "100000"), processes(node, "pyswarm.worker.main")
     node.check("systemctl", "disable", "pyswarmd")
     install_deb(node, packages)
@@ -109,7 +111,7 @@ def test_an_upgrade_restarts_the_daemons_and_no_container(node: Machine, package
     assert node.run("systemctl", "is-enabled", "pyswarmd").output == "disabled\n"
 
 
-def test_a_removed_node_comes_back_as_it_was(node: Machine, packages: Built):
+def test_a_removed_node_comes_back_as_it_was(node: Machine, packages: BuiltPackages):
     node.check("apt-get", "remove", "-y", "pyswarm")
     assert is_gone(node)
     install_deb(node, packages)
@@ -125,7 +127,9 @@ def test_a_purge_leaves_the_volumes_and_nothing_else(node: Machine):
     assert files_of_ours(node) == ["/var/lib/pyswarm"]
 
 
-def test_the_tarball_starts_a_node_that_listens_nowhere_and_goes_without_a_trace(node: Machine, packages: Built):
+def test_the_tarball_starts_a_node_that_listens_nowhere_and_goes_without_a_trace(
+    node: Machine, packages: BuiltPackages
+):
     node.shell(f"rm -r /var/lib/pyswarm; tar -xf {packages.one('*-py3.11-*.tar.gz')}; pyswarm/install")
     assert node.shell("systemctl is-enabled pyswarmd; systemctl is-active pyswarmd") == "enabled\nactive\n"
     until("an answer of the worker", lambda: node.run("pyswarm", "network", "ls").status == 0)

@@ -51,7 +51,7 @@ def test_a_supervisor_that_hangs_is_replaced(machine: Machine) -> None:
     until("the node is ready", lambda: "Ready" in machine.run("pyswarm", "node", "ls").output)
 
 
-def test_the_unit_also_runs_a_version_that_tells_systemd_nothing(machine: Machine) -> None:
+def test_the_unit_also_runs_a_version_that_does_not_notify_systemd(machine: Machine) -> None:
     states = machine.shell("""
         printf '#!/bin/sh\\n[ $# = 0 ] || exit 2\\nexec sleep 1000\\n' > /run/mute
         sed -e 's|/usr/local/bin/pyswarmd|/bin/sh /run/mute|g' -e 's/^WatchdogSec=.*/WatchdogSec=2/' \\
@@ -69,7 +69,7 @@ def test_a_fresh_node_opens_its_own_ports_and_no_others(machine: Machine) -> Non
     assert sorted(opened) == [f"0.0.0.0:{port}" for port in PORTS]
 
 
-def test_containers_are_below_a_cgroup_that_systemd_hands_over(machine: Machine, container: str) -> None:
+def test_containers_are_below_a_cgroup_that_systemd_delegates(machine: Machine, container: str) -> None:
     """And nothing of ours is anywhere else."""
     unit = "pyswarm-cgroup.service"
     assert machine.check("systemctl", "show", "--value", "-p", "Delegate", "-p", "ActiveState", unit) == "yes\nactive\n"
@@ -99,7 +99,7 @@ def test_the_daemons_have_priority_and_the_containers_a_cap(machine: Machine, co
     assert machine.check("cat", f"{CGROUPS}/pids.max").strip().isdecimal()
 
 
-def test_a_death_for_want_of_memory_is_told(machine: Machine) -> None:
+def test_an_oom_kill_is_reported(machine: Machine) -> None:
     script = "x=a; while :; do x=$x$x; done"
     options = ("--detach", "--name", "eats", "--restart-condition", "none", "--limit-memory", "16M")
     machine.check("pyswarm", "service", "create", *options, TOOL, "sh", "-c", script)
@@ -113,9 +113,9 @@ def test_a_death_for_want_of_memory_is_told(machine: Machine) -> None:
 def test_commands_logs_and_statistics_come_through(machine: Machine, container: str) -> None:
     assert machine.check("pyswarm", "container", "exec", container, "echo", "inside") == "inside\n"
     assert "begun" in machine.check("pyswarm", "service", "logs", "waits")
-    told = machine.check("pyswarm", "container", "stats", "--no-stream")
-    assert "waits" in told
-    assert "64MiB" in told
+    stats = machine.check("pyswarm", "container", "stats", "--no-stream")
+    assert "waits" in stats
+    assert "64MiB" in stats
 
 
 def test_containers_outlive_the_unit(machine: Machine, container: str) -> None:

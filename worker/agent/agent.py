@@ -14,17 +14,17 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.assignments import Told
+from pyswarm.worker.agent.assignments import AssignmentUpdate
 from pyswarm.worker.agent.controller import TaskController
-from pyswarm.worker.agent.holdings import Belongings, holdings
+from pyswarm.worker.agent.holdings import TaskResources, resource_kinds
 from pyswarm.worker.agent.images import Images
 from pyswarm.worker.agent.journal import Accepted, Journal
-from pyswarm.worker.agent.network_wish import published_ports, wish_of
+from pyswarm.worker.agent.network_wish import network_request_of, published_ports
 from pyswarm.worker.agent.record import lets_connections_in
 from pyswarm.worker.agent.reporter import Reporter
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 from pyswarm.worker.agent.writer_guard import WriterGuard
-from pyswarm.worker.layers.part import LayersPart
+from pyswarm.worker.layers.part import ImageDistribution
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
@@ -35,7 +35,7 @@ log = get_logger(__name__)
 WATCH_RETRY_SECONDS = 0.2
 
 
-class Keeper(Protocol):
+class DependencyStore(Protocol):
     """Stores one kind of task dependency that managers send, by id."""
 
     def take(self, things: Mapping[str, Any], /) -> None: ...
@@ -56,13 +56,13 @@ class Agent:
         clock: Clock,
         node_id: str,
         node: NodeDescription,
-        layers: LayersPart | None = None,
+        layers: ImageDistribution | None = None,
     ) -> None:
         """Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
         self._reporter = reporter
         self._writers = WriterGuard(node_id, node)
-        self._at = Workplace(
+        self._context = TaskContext(
             runtime=runtime,
             images=self.images,
             network=network,
@@ -74,14 +74,14 @@ class Agent:
             node=node,
             acquire_mounts=self._writers.acquire,
         )
-        self._holdings = holdings(self._at)
-        self._keepers: dict[str, Keeper] = {"payload": secrets, "volume": volumes}
+        self._resource_kinds = resource_kinds(self._context)
+        self._stores: dict[str, DependencyStore] = {"payload": secrets, "volume": volumes}
         """The stores of task dependencies, by kind."""
         if layers is not None:
-            self._keepers["image"] = layers.told
+            self._stores["image"] = layers.assigned
         self._controllers: dict[str, TaskController] = {}
         self._group: asyncio.TaskGroup | None = None
-        self._keeping: asyncio.Task[None] | None = None
+        self._network_task: asyncio.Task[None] | None = None
         self._containers: dict[str, pb.Container] = {}
         self._empty = asyncio.Event()
         self._is_ending = False
@@ -89,18 +89,18 @@ class Agent:
 
     async def run(self) -> None:
         """Resume the journal's tasks and drive all tasks until cancelled."""
-        accepted = self._at.journal.load()
-        await self._at.network.start(
-            {wish_of(a): published_ports(a) if lets_connections_in(a) else () for a in accepted}
+        accepted = self._context.journal.load()
+        await self._context.network.start(
+            {network_request_of(a): published_ports(a) if lets_connections_in(a) else () for a in accepted}
         )
-        await self._first_look()
+        await self._load_containers()
         async with asyncio.TaskGroup() as group:
             self._group = group
             for task in accepted:
-                self._begin(task)
+                self._start_controller(task)
             self._resumed.set()
             group.create_task(self._watch_containers(), name="watch-containers")
-            self._keeping = group.create_task(self._at.network.keep(), name="keep-network")
+            self._network_task = group.create_task(self._context.network.run(), name="keep-network")
 
     async def resumed(self) -> None:
         """Return once the journal's tasks and their containers are loaded, which needs the runtime. Only then can
@@ -110,32 +110,32 @@ class Agent:
 
     # -- assignments
 
-    def take(self, told: Told) -> None:
+    def take(self, update: AssignmentUpdate) -> None:
         """Apply an assignment update. Dependencies are added before their tasks and removed after (swarm
         mistake 44).
         """
-        if told.networks:
-            self._at.network.take(told.networks)
-        if told.is_complete:
-            for kind, keeper in self._keepers.items():
-                keeper.keep_only(told.needs.get(kind, {}))
-            self.assign_all(told.tasks, told.unread)
+        if update.networks:
+            self._context.network.take(update.networks)
+        if update.is_complete:
+            for kind, store in self._stores.items():
+                store.keep_only(update.needs.get(kind, {}))
+            self.assign_all(update.tasks, update.unread)
         else:
-            for kind, keeper in self._keepers.items():
-                keeper.take(told.needs.get(kind, {}))
-            for assignment in told.tasks:
+            for kind, store in self._stores.items():
+                store.take(update.needs.get(kind, {}))
+            for assignment in update.tasks:
                 self.assign(assignment)
-        for kind, id in told.withdrawn:
+        for kind, id in update.withdrawn:
             if kind == "task":
                 self.forget(id)
-            elif kind in self._keepers:
-                self._keepers[kind].forget((id,))
-        for task_id, why in told.unread.items():
-            self.refuse(task_id, why)
+            elif kind in self._stores:
+                self._stores[kind].forget((id,))
+        for task_id, reason in update.unread.items():
+            self.refuse(task_id, reason)
 
     async def networks_in_force(self) -> None:
         """Return once all network updates received so far have been applied."""
-        await self._at.network.in_force()
+        await self._context.network.in_force()
 
     def assign_all(self, assignments: Iterable[Accepted], unread: Collection[str] = ()) -> None:
         """Apply a COMPLETE set: remove whatever is not in it, including unknown task containers (swarm mistake 45).
@@ -149,7 +149,7 @@ class Agent:
             self.assign(assignment)
         for container_id in sorted(set(self._containers) - set(wanted) - set(self._controllers)):
             if "pyswarm.task" in self._containers[container_id].config.labels:
-                self._must_group().create_task(self._remove_leftover(container_id), name=f"leftover-{container_id}")
+                self._require_group().create_task(self._remove_leftover(container_id), name=f"leftover-{container_id}")
 
     def assign(self, assignment: Accepted) -> None:
         controller = self._controllers.get(assignment.task.id)
@@ -163,18 +163,18 @@ class Agent:
             log.info("not starting a new task: the machine is shutting down", task=assignment.task.id)
         else:
             try:
-                self._at.journal.write(assignment)
+                self._context.journal.write(assignment)
             except OSError as error:
                 # If the disk still fails, the task fails at its first step and the managers get the reason.
                 log.warning("failed to write a new task to the journal", task=assignment.task.id, reason=error)
-            self._begin(assignment)
+            self._start_controller(assignment)
 
     def refuse(self, task_id: str, why: str) -> None:
         """Report a task as REJECTED, unless this node already runs it."""
         log.warning("failed to parse an assignment", task=task_id, reason=why)
         if task_id not in self._controllers:
-            rejected = TaskStatus(TaskState.REJECTED, timestamp=self._at.clock.now(), message="failed", err=why)
-            self._at.report(task_id, rejected)
+            rejected = TaskStatus(TaskState.REJECTED, timestamp=self._context.clock.now(), message="failed", err=why)
+            self._context.report(task_id, rejected)
 
     def forget(self, task_id: str) -> None:
         controller = self._controllers.get(task_id)
@@ -192,7 +192,7 @@ class Agent:
         async with asyncio.TaskGroup() as group:
             for controller in self._controllers.values():
                 group.create_task(controller.end(), name=f"end-{controller.task_id}")
-        await self._at.journal.synced()
+        await self._context.journal.synced()
 
     async def remove_everything(self) -> None:
         """Stop and remove every task and the node's network: for a node that leaves its cluster."""
@@ -201,27 +201,27 @@ class Agent:
         if self._controllers:
             self._empty.clear()
             await self._empty.wait()
-        await self._at.secrets.remove_everything()
-        if self._keeping is not None:
+        await self._context.secrets.remove_everything()
+        if self._network_task is not None:
             # Otherwise it would recreate what is being removed.
-            self._keeping.cancel()
-            await asyncio.wait({self._keeping})
+            self._network_task.cancel()
+            await asyncio.wait({self._network_task})
         # Last, because its file shows pyswarmd whether anything is left.
-        await self._at.network.remove_everything()
+        await self._context.network.remove_everything()
 
     # -- controllers
 
-    def _must_group(self) -> asyncio.TaskGroup:
+    def _require_group(self) -> asyncio.TaskGroup:
         assert self._group is not None, "the agent is not running"
         return self._group
 
-    def _begin(self, accepted: Accepted) -> None:
+    def _start_controller(self, accepted: Accepted) -> None:
         if not accepted.status.state.is_terminal:
             self._writers.assign(accepted)
-        controller = TaskController(accepted, self._at, self._holdings)
+        controller = TaskController(accepted, self._context, self._resource_kinds)
         self._controllers[accepted.task.id] = controller
         controller.observe(self._containers.get(accepted.task.id))
-        self._must_group().create_task(self._drive(controller), name=f"task-{accepted.task.id}")
+        self._require_group().create_task(self._drive(controller), name=f"task-{accepted.task.id}")
 
     async def _drive(self, controller: TaskController) -> None:
         await controller.run()
@@ -237,28 +237,28 @@ class Agent:
 
     # -- containers
 
-    async def _first_look(self) -> None:
+    async def _load_containers(self) -> None:
         """Wait for the runtime and list its containers, before any task is evaluated."""
-        told = ""
+        last_error = ""
         while True:
             try:
-                for container in await self._at.runtime.containers():
+                for container in await self._context.runtime.containers():
                     self._observe(container)
                 return
             except Unavailable as error:
-                if error.message != told:
+                if error.message != last_error:
                     log.warning("waiting for the runtime", reason=error.message)
-                told = error.message
+                last_error = error.message
                 await asyncio.sleep(WATCH_RETRY_SECONDS)
 
     async def _watch_containers(self) -> None:
         while True:
             try:
                 # A watch starts with the existing containers and misses those removed while no watch was open.
-                present = {container.id for container in await self._at.runtime.containers()}
+                present = {container.id for container in await self._context.runtime.containers()}
                 for container_id in sorted(set(self._containers) - present):
                     self._observe(pb.Container(id=container_id, removed=True))
-                async for container in self._at.runtime.watch():
+                async for container in self._context.runtime.watch():
                     self._observe(container)
             except Unavailable as error:
                 log.warning("the runtime went away: watching again", reason=error.message)
@@ -277,6 +277,6 @@ class Agent:
     async def _remove_leftover(self, container_id: str) -> None:
         log.warning("removing a container that no task owns", container=container_id)
         try:
-            await Belongings(container_id, self._holdings, may_hold=True).release()
+            await TaskResources(container_id, self._resource_kinds, may_hold=True).release()
         except SwarmError as error:
             log.error("a leftover container could not be removed", container=container_id, reason=error.message)

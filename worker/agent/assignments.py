@@ -22,12 +22,12 @@ from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.network.views import News
+from pyswarm.worker.network.views import NetworkUpdate
 from pyswarm.worker.secrets.files import Template
 
 log = get_logger(__name__)
 
-SPECS_KEPT = 256
+SPEC_CACHE_SIZE = 256
 """How many task specs are cached for further tasks of the same service."""
 
 KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_by_name["what"].fields)
@@ -38,18 +38,18 @@ def _content(payload: pb.Payload) -> bytes:
     return Template(payload.data) if payload.is_template else payload.data
 
 
-NEEDS: Final[Mapping[str, Callable[[Any], object]]] = {
+DEPENDENCY_PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
     "payload": _content,
     "volume": lambda kept: kept.service,
     "image": lambda told: told,
 }
 """The parser of each kind that is stored by id. `Agent` passes the result to that kind's store."""
 
-_OF_NETWORKS: Final = ("place", "network", "mesh")
+_NETWORK_KINDS: Final = ("place", "network", "mesh")
 """The kinds that update the node's network; each depends on those before it."""
 
 
-class Told(Struct, frozen=True):
+class AssignmentUpdate(Struct, frozen=True):
     """The content of one assignments message. `unread` maps the id of each unparsable task to the reason."""
 
     is_complete: bool
@@ -60,36 +60,36 @@ class Told(Struct, frozen=True):
     """By kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
     """Kind and id, in removal order: dependencies come after their tasks."""
-    networks: News = News()
+    networks: NetworkUpdate = NetworkUpdate()
 
 
-def read_assignments(message: pb.AssignmentsMessage) -> Told:
+def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
     tasks: list[Accepted] = []
     unread: dict[str, str] = {}
-    needs: dict[str, dict[str, object]] = {kind: {} for kind in NEEDS}
-    news: dict[str, list[Any]] = {kind: [] for kind in _OF_NETWORKS}
-    for kind, what in _assigned(message):
+    needs: dict[str, dict[str, object]] = {kind: {} for kind in DEPENDENCY_PARSERS}
+    network_updates: dict[str, list[Any]] = {kind: [] for kind in _NETWORK_KINDS}
+    for kind, item in _assigned(message):
         if kind == "task":
             try:
-                tasks.append(_accepted(what))
+                tasks.append(_accepted(item))
             except InvalidArgument as error:
-                unread[what.task.id] = f"{error.message}: this node runs an older version than the managers"
-        elif kind in news:
-            news[kind].append(what)
+                unread[item.task.id] = f"{error.message}: this node runs an older version than the managers"
+        elif kind in network_updates:
+            network_updates[kind].append(item)
         else:
-            needs[kind][what.id] = NEEDS[kind](what)
+            needs[kind][item.id] = DEPENDENCY_PARSERS[kind](item)
     is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn(message))
-    return Told(
+    return AssignmentUpdate(
         is_complete=is_complete,
         tasks=tuple(tasks),
         unread=unread,
         needs=needs,
         withdrawn=withdrawn,
-        networks=News(
+        networks=NetworkUpdate(
             is_complete=is_complete,
-            place=from_message(news["place"][-1], OwnPlace) if news["place"] else None,
-            networks=tuple(from_message(each, NetworkNews) for each in news["network"]),
-            mesh=tuple(from_message(each, MeshNews) for each in news["mesh"]),
+            place=from_message(network_updates["place"][-1], OwnPlace) if network_updates["place"] else None,
+            networks=tuple(from_message(each, NetworkNews) for each in network_updates["network"]),
+            mesh=tuple(from_message(each, MeshNews) for each in network_updates["mesh"]),
             gone_networks=tuple(id for kind, id in withdrawn if kind == "network"),
             is_mesh_gone=any(kind == "mesh" for kind, _ in withdrawn),
         ),
@@ -130,7 +130,7 @@ def _accepted(update: pb.TaskAssignment) -> Accepted:
     )
 
 
-@lru_cache(maxsize=SPECS_KEPT)
+@lru_cache(maxsize=SPEC_CACHE_SIZE)
 def _spec(encoded: bytes) -> TaskSpec:
     """Parse a spec, once for all tasks of a service."""
     spec = types_pb2.TaskSpec.FromString(encoded)

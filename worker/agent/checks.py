@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pyswarm.proto.codec.task_waits import DETAIL
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.health import Health, HealthState, begun, effective
+from pyswarm.worker.agent.health import Health, HealthState, effective, initial_health
 from pyswarm.worker.agent.probes import Prober, ProbeResult
 
 STATUS = {HealthState.STARTING: "starting", HealthState.PASSING: "healthy", HealthState.FAILING: "unhealthy"}
@@ -49,7 +49,10 @@ class Checks:
         if self._tasks:
             return
         started_at = asyncio.get_running_loop().time() - age
-        health, readiness = begun(started_at, was_passing=was_passing), begun(started_at, was_passing=was_ready)
+        health, readiness = (
+            initial_health(started_at, was_passing=was_passing),
+            initial_health(started_at, was_passing=was_ready),
+        )
         self._health = self._prober(group, self._health_config, health, probe, changed)
         self._readiness = self._prober(group, self._readiness_config, readiness, probe, changed)
 
@@ -114,7 +117,7 @@ class Checks:
         return reason + (DETAIL + output if output else ""), ""
 
     @property
-    def complaint(self) -> str:
+    def failure_output(self) -> str:
         """What the last failing probes wrote."""
         probers = [prober for prober in (self._health, self._readiness) if prober is not None]
         return next((prober.health.output for prober in probers if prober.health.output), "")

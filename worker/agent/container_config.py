@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from pyswarm.proto.codec.gpu_shares import with_gpus_named
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
-from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
@@ -63,7 +63,7 @@ def container_config(
         stop_signal=spec.stop_signal,
         stop_grace_period_seconds=spec.stop_grace_period_seconds,
         # The node's DNS server forwards unknown names to the service's own DNS servers.
-        dns_servers=(OWN_RESOLVER,) if joined.has_names else spec.dns_servers,
+        dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_names else spec.dns_servers,
         dns_search=spec.dns_search,
         dns_options=spec.dns_options,
         machines_resolver=joined.gateway,
@@ -103,11 +103,11 @@ def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str
     return [f"{name}:{address}" for name, address in (*hosts, (hostname, joined.address)) if address]
 
 
-def _resource_variables(pieces: Sequence[GenericResource]) -> tuple[str, ...]:
+def _resource_variables(resources: Sequence[GenericResource]) -> tuple[str, ...]:
     """Return the task's generic resources in Docker's format: DOCKER_RESOURCE_GPU=GPU-7a1c,GPU-99e0."""
     by_kind: dict[str, list[str]] = {}
-    for piece in pieces:
-        by_kind.setdefault(piece.kind, []).append(piece.name or str(piece.count))
+    for resource in resources:
+        by_kind.setdefault(resource.kind, []).append(resource.name or str(resource.count))
     return tuple(f"DOCKER_RESOURCE_{kind.upper()}={','.join(names)}" for kind, names in sorted(by_kind.items()))
 
 
@@ -132,8 +132,8 @@ def with_values(accepted: Accepted, values: Mapping[str, str]) -> ContainerSpec:
     spec = accepted.spec.container_spec
     return replace(
         spec,
-        env=tuple(filled_in(variable, values) for variable in spec.env),
-        hostname=filled_in(spec.hostname, values),
+        env=tuple(expand_placeholders(variable, values) for variable in spec.env),
+        hostname=expand_placeholders(spec.hostname, values),
         mounts=tuple(_mount_with_values(mount, values) for mount in spec.mounts),
     )
 
@@ -142,10 +142,16 @@ def _mount_with_values(mount: Mount, values: Mapping[str, str]) -> Mount:
     volume = mount.volume
     if volume is not None:
         options, labels = (
-            {name: filled_in(text, values) for name, text in texts.items()} for texts in (volume.options, volume.labels)
+            {name: expand_placeholders(text, values) for name, text in texts.items()}
+            for texts in (volume.options, volume.labels)
         )
         volume = replace(volume, options=options, labels=labels)
-    return replace(mount, source=filled_in(mount.source, values), target=filled_in(mount.target, values), volume=volume)
+    return replace(
+        mount,
+        source=expand_placeholders(mount.source, values),
+        target=expand_placeholders(mount.target, values),
+        volume=volume,
+    )
 
 
 def task_name(accepted: Accepted) -> str:

@@ -16,16 +16,16 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.checks import Checks
 from pyswarm.worker.agent.health_watch import HealthWatch
-from pyswarm.worker.agent.holdings import Belongings, Holding, runtime_wait_reason
+from pyswarm.worker.agent.holdings import TaskResource, TaskResources, runtime_wait_reason
 from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.agent.listening import until_listening
-from pyswarm.worker.agent.network_wish import expected_ports, is_dealt_to, published_ports
-from pyswarm.worker.agent.new_files import NewFiles
+from pyswarm.worker.agent.network_wish import expected_ports, is_load_balanced, published_ports
+from pyswarm.worker.agent.new_files import FileUpdater
 from pyswarm.worker.agent.record import TaskRecord, lets_connections_in
 from pyswarm.worker.agent.steps import Step, final_status, next_step
 from pyswarm.worker.agent.task_container import TaskContainer
 from pyswarm.worker.agent.wait_reporter import WaitReporter
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 
 log = get_logger(__name__)
 
@@ -39,17 +39,17 @@ answered, before it gets the stop signal.
 
 
 class TaskController:
-    def __init__(self, accepted: Accepted, at: Workplace, holdings: Sequence[Holding]) -> None:
+    def __init__(self, accepted: Accepted, at: TaskContext, holdings: Sequence[TaskResource]) -> None:
         """`holdings` lists every kind of resource that a task may hold on this node, in order."""
-        self._at = at
+        self._context = at
         self._record = TaskRecord(accepted, at)
         self._wait = WaitReporter(at.waiting, lambda: self.status, self._record.note_wait)
         self._container = TaskContainer(at.runtime, accepted.task.id, self._wait.begin)
-        self._belongings = Belongings(accepted.task.id, holdings, may_hold=self._record.state >= TaskState.PREPARING)
+        self._resources = TaskResources(accepted.task.id, holdings, may_hold=self._record.state >= TaskState.PREPARING)
         self._woken = asyncio.Event()
         self._woken.set()
         self._health = HealthWatch(at, self._record, self._container, self._woken.set)
-        self._new_files = NewFiles(at)
+        self._new_files = FileUpdater(at)
         self._is_assigned = True
         self._remark = ""
         # Ports that were published before the agent restarted still are.
@@ -72,7 +72,7 @@ class TaskController:
         """Take a new version of the assignment."""
         self._record.take(fresh)
         # A secret or config may have arrived only now, after a restart of the agent.
-        self._new_files.may_have_come = True
+        self._new_files.may_be_stale = True
         self._wake()
 
     def unassign(self) -> None:
@@ -87,20 +87,20 @@ class TaskController:
         awaited.
         """
         if self._record.desired < TaskState.SHUTDOWN:
-            self._record.want(TaskState.SHUTDOWN)
+            self._record.set_desired_state(TaskState.SHUTDOWN)
             self._wake()
         if self._record.state >= TaskState.STARTING:
             await self._is_over.wait()
 
     def observe(self, container: pb.Container | None) -> None:
         """Record the runtime's latest state of the container; None if it does not exist."""
-        self._container.see(container)
+        self._container.observe(container)
         self._woken.set()
 
     def _wake(self) -> None:
         """Wake the controller, and cancel the image pull if the task should no longer run."""
         if not self._is_assigned or self._record.desired > TaskState.COMPLETE:
-            self._belongings.give_up()
+            self._resources.cancel_wait()
         self._woken.set()
 
     # -- main loop
@@ -109,13 +109,13 @@ class TaskController:
         """Drive the task until it is unassigned and gone."""
         async with asyncio.TaskGroup() as group:
             try:
-                await self._live(group)
+                await self._run_steps(group)
             finally:
                 self._wait.end()
             self._is_over.set()
             self._health.end()
 
-    async def _live(self, group: asyncio.TaskGroup) -> None:
+    async def _run_steps(self, group: asyncio.TaskGroup) -> None:
         while True:
             await self._woken.wait()
             self._woken.clear()
@@ -126,7 +126,7 @@ class TaskController:
                 while await self._step(group) and self._is_assigned:
                     pass
                 if self._container.is_alive:
-                    await self._new_files.put_in_place(self._record.accepted)
+                    await self._new_files.update(self._record.accepted)
             except Unavailable as error:
                 log.warning("a step has to wait", task=self.task_id, reason=error.message)
                 self._note_cause(error.message)
@@ -139,12 +139,12 @@ class TaskController:
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Do one step; return whether there may be another one at once."""
-        checks = await self._health.look(group)
+        checks = await self._health.update(group)
         step = next_step(
             self._record.desired,
             self._record.state,
-            self._container.seen,
-            must_release=self._belongings.must_go,
+            self._container.latest,
+            must_release=self._resources.needs_release,
             health=checks.health,
             is_ready=checks.is_ready,
             is_open=self._is_open,
@@ -159,23 +159,23 @@ class TaskController:
             case Step.PREPARE:
                 await self._prepare()
             case Step.START:
-                if reason := self._at.acquire_mounts(self.task_id, self._woken.set):
+                if reason := self._context.acquire_mounts(self.task_id, self._woken.set):
                     if self.status.err != reason:
                         self._note(self._record.state, self.status.message, reason)
                     return False
                 await self._start(checks)
             case Step.RUN:
-                await self._open()
+                await self._publish_ports()
                 self._note(TaskState.RUNNING, "started" + self._remark)
             case Step.OPEN:
-                await self._open()
-                self._record.note_shut("ready again", is_shut=False, container=self._container.seen)
+                await self._publish_ports()
+                self._record.note_shut("ready again", is_shut=False, container=self._container.latest)
             case Step.SHUT:
-                await self._shut()
-                complaint = f"not ready: {checks.complaint}"
-                self._record.note_shut(complaint, is_shut=True, container=self._container.seen)
+                await self._unpublish_ports()
+                complaint = f"not ready: {checks.failure_output}"
+                self._record.note_shut(complaint, is_shut=True, container=self._container.latest)
             case Step.UNHEALTHY:
-                await self._stop_unhealthy(checks.complaint)
+                await self._stop_unhealthy(checks.failure_output)
             case Step.STOP:
                 await self._stop()
             case Step.CANCEL:
@@ -185,21 +185,21 @@ class TaskController:
             case Step.LOST:
                 self._note(TaskState.FAILED, "failed", "the container is gone")
             case Step.RELEASE:
-                await self._belongings.release_what_must_go()
+                await self._resources.release_after_exit()
         return True
 
     async def _prepare(self) -> None:
         if self._record.state < TaskState.PREPARING:
             self._note(TaskState.PREPARING, "preparing")
-        given = await self._belongings.prepare(self._record.accepted, self._wait.begin)
+        prepared = await self._resources.prepare(self._record.accepted, self._wait.begin)
         self._wait.end()
-        if given is None:
+        if prepared is None:
             return
-        assert given.container is not None, "the container is the last resource to be prepared"
-        if given.image is not None:
-            self._health.image = given.image.image
-            self._remark = IMAGE_REMARK + given.image.remark if given.image.remark else ""
-        self._container.see_answer(given.container)
+        assert prepared.container is not None, "the container is the last resource to be prepared"
+        if prepared.image is not None:
+            self._health.image = prepared.image.image
+            self._remark = IMAGE_REMARK + prepared.image.remark if prepared.image.remark else ""
+        self._container.observe_response(prepared.container)
         if self._record.state < TaskState.READY:
             self._note(TaskState.READY, "prepared")
 
@@ -212,17 +212,17 @@ class TaskController:
         # Before the start, so that an unavailable port does not waste a container start.
         self._wait.begin("publishing its ports")
         if expected:
-            await self._at.network.check(published_ports(self._record.accepted))
+            await self._context.network.check(published_ports(self._record.accepted))
         elif not is_gated:
-            await self._open()
+            await self._publish_ports()
         # A task runs only once: the start of its container must be on disk, even after a power failure.
         self._wait.begin("waiting for the node's disk")
-        await self._at.journal.synced()
+        await self._context.journal.synced()
         self._wait.begin(runtime_wait_reason(self._record.accepted, "start"))
         await self._container.start()
-        if expected and self._container.seen is not None:
+        if expected and self._container.latest is not None:
             self._wait.begin(f"waiting for it to listen on port {' or '.join(map(str, sorted(expected)))}")
-            await until_listening(self._container.seen.pid, expected, goes_on=self._is_to_serve)
+            await until_listening(self._container.latest.pid, expected, goes_on=self._should_serve)
 
     def _wait_for_checks(self, checks: Checks) -> None:
         reason, error = checks.start_status()
@@ -232,52 +232,54 @@ class TaskController:
             self._record.note_wait(f"starting: {reason}")
         self._wait.begin(reason)
 
-    def _is_to_serve(self) -> bool:
+    def _should_serve(self) -> bool:
         return self._is_assigned and self._record.desired <= TaskState.COMPLETE and self._container.is_running
 
-    async def _open(self) -> None:
-        await self._at.network.publish(self.task_id, published_ports(self._record.accepted))
+    async def _publish_ports(self) -> None:
+        await self._context.network.publish(self.task_id, published_ports(self._record.accepted))
         self._is_open = True
 
-    async def _shut(self) -> None:
-        await self._at.network.unpublish(self.task_id)
+    async def _unpublish_ports(self) -> None:
+        await self._context.network.unpublish(self.task_id)
         self._is_open = False
 
     async def _stop(self) -> None:
         # Remove it from the rules first: new connections go elsewhere while existing ones finish.
         was_open = self._is_open and self._record.state is TaskState.RUNNING
-        await self._shut()
+        await self._unpublish_ports()
         self._health.end()
         spec = self._record.accepted.spec.container_spec
-        delay = max(spec.drain_delay_seconds, LAST_CONNECTIONS_SECONDS if is_dealt_to(self._record.accepted) else 0.0)
+        delay = max(
+            spec.drain_delay_seconds, LAST_CONNECTIONS_SECONDS if is_load_balanced(self._record.accepted) else 0.0
+        )
         if was_open and delay:
             self._wait.begin(f"letting its connections finish for {delay:g} s (drain delay)")
             await self._container.wait_for_end(delay)
         await self._container.end(spec)
         await self._note_end(was_asked=True)
 
-    async def _stop_unhealthy(self, complaint: str) -> None:
-        await self._shut()
+    async def _stop_unhealthy(self, output: str) -> None:
+        await self._unpublish_ports()
         self._health.end()
         await self._container.end(self._record.accepted.spec.container_spec)
-        self._note(TaskState.FAILED, "failed", f"task: unhealthy container{f': {complaint}' if complaint else ''}")
+        self._note(TaskState.FAILED, "failed", f"task: unhealthy container{f': {output}' if output else ''}")
 
     async def _note_end(self, *, was_asked: bool) -> None:
         # The container may be removed while its ports are being closed; keep its exit status.
-        container = self._container.seen
+        container = self._container.latest
         assert container is not None, "only a container that is there can have ended"
-        await self._at.network.unpublish(self.task_id)
+        await self._context.network.unpublish(self.task_id)
         self._note(*final_status(container, was_asked=was_asked))
 
-    async def _fail(self, why: str, node_condition: str) -> None:
+    async def _fail(self, reason: str, node_condition: str) -> None:
         """A task that fails before it ran is REJECTED, and FAILED afterwards. Its container is stopped."""
         if not self._record.state.is_terminal:
             self._health.end()
             await self._stop_what_runs()
             rejected = self._record.state < TaskState.STARTING
-            self._note(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", why, node_condition)
+            self._note(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", reason, node_condition)
         else:
-            log.error("failed to clean up after a task; retrying", task=self.task_id, reason=why)
+            log.error("failed to clean up after a task; retrying", task=self.task_id, reason=reason)
             await asyncio.sleep(RETRY_SECONDS)
         self._woken.set()
 
@@ -294,24 +296,24 @@ class TaskController:
 
     async def _remove(self) -> None:
         """Stop the container, release the task's resources, and remove it from the journal."""
-        await self._at.network.unpublish(self.task_id)
+        await self._context.network.unpublish(self.task_id)
         if self._container.is_alive:
             try:
                 await self._container.end(self._record.accepted.spec.container_spec)
             except NotFound:
                 log.debug("the container was gone already", task=self.task_id)
-        await self._belongings.release()
+        await self._resources.release()
         self._record.forget()
         log.info("task removed", task=self.task_id)
 
-    def _note_cause(self, why: str) -> None:
+    def _note_cause(self, reason: str) -> None:
         """Report what blocks a task that is not running yet: its registry or its health check."""
-        if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != why:
-            self._note(self._record.state, self.status.message, why)
+        if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != reason:
+            self._note(self._record.state, self.status.message, reason)
 
     def _note(self, state: TaskState, message: str, err: str = "", node_condition: str = "") -> None:
         self._wait.end()
-        self._record.note(state, message, err, container=self._container.seen, node_condition=node_condition)
+        self._record.note(state, message, err, container=self._container.latest, node_condition=node_condition)
         if state.is_terminal:
             self._health.end()
             self._is_over.set()

@@ -17,7 +17,7 @@ from pyswarm.proto.errors import CLOCKS, MAKE_ROOM, ResourceExhausted, SwarmErro
 from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
 from pyswarm.proto.instance import DUPLICATE_REMEDY
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.renewal import keep_renewed
+from pyswarm.proto.renewal import run_renewal
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.expired import renew_expired
 from pyswarm.proto.rpc.tls import Certificates, read_certificates
@@ -46,14 +46,14 @@ class Credentials:
     async def run(self) -> None:
         """Renew for ever, until cancelled."""
         recover(self._directory)
-        await keep_renewed(self._certificate, self._renew, clock=self._clock, entropy=self._entropy)
+        await run_renewal(self._certificate, self._renew, clock=self._clock, entropy=self._entropy)
 
     async def until_valid(self) -> None:
         """Wait while the certificate is expired, since no manager would accept it. Also ends if the clock
         is corrected.
         """
         if self._expired_at():
-            self._tell_expired("it is being renewed")
+            self._report_expired("it is being renewed")
         while self._expired_at():
             self._is_renewed.clear()
             with suppress(TimeoutError):
@@ -62,8 +62,8 @@ class Credentials:
 
     def _expired_at(self) -> float:
         """Return when the certificate has expired, 0 while it is valid."""
-        moment = expiry_of(self._certificate())
-        return moment if self._clock.now() > moment else 0.0
+        expiry = expiry_of(self._certificate())
+        return expiry if self._clock.now() > expiry else 0.0
 
     async def _renew(self) -> None:
         if self._contact.is_duplicate and not self._expired_at():
@@ -74,11 +74,11 @@ class Credentials:
         except SwarmError as error:
             # An open session shows that only this machine's clock is wrong.
             if self._expired_at() and not self._contact.is_made.is_set():
-                self._tell_expired(f"it is not renewed yet: {error.message}", remedy=error.remedy)
+                self._report_expired(f"it is not renewed yet: {error.message}", remedy=error.remedy)
             raise
         self._is_renewed.set()
 
-    def _tell_expired(self, what: str, *, remedy: str = "") -> None:
+    def _report_expired(self, what: str, *, remedy: str = "") -> None:
         day = datetime.fromtimestamp(expiry_of(self._certificate()), UTC)
         today = datetime.fromtimestamp(self._clock.now(), UTC)
         message = f"this node's certificate expired on {day:%Y-%m-%d}, and its clock says {today:%Y-%m-%d}; {what}"
@@ -89,16 +89,16 @@ class Credentials:
         key, csr = make_csr()
         present = read_certificates(self._directory)
         if not is_valid_at(present.certificate, self._clock.now()):
-            answer = await self._renewed_late(present, csr)
+            response = await self._renew_expired(present, csr)
         else:
             request = ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.WORKER)
-            answer = await self._pool.call(lambda channel: _renewed(ca_pb2_grpc.CAStub(channel), request))
-        check_issued(answer.certificate_pem, key_pem=key, root_pem=answer.root_ca_pem)
-        self._put_in_place(answer, key)
+            response = await self._pool.call(lambda channel: _renewed(ca_pb2_grpc.CAStub(channel), request))
+        check_issued(response.certificate_pem, key_pem=key, root_pem=response.root_ca_pem)
+        self._install(response, key)
         log.info("certificate renewed")
         await self._pool.reconnect()
 
-    async def _renewed_late(self, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
+    async def _renew_expired(self, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
         """Try each manager in turn. Raises the error of the last one that was reachable."""
         failure: SwarmError | None = None
         for address in self._pool.addresses:
@@ -112,10 +112,12 @@ class Credentials:
     def _certificate(self) -> bytes:
         return read_certificates(self._directory).certificate
 
-    def _put_in_place(self, answer: ca_pb2.RenewNodeCertificateResponse, key: str) -> None:
+    def _install(self, response: ca_pb2.RenewNodeCertificateResponse, key: str) -> None:
         fresh = self._directory.with_name("certificates.new")
         try:
-            write_certificates(fresh, root_pem=answer.root_ca_pem, certificate_pem=answer.certificate_pem, key_pem=key)
+            write_certificates(
+                fresh, root_pem=response.root_ca_pem, certificate_pem=response.certificate_pem, key_pem=key
+            )
             replace_certificates(self._directory, fresh)
         except OSError as error:
             recover(self._directory)

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.proto.capacity import allocatable, machine_capacity, within_own_container
+from pyswarm.proto.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.model.confinement import GPU, Allowance
 from pyswarm.proto.model.networks import DataPath
@@ -20,8 +20,8 @@ from pyswarm.proto.model.resources import GenericResource, Platform
 from pyswarm.proto.version import VERSION
 
 
-def allowance_in(settings: NodeSettings) -> Allowance:
-    return Allowance(**{member: getattr(settings, member) for member in Allowance.__struct_fields__})
+def node_policy_in(settings: NodeSettings) -> Allowance:
+    return Allowance(**{name: getattr(settings, name) for name in Allowance.__struct_fields__})
 
 
 class DeclaredNode(NamedTuple):
@@ -29,8 +29,8 @@ class DeclaredNode(NamedTuple):
 
     engine_labels: Mapping[str, str] = MappingProxyType({})
     generic: tuple[GenericResource, ...] = ()
-    allowance: Allowance = allowance_in(USUAL)
-    settings: NodeSettings = USUAL
+    allowance: Allowance = node_policy_in(DEFAULT_SETTINGS)
+    settings: NodeSettings = DEFAULT_SETTINGS
 
 
 NOTHING_DECLARED = DeclaredNode()
@@ -38,13 +38,13 @@ NOTHING_DECLARED = DeclaredNode()
 
 def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
     """If the settings list no GPU, use the GPUs detected under `root`."""
-    generic, allowance = settings.node_generic_resources, allowance_in(settings)
-    if root is not None and all(piece.kind != GPU for piece in generic) and _may_have_gpus(root):
-        from pyswarm.proto.codec.cdi import gpus_among
+    generic, policy = settings.node_generic_resources, node_policy_in(settings)
+    if root is not None and all(resource.kind != GPU for resource in generic) and _may_have_gpus(root):
+        from pyswarm.proto.codec.cdi import distinct_gpus
         from pyswarm.proto.device_files import offered_devices
 
-        generic += tuple(GenericResource(GPU, name=name) for name in sorted(gpus_among(offered_devices(root))))
-    return DeclaredNode(dict(settings.labels), generic, allowance, settings)
+        generic += tuple(GenericResource(GPU, name=name) for name in sorted(distinct_gpus(offered_devices(root))))
+    return DeclaredNode(dict(settings.labels), generic, policy, settings)
 
 
 def _may_have_gpus(root: Path) -> bool:
@@ -58,7 +58,7 @@ def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath
         hostname=socket.gethostname(),
         platform=Platform(architecture=platform.machine(), os=platform.system().lower()),
         resources=capacity,
-        allocatable=allocatable(within_own_container(capacity), declared.settings),
+        allocatable=allocatable(cap_to_enclosing_cgroup(capacity), declared.settings),
         engine_version=VERSION,
         engine_labels=declared.engine_labels,
         data_path=data_path,

@@ -51,7 +51,7 @@ briefly have no leader.
 
 _BETWEEN_ATTEMPTS: Final = Backoff(first_seconds=0.2, cap_seconds=1.0)
 
-_REACH = (
+_UNREACHABLE_REMEDY = (
     "Check the address, that a manager runs there, and that TCP {api}, {bootstrap} (and 7946 for managers) are open "
     "from this machine."
 )
@@ -76,7 +76,7 @@ async def enroll(paths: NodePaths, options: dict[str, Any], clock: Clock) -> dic
     )
     async with open_channel(bootstrap, pinned_root_credentials(root_pem.encode())) as channel:
         stub = ca_pb2_grpc.BootstrapStub(channel)
-        issued = await _patiently(lambda: stub.IssueNodeCertificate(request, timeout=30))
+        issued = await _with_retries(lambda: stub.IssueNodeCertificate(request, timeout=30))
     check_issued(issued.certificate_pem, key_pem=key, root_pem=issued.root_ca_pem)
     write_certificates(
         paths.certificates.with_name("certificates.new"),
@@ -116,9 +116,9 @@ async def _pinned_root(host: str, port: int, address: str, token: JoinToken, clo
 
     The connection is not authenticated yet: the digest in the token is what makes the answer trustworthy.
     """
-    presented = await _patiently(lambda: asyncio.to_thread(_presented_certificate, host, port, address))
+    presented = await _with_retries(lambda: asyncio.to_thread(_presented_certificate, host, port, address))
     _check_clock(presented, clock)
-    root = await _patiently(lambda: _download(address, presented))
+    root = await _with_retries(lambda: _download(address, presented))
     if not same_token(root_digest(root), token.digest):
         raise JoinTokenInvalid(
             f"the join token belongs to another cluster than the one at {host}",
@@ -135,11 +135,11 @@ def _check_api_is_reached(host: str, port: int) -> None:
         reason = "no answer in time" if isinstance(error, TimeoutError) else error.strerror or str(error)
         raise Unavailable(
             f"cannot reach the manager at port {port} of {host}, though it answers at {port + 1}: {reason}",
-            remedy=_REACH.format(api=port, bootstrap=port + 1),
+            remedy=_UNREACHABLE_REMEDY.format(api=port, bootstrap=port + 1),
         ) from error
 
 
-async def _patiently(step: Callable[[], Awaitable[T]]) -> T:
+async def _with_retries(step: Callable[[], Awaitable[T]]) -> T:
     """Run `step`, and retry it when it certainly had no effect.
 
     That is the case when the connection failed, or when there was no leader to commit the request. Raises Unavailable,
@@ -158,7 +158,7 @@ async def _patiently(step: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(_BETWEEN_ATTEMPTS.delay_seconds(attempts - 1, SYSTEM_ENTROPY.uniform(0, 1)))
 
 
-def _unfinished(address: str, reason: str, remedy: str) -> Unreachable:
+def _handshake_error(address: str, reason: str, remedy: str) -> Unreachable:
     error = Unreachable(f"{address} did not finish the TLS handshake: {reason}", remedy=remedy)
     error.was_sent = False
     return error
@@ -174,16 +174,16 @@ def _presented_certificate(host: str, port: int, address: str) -> bytes:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
-    remedy = _REACH.format(api=port - 1, bootstrap=port)
+    remedy = _UNREACHABLE_REMEDY.format(api=port - 1, bootstrap=port)
     try:
         with socket.create_connection((host, port), timeout=CONNECT_SECONDS) as plain:
             try:
                 with context.wrap_socket(plain, server_hostname=MANAGER_NAME) as secure:
                     presented = secure.getpeercert(binary_form=True)
             except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError) as error:
-                raise _unfinished(address, "the connection was closed", remedy) from error
+                raise _handshake_error(address, "the connection was closed", remedy) from error
             except TimeoutError as error:
-                raise _unfinished(address, f"nothing came for {CONNECT_SECONDS:g} s", remedy) from error
+                raise _handshake_error(address, f"nothing came for {CONNECT_SECONDS:g} s", remedy) from error
     except ssl.SSLError as error:
         raise Unavailable(
             f"{address} does not speak the cluster's TLS: {error.reason or error}", remedy=remedy
@@ -224,8 +224,8 @@ async def _download(address: str, presented: bytes) -> str:
     """
     async with open_channel(address, pinned_root_credentials(presented)) as channel:
         stub = ca_pb2_grpc.BootstrapStub(channel)
-        answer = await stub.GetRootCertificate(ca_pb2.GetRootCertificateRequest(), timeout=CONNECT_SECONDS)
-    return answer.certificate_pem
+        response = await stub.GetRootCertificate(ca_pb2.GetRootCertificateRequest(), timeout=CONNECT_SECONDS)
+    return response.certificate_pem
 
 
 def main() -> None:

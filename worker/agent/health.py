@@ -53,7 +53,7 @@ def effective(wanted: HealthConfig, image: HealthConfig, shell: Sequence[str] = 
     )
 
 
-def begun(started_at: float, *, was_passing: bool) -> Health:
+def initial_health(started_at: float, *, was_passing: bool) -> Health:
     """Return the initial health of a container; `was_passing`: it was healthy before the agent restarted."""
     return Health(HealthState.PASSING if was_passing else HealthState.STARTING, started_at, started_at)
 
@@ -72,7 +72,7 @@ def after_probe(health: Health, config: HealthConfig, *, passed: bool, output: s
     return replace(health, verdict=verdict, failures=failures, counted_at=now, output=output)
 
 
-def is_news(before: Health, now: Health) -> bool:
+def should_report(before: Health, now: Health) -> bool:
     """Whether to report the change: a new verdict, or a failure of a container that is still starting.
 
     Of those failures, only the first and each counted one are reported: a check's output may differ every time.

@@ -11,11 +11,11 @@ from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.checks import Checks
-from pyswarm.worker.agent.network_wish import wish_of
+from pyswarm.worker.agent.network_wish import network_request_of
 from pyswarm.worker.agent.probes import ProbeResult, probe_container
 from pyswarm.worker.agent.record import TaskRecord, lets_connections_in
 from pyswarm.worker.agent.task_container import TaskContainer
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 
 log = get_logger(__name__)
 
@@ -26,9 +26,9 @@ class HealthWatch:
     """`changed` is called whenever a check has another verdict."""
 
     def __init__(
-        self, at: Workplace, record: TaskRecord, container: TaskContainer, changed: Callable[[], None]
+        self, at: TaskContext, record: TaskRecord, container: TaskContainer, changed: Callable[[], None]
     ) -> None:
-        self._at = at
+        self._context = at
         self._record = record
         self._container = container
         self._changed = changed
@@ -36,7 +36,7 @@ class HealthWatch:
         self.image: pb.Image | None = None
         """The task's image, once it is there: it may have a health check of its own."""
 
-    async def look(self, group: asyncio.TaskGroup) -> Checks:
+    async def update(self, group: asyncio.TaskGroup) -> Checks:
         """Return the container's checks; start them once it runs, and report changes to the runtime."""
         checks = await self._current(group)
         await self._report(checks)
@@ -55,7 +55,7 @@ class HealthWatch:
             image = self.image or await self._look_up_image()
             health = from_message(image.healthcheck, HealthConfig)
             self._checks = Checks(self._record.accepted.spec.container_spec, health, image.shell)
-        container = self._container.seen
+        container = self._container.latest
         if (
             container is not None
             and self._container.is_running
@@ -66,7 +66,7 @@ class HealthWatch:
                 group,
                 self._probe,
                 self._changed,
-                age=max(0.0, self._at.clock.now() - container.started_at) if container.started_at else 0.0,
+                age=max(0.0, self._context.clock.now() - container.started_at) if container.started_at else 0.0,
                 was_passing=state is TaskState.RUNNING,
                 was_ready=lets_connections_in(self._record.accepted),
             )
@@ -74,19 +74,19 @@ class HealthWatch:
 
     async def _look_up_image(self) -> pb.Image:
         """After an agent restart, look up the container's image; an empty one if it is gone."""
-        container = self._container.seen
-        image = await self._at.images.with_id(container.image_id) if container is not None else None
+        container = self._container.latest
+        image = await self._context.images.with_id(container.image_id) if container is not None else None
         return image or pb.Image()
 
     async def _probe(self, config: HealthConfig) -> ProbeResult | None:
         if not self._container.is_running:
             return None
-        way = partial(self._at.network.way_to, wish_of(self._record.accepted))
-        return await probe_container(self._at.runtime, self._record.task_id, config, way)
+        open_socket = partial(self._context.network.probe_socket, network_request_of(self._record.accepted))
+        return await probe_container(self._context.runtime, self._record.task_id, config, open_socket)
 
     async def _report(self, checks: Checks) -> None:
         """Report the health status if the runtime does not have it; the runtime loses it when it restarts."""
-        container, health = self._container.seen, checks.report()
+        container, health = self._container.latest, checks.report()
         if health is None or container is None or not self._container.is_running:
             return
         known = container.health
@@ -94,7 +94,7 @@ class HealthWatch:
         if is_known and (known.output or not health.output):
             return
         try:
-            self._container.see_answer(await self._at.runtime.report_health(self._record.task_id, health))
+            self._container.observe_response(await self._context.runtime.report_health(self._record.task_id, health))
         except Unavailable:
             raise
         except SwarmError as error:

@@ -13,7 +13,7 @@ from typing import Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.powers import powers_of, remedy_for, why_not
+from pyswarm.proto.codec.powers import denial_reason, privileges_of, remedy_for
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.spec import Mount
@@ -22,15 +22,15 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.container_config import container_config, values_of, with_values
 from pyswarm.worker.agent.images import Fetched
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.agent.network_wish import wish_of
+from pyswarm.worker.agent.network_wish import network_request_of
 from pyswarm.worker.agent.wait_reporter import WaitReason
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 from pyswarm.worker.network.networks import Joined
 
 log = get_logger(__name__)
 
 
-class Given(Struct, frozen=True):
+class Prepared(Struct, frozen=True):
     """What has been prepared so far."""
 
     image: Fetched | None = None
@@ -41,7 +41,7 @@ class Given(Struct, frozen=True):
     """Call it before a step that can block. If the step lasts, `service ps`, `why` and deploys show the reason."""
 
 
-class Holding(Protocol):
+class TaskResource(Protocol):
     """One kind of resource that tasks hold on their node. It keeps no per-task state."""
 
     may_take_long: bool
@@ -50,108 +50,110 @@ class Holding(Protocol):
     outlives_its_task: bool
     """It is retained after the task has ended, until the managers delete the task."""
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
         """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
 
     async def release(self, task_id: str) -> None:
         """Release whatever exists of it."""
 
 
-class ImageHolding:
+class ImageResource:
     """An image outlives its tasks: others may need it, and `pyswarm image prune` removes unused ones."""
 
     may_take_long = True
     outlives_its_task = True
 
-    def __init__(self, at: Workplace) -> None:
+    def __init__(self, at: TaskContext) -> None:
         self._images = at.images
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
         reference = task.spec.container_spec.image
-        given.report_wait(self._images.status(reference).reason)
-        return replace(given, image=await self._images.for_task(reference))
+        prepared.report_wait(self._images.status(reference).reason)
+        return replace(prepared, image=await self._images.for_task(reference))
 
     async def release(self, task_id: str) -> None:
         """An image belongs to no single task."""
 
 
-class AllowanceHolding:
+class NodePolicyCheck:
     """Enforces the node policy on a task's privileges; no manager can override it."""
 
     may_take_long = False
     outlives_its_task = False
 
-    def __init__(self, at: Workplace) -> None:
+    def __init__(self, at: TaskContext) -> None:
         self._node = at.node
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
-        powers, node = powers_of(task.spec.container_spec), self._node
-        if refusal := why_not(powers, node):
-            raise FailedPrecondition(f"{refusal} on {node.hostname}", remedy=remedy_for(powers, node, node.hostname))
-        return given
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        privileges, node = privileges_of(task.spec.container_spec), self._node
+        if refusal := denial_reason(privileges, node):
+            raise FailedPrecondition(
+                f"{refusal} on {node.hostname}", remedy=remedy_for(privileges, node, node.hostname)
+            )
+        return prepared
 
     async def release(self, task_id: str) -> None:
         """There is nothing to release."""
 
 
-class NetworkHolding:
+class NetworkResource:
     may_take_long = False
     outlives_its_task = False
 
-    def __init__(self, at: Workplace) -> None:
+    def __init__(self, at: TaskContext) -> None:
         self._network = at.network
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
-        given.report_wait("setting up its networks")
-        return replace(given, joined=await self._network.join(wish_of(task)))
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        prepared.report_wait("setting up its networks")
+        return replace(prepared, joined=await self._network.join(network_request_of(task)))
 
     async def release(self, task_id: str) -> None:
         await self._network.leave(task_id)
 
 
-class FilesHolding:
+class FilesResource:
     """Secrets and configs."""
 
     may_take_long = False
     outlives_its_task = False
 
-    def __init__(self, at: Workplace) -> None:
-        self._at = at
+    def __init__(self, at: TaskContext) -> None:
+        self._context = at
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
         spec = task.spec.container_spec
         if not spec.secrets and not spec.configs:
-            return given
-        given.report_wait("writing its secrets and configs")
-        values = values_of(task, self._at.node_id, self._at.node)
-        files = await self._at.secrets.write(task.task.id, with_values(task, values), values)
-        return replace(given, files=files)
+            return prepared
+        prepared.report_wait("writing its secrets and configs")
+        values = values_of(task, self._context.node_id, self._context.node)
+        files = await self._context.secrets.write(task.task.id, with_values(task, values), values)
+        return replace(prepared, files=files)
 
     async def release(self, task_id: str) -> None:
-        self._at.secrets.remove(task_id)
+        self._context.secrets.remove(task_id)
 
 
-class ContainerHolding:
+class ContainerResource:
     """The logs of an exited container stay readable until its task is deleted."""
 
     may_take_long = False
     outlives_its_task = True
 
-    def __init__(self, at: Workplace) -> None:
-        self._at = at
+    def __init__(self, at: TaskContext) -> None:
+        self._context = at
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
-        assert given.joined is not None, "a container joins its task's network"
-        at = self._at
-        config = container_config(task, node_id=at.node_id, node=at.node, joined=given.joined, files=given.files)
-        if given.image is not None and given.image.stands_in:
-            config.image = given.image.image.id
-        given.report_wait(runtime_wait_reason(task, "create"))
-        return replace(given, container=await self._at.runtime.create(task.task.id, config))
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        assert prepared.joined is not None, "a container joins its task's network"
+        at = self._context
+        config = container_config(task, node_id=at.node_id, node=at.node, joined=prepared.joined, files=prepared.files)
+        if prepared.image is not None and prepared.image.stands_in:
+            config.image = prepared.image.image.id
+        prepared.report_wait(runtime_wait_reason(task, "create"))
+        return replace(prepared, container=await self._context.runtime.create(task.task.id, config))
 
     async def release(self, task_id: str) -> None:
         try:
-            await self._at.runtime.remove(task_id, force=True)
+            await self._context.runtime.remove(task_id, force=True)
         except NotFound:
             log.debug("the container was gone already", task=task_id)
 
@@ -168,58 +170,58 @@ def runtime_wait_reason(task: Accepted, verb: str) -> str:
     return f"{reason} with volume {', '.join(volumes)}" if volumes else reason
 
 
-def holdings(at: Workplace) -> tuple[Holding, ...]:
+def resource_kinds(at: TaskContext) -> tuple[TaskResource, ...]:
     """Return the kinds of resources that a task holds, in the order in which they are prepared."""
-    return AllowanceHolding(at), ImageHolding(at), NetworkHolding(at), FilesHolding(at), ContainerHolding(at)
+    return NodePolicyCheck(at), ImageResource(at), NetworkResource(at), FilesResource(at), ContainerResource(at)
 
 
-class Belongings:
+class TaskResources:
     """The resources of one task. `may_hold`: a previous agent may have prepared any of them."""
 
-    def __init__(self, task_id: str, all_there_is: Sequence[Holding], *, may_hold: bool) -> None:
+    def __init__(self, task_id: str, kinds: Sequence[TaskResource], *, may_hold: bool) -> None:
         self._task_id = task_id
-        self._all = all_there_is
-        self._held = len(all_there_is) if may_hold else 0
+        self._all = kinds
+        self._held = len(kinds) if may_hold else 0
         """How many of them may exist, counted from the first."""
-        self.must_go = may_hold
+        self.needs_release = may_hold
         """Whether any of these must be released when the task ends."""
         self._waiting: asyncio.Timeout | None = None
 
-    async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Given | None:
+    async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Prepared | None:
         """Prepare all resources; return None if that was cancelled."""
-        given = Given(report_wait=report_wait)
-        for number, holding in enumerate(self._all, start=1):
+        prepared = Prepared(report_wait=report_wait)
+        for number, resource in enumerate(self._all, start=1):
             self._held = max(self._held, number)
-            self.must_go |= not holding.outlives_its_task
-            if not holding.may_take_long:
-                given = await holding.prepare(task, given)
+            self.needs_release |= not resource.outlives_its_task
+            if not resource.may_take_long:
+                prepared = await resource.prepare(task, prepared)
                 continue
             try:
                 async with asyncio.timeout(None) as waiting:
                     self._waiting = waiting
-                    given = await holding.prepare(task, given)
+                    prepared = await resource.prepare(task, prepared)
             except TimeoutError:
                 if waiting.expired():
                     return None
                 raise
             finally:
                 self._waiting = None
-        return given
+        return prepared
 
-    def give_up(self) -> None:
+    def cancel_wait(self) -> None:
         """Cancel a slow preparation, because the task should no longer run."""
         if self._waiting is not None:
             waiting, self._waiting = self._waiting, None
             waiting.reschedule(asyncio.get_running_loop().time())
 
-    async def release_what_must_go(self) -> None:
+    async def release_after_exit(self) -> None:
         """Release what an ended task no longer needs."""
-        for holding in reversed(self._all[: self._held]):
-            if not holding.outlives_its_task:
-                await holding.release(self._task_id)
-        self.must_go = False
+        for resource in reversed(self._all[: self._held]):
+            if not resource.outlives_its_task:
+                await resource.release(self._task_id)
+        self.needs_release = False
 
     async def release(self) -> None:
         """Release everything, including what the journal lost in a power failure."""
-        for holding in reversed(self._all):
-            await holding.release(self._task_id)
+        for resource in reversed(self._all):
+            await resource.release(self._task_id)

@@ -10,8 +10,8 @@ from pyswarm.proto.codec.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import Internal, InvalidReference, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.turns import SharedTurns
-from pyswarm.worker.layers.part import LayersPart, OutOfReach
+from pyswarm.worker.agent.turns import Coalescer
+from pyswarm.worker.layers.part import ImageDistribution, OutOfReach
 from pyswarm.worker.layers.pull_status import PullStatus
 from pyswarm.worker.runtime.port import RuntimePort
 
@@ -36,10 +36,10 @@ class Images:
     An image with a digest is requested from peer nodes first, if the managers have named any.
     """
 
-    def __init__(self, runtime: RuntimePort, layers: LayersPart | None = None) -> None:
+    def __init__(self, runtime: RuntimePort, layers: ImageDistribution | None = None) -> None:
         self._runtime = runtime
         self._layers = layers
-        self._turns: WeakValueDictionary[str, SharedTurns[Fetched]] = WeakValueDictionary()
+        self._pulls: WeakValueDictionary[str, Coalescer[Fetched]] = WeakValueDictionary()
         self._statuses: WeakValueDictionary[str, PullStatus] = WeakValueDictionary()
 
     def status(self, reference: str) -> PullStatus:
@@ -55,10 +55,10 @@ class Images:
 
     async def have(self, reference: str) -> Fetched:
         """Like `pull`, but also returns the remarks about it."""
-        turns = self._turns.get(reference)
-        if turns is None:
-            turns = self._turns[reference] = SharedTurns(lambda: self._fetched(reference))
-        return await turns.outcome()
+        pulls = self._pulls.get(reference)
+        if pulls is None:
+            pulls = self._pulls[reference] = Coalescer(lambda: self._fetched(reference))
+        return await pulls.outcome()
 
     async def for_task(self, reference: str) -> Fetched:
         """Like `have`. If a firewall blocks a cluster image, fall back to one that was loaded locally under its tag."""
@@ -125,7 +125,7 @@ class Images:
         async def pull() -> None:
             pulled.append(await self._pulled(reference, status))
 
-        remark = await self._layers.bring(reference, pull, status) if self._layers is not None else ""
+        remark = await self._layers.ensure_image(reference, pull, status) if self._layers is not None else ""
         image = pulled[0] if pulled else await self._pulled(reference, status)
         return Fetched(image, remark, stands_in=_lacks_name(image, reference))
 

@@ -22,7 +22,7 @@ from pyswarm.proto.certificate_files import sync_directory
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
-from pyswarm.worker.agent.turns import SharedTurns
+from pyswarm.worker.agent.turns import Coalescer
 
 log = get_logger(__name__)
 
@@ -55,15 +55,15 @@ class Journal:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._path = directory / "tasks.log"
         self._live = _read(self._path)
-        self._size = self._size_anew = 0
-        self._places: dict[str, list[tuple[int, int]]] = {}
+        self._size = self._compacted_size = 0
+        self._extents: dict[str, list[tuple[int, int]]] = {}
         """The offset and length of each task's `accepted` lines."""
         try:
-            self._file = self._written_anew()
+            self._file = self._compact()
         except OSError as error:
             log.warning("failed to compact the task journal; appending to it", file=self._path, reason=error)
             self._file = self._opened()
-        self._syncs = SharedTurns(self._sync)
+        self._syncs = Coalescer(self._sync)
 
     def load(self) -> list[Accepted]:
         """Return every accepted task, sorted by id."""
@@ -77,7 +77,7 @@ class Journal:
         else:
             begin = self._size
             self._append(_Line(accepted.task.id, accepted=accepted))
-            self._places.setdefault(accepted.task.id, []).append((begin, self._size - begin))
+            self._extents.setdefault(accepted.task.id, []).append((begin, self._size - begin))
         self._live[accepted.task.id] = accepted
 
     def remove(self, task_id: str) -> None:
@@ -85,7 +85,7 @@ class Journal:
         if self._live.pop(task_id, None) is not None:
             try:
                 self._append(_Line(task_id))
-                self._write_over(self._places.pop(task_id, ()), _Line(task_id))
+                self._overwrite(self._extents.pop(task_id, ()), _Line(task_id))
             except OSError as error:
                 log.warning("failed to record a task's removal in the journal", task=task_id, reason=error)
 
@@ -104,12 +104,12 @@ class Journal:
             os.ftruncate(self._file, self._size)
             raise
 
-    def _write_over(self, places: Iterable[tuple[int, int]], line: _Line) -> None:
+    def _overwrite(self, extents: Iterable[tuple[int, int]], line: _Line) -> None:
         """Overwrite earlier lines with a shorter one. A line torn by a power failure counts as damaged."""
         # Not through the journal's descriptor, which is O_APPEND.
         file = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
         try:
-            for begin, length in places:
+            for begin, length in extents:
                 os.pwrite(file, json.encode(line).ljust(length - 1) + b"\n", begin)
         finally:
             os.close(file)
@@ -117,32 +117,34 @@ class Journal:
     async def _sync(self) -> None:
         # No other sync is in progress, so the file is not replaced meanwhile.
         await asyncio.to_thread(os.fdatasync, self._file)
-        if self._size > max(GARBAGE_BYTES_MAX, 2 * self._size_anew):
+        if self._size > max(GARBAGE_BYTES_MAX, 2 * self._compacted_size):
             try:
-                old, self._file = self._file, self._written_anew()
+                old, self._file = self._file, self._compact()
             except OSError as error:
                 log.warning("failed to compact the task journal; it keeps growing", file=self._path, reason=error)
-                self._size_anew = self._size
+                self._compacted_size = self._size
             else:
                 os.close(old)
 
-    def _written_anew(self) -> int:
+    def _compact(self) -> int:
         """Write the live tasks to a temporary file, rename it into place, and return its descriptor."""
-        aside = self._path.with_suffix(".new")
-        file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        temporary = self._path.with_suffix(".new")
+        file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
         try:
             lines = {a.task.id: json.encode(_Line(a.task.id, accepted=a)) + b"\n" for a in self.load()}
             size = _write(file, b"".join(lines.values()))
             os.fsync(file)
         except OSError:
             os.close(file)
-            aside.unlink()
+            temporary.unlink()
             raise
-        aside.rename(self._path)
+        temporary.rename(self._path)
         sync_directory(self._path.parent)
         ends = accumulate(map(len, lines.values()))
-        self._places = {id: [(end - len(line), len(line))] for (id, line), end in zip(lines.items(), ends, strict=True)}
-        self._size = self._size_anew = size
+        self._extents = {
+            id: [(end - len(line), len(line))] for (id, line), end in zip(lines.items(), ends, strict=True)
+        }
+        self._size = self._compacted_size = size
         return file
 
     def _opened(self) -> int:
@@ -151,7 +153,7 @@ class Journal:
         self._size = os.fstat(file).st_size
         if self._size and os.pread(file, 1, self._size - 1) != b"\n":
             self._size += _write(file, b"\n")
-        self._size_anew = self._size
+        self._compacted_size = self._size
         return file
 
 

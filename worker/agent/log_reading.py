@@ -5,7 +5,7 @@ restarting runtime; no line is sent twice.
 import asyncio
 from collections.abc import AsyncIterator
 
-from pyswarm.proto.codec.told_lines import ToldLines
+from pyswarm.proto.codec.told_lines import LogDeduplicator
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1.types_pb2 import LogPiece
@@ -14,7 +14,7 @@ from pyswarm.worker.runtime.port import RuntimePort
 RETRY_SECONDS = 1.0
 
 
-class Arrivals:
+class ContainerWaiter:
     """Waits for containers to exist. All waiters share one watch, which is open only while there are any."""
 
     def __init__(self, runtime: RuntimePort) -> None:
@@ -51,19 +51,19 @@ class Arrivals:
 
 
 async def read_log(
-    runtime: RuntimePort, arrivals: Arrivals, task_id: str, options: pb.LogOptions
+    runtime: RuntimePort, arrivals: ContainerWaiter, task_id: str, options: pb.LogOptions
 ) -> AsyncIterator[pb.LogMessage]:
     """Yield a task's output, many lines per message; an error ends it with a note."""
-    told, tail, since = ToldLines(), options.tail, options.since
+    sent, tail, since = LogDeduplicator(), options.tail, options.since
     while True:
         try:
             async for record in runtime.logs(
                 task_id, follow=options.follow, tail=tail, since=since, until=options.until
             ):
                 # A runtime of an older version sends a line at a time.
-                alone = [LogPiece(timestamp=record.timestamp, stream=record.stream, data=record.data)]
-                message = pb.LogMessage(task_id=task_id, pieces=record.pieces or alone, details=record.details)
-                fresh = told.fresh(message) if options.follow else message
+                single_line = [LogPiece(timestamp=record.timestamp, stream=record.stream, data=record.data)]
+                message = pb.LogMessage(task_id=task_id, pieces=record.pieces or single_line, details=record.details)
+                fresh = sent.filter_new(message) if options.follow else message
                 if fresh is not None:
                     yield fresh
             return
@@ -72,11 +72,11 @@ async def read_log(
                 yield pb.LogMessage(task_id=task_id, note=f"logs of task {task_id}: {error.message}. {error.remedy}")
                 return
             if isinstance(error, NotFound):
-                if told.latest:
+                if sent.latest:
                     return  # it was removed meanwhile
                 await arrivals.wait(task_id)
             else:
                 await asyncio.sleep(RETRY_SECONDS)
-        if told.latest:
-            told.begin_again()
-            tail, since = -1, told.since(task_id)
+        if sent.latest:
+            sent.restart()
+            tail, since = -1, sent.since(task_id)

@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator
 from functools import partial
 from itertools import islice
 
-from pyswarm.proto.codec.told_lines import one_by_one
+from pyswarm.proto.codec.told_lines import split_into_lines
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_task import in_own_task
+from pyswarm.proto.own_task import run_in_dedicated_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
-from pyswarm.worker.agent.log_reading import Arrivals, read_log
-from pyswarm.worker.agent.path_answers import PathAnswers
+from pyswarm.worker.agent.log_reading import ContainerWaiter, read_log
+from pyswarm.worker.agent.path_answers import PathQueryHandler
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -36,8 +36,8 @@ class LogPublisher:
         self._pool = pool
         self._runtime = runtime
         self._has_contact = has_contact
-        self._arrivals = Arrivals(runtime)
-        self._paths = PathAnswers()
+        self._arrivals = ContainerWaiter(runtime)
+        self._paths = PathQueryHandler()
 
     async def run(self) -> None:
         """Listen until cancelled; when the connection is lost, subscriptions end and managers ask again."""
@@ -45,7 +45,7 @@ class LogPublisher:
             await self._has_contact.wait()
             try:
                 # When the session moves on to another manager, a stream that was only being opened is cancelled.
-                await in_own_task(self._listen, name="log-subscriptions")
+                await run_in_dedicated_task(self._listen, name="log-subscriptions")
             except* SwarmError as group:
                 log.debug("not listening for log subscriptions", reason=str(group.exceptions[0]))
             await asyncio.sleep(RETRY_SECONDS)
@@ -56,41 +56,41 @@ class LogPublisher:
         async with asyncio.TaskGroup() as group:
             arrivals = group.create_task(self._arrivals.run(), name="log-arrivals")
             try:
-                async for order in stub.ListenSubscriptions(pb.ListenSubscriptionsRequest(answers_paths=True)):
-                    if order.HasField("question"):
-                        group.create_task(self._paths.answer(order.question, stub), name="answer-paths")
+                async for subscription in stub.ListenSubscriptions(pb.ListenSubscriptionsRequest(answers_paths=True)):
+                    if subscription.HasField("question"):
+                        group.create_task(self._paths.answer(subscription.question, stub), name="answer-paths")
                         continue
-                    if order.close:
-                        for task in serving.pop(order.id, ()):
+                    if subscription.close:
+                        for task in serving.pop(subscription.id, ()):
                             task.cancel()
                         continue
-                    task = group.create_task(self._serve(stub, order), name=f"logs-{order.id}")
-                    serving.setdefault(order.id, set()).add(task)
-                    task.add_done_callback(partial(_forget, serving, order.id))
+                    task = group.create_task(self._serve(stub, subscription), name=f"logs-{subscription.id}")
+                    serving.setdefault(subscription.id, set()).add(task)
+                    task.add_done_callback(partial(_forget, serving, subscription.id))
             finally:
                 arrivals.cancel()
                 for tasks in serving.values():
                     for task in tasks:
                         task.cancel()
 
-    async def _serve(self, stub: "logs_pb2_grpc.LogBrokerAsyncStub", order: pb.LogSubscription) -> None:
+    async def _serve(self, stub: "logs_pb2_grpc.LogBrokerAsyncStub", subscription: pb.LogSubscription) -> None:
         try:
-            await stub.PublishLogs(self._messages(order))
+            await stub.PublishLogs(self._messages(subscription))
         except NotFound:
-            log.debug("the log subscription has no reader any more", subscription=order.id)
+            log.debug("the log subscription has no reader any more", subscription=subscription.id)
         except SwarmError as error:
-            log.warning("logs could not be published", subscription=order.id, reason=error.message)
+            log.warning("logs could not be published", subscription=subscription.id, reason=error.message)
 
-    async def _messages(self, order: pb.LogSubscription) -> AsyncIterator[pb.PublishLogsMessage]:
+    async def _messages(self, subscription: pb.LogSubscription) -> AsyncIterator[pb.PublishLogsMessage]:
         ready: asyncio.Queue[pb.LogMessage | None] = asyncio.Queue(MESSAGES_AHEAD_MAX)
 
         async def read(task_id: str) -> None:
-            async for message in read_log(self._runtime, self._arrivals, task_id, order.options):
+            async for message in read_log(self._runtime, self._arrivals, task_id, subscription.options):
                 await ready.put(message)
 
         async def read_all() -> None:
             async with asyncio.TaskGroup() as group:
-                for task_id in order.task_ids:
+                for task_id in subscription.task_ids:
                     group.create_task(read(task_id), name=f"read-{task_id}")
             await ready.put(None)
 
@@ -98,10 +98,12 @@ class LogPublisher:
             reader = group.create_task(read_all(), name="read-logs")
             try:
                 while (message := await ready.get()) is not None:
-                    lines = iter([message] if message.note or order.options.in_pieces else one_by_one(message))
+                    lines = iter(
+                        [message] if message.note or subscription.options.in_pieces else split_into_lines(message)
+                    )
                     while messages := [*islice(lines, LINES_AT_ONCE_MAX)]:
-                        yield pb.PublishLogsMessage(subscription_id=order.id, messages=messages)
-                yield pb.PublishLogsMessage(subscription_id=order.id, done=True)
+                        yield pb.PublishLogsMessage(subscription_id=subscription.id, messages=messages)
+                yield pb.PublishLogsMessage(subscription_id=subscription.id, done=True)
             finally:
                 reader.cancel()
 

@@ -12,45 +12,45 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.stream import SessionStream
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """How often the node's network problems are checked for changes."""
 
-Troubles = Callable[[], tuple[NetworkTrouble, ...]]
+GetProblems = Callable[[], tuple[NetworkTrouble, ...]]
 
 
-class NetworkTalk:
+class NetworkReporter:
     def __init__(
-        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], troubles: Troubles | None
+        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], troubles: GetProblems | None
     ) -> None:
         """`in_force` returns once all updates that the agent has received are applied."""
         self._stream = stream
         self._in_force = in_force
-        self._troubles = troubles
-        self._owed = 0
+        self._problems = troubles
+        self._pending_receipt = 0
         """The sequence number of the latest assignments that still need a receipt."""
 
-    def heard(self, group: asyncio.TaskGroup, *, has_place: bool, receipt: int) -> None:
+    def on_assignments(self, group: asyncio.TaskGroup, *, has_place: bool, receipt: int) -> None:
         """The agent has taken assignments; `receipt` is their number if one is wanted. `group` is the session's."""
         if receipt:
-            if not self._owed:
-                group.create_task(self._give_receipts(), name="receipts")
-            self._owed = receipt
-        if has_place and self._troubles is not None:
-            troubles, self._troubles = self._troubles, None
-            group.create_task(self._tell_troubles(troubles), name="troubles")
+            if not self._pending_receipt:
+                group.create_task(self._send_receipts(), name="receipts")
+            self._pending_receipt = receipt
+        if has_place and self._problems is not None:
+            troubles, self._problems = self._problems, None
+            group.create_task(self._report_problems(troubles), name="troubles")
 
-    async def _give_receipts(self) -> None:
-        while sequence := self._owed:
+    async def _send_receipts(self) -> None:
+        while sequence := self._pending_receipt:
             await self._in_force()
-            self._stream.mention(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
-            if self._owed == sequence:
-                self._owed = 0
+            self._stream.send_one_way(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
+            if self._pending_receipt == sequence:
+                self._pending_receipt = 0
 
-    async def _tell_troubles(self, troubles: Troubles) -> None:
-        told = None
+    async def _report_problems(self, problems: GetProblems) -> None:
+        reported = None
         while True:
-            if (now := troubles()) != told:
-                told = now
-                said = pb.NetworkTroubles(troubles=[to_message(each, types_pb2.NetworkTrouble) for each in now])
-                self._stream.mention(pb.SessionRequest(troubles=said))
-            await asyncio.sleep(LOOK_SECONDS)
+            if (current := problems()) != reported:
+                reported = current
+                message = pb.NetworkTroubles(troubles=[to_message(each, types_pb2.NetworkTrouble) for each in current])
+                self._stream.send_one_way(pb.SessionRequest(troubles=message))
+            await asyncio.sleep(POLL_SECONDS)

@@ -5,16 +5,18 @@ from collections.abc import Collection
 from pyswarm.proto.model.networks import BUILT_IN, HOST
 from pyswarm.proto.model.states import PublishMode
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 
-def wish_of(accepted: Accepted) -> Wish:
+def network_request_of(accepted: Accepted) -> NetworkRequest:
     stored = [network for network in accepted.spec.networks if network.network_id not in BUILT_IN]
     # A task that has ended may have released its addresses.
     places = zip(stored, accepted.task.addresses, strict=False)
-    return Wish(
+    return NetworkRequest(
         accepted.task.id,
-        places=tuple(Place(network.network_id, network.network_name, address) for network, address in places),
+        addresses=tuple(
+            NetworkAddress(network.network_id, network.network_name, address) for network, address in places
+        ),
         built_in=_built_in(accepted),
         publishes=bool(published_ports(accepted)),
         dns_servers=accepted.spec.container_spec.dns_servers,
@@ -29,7 +31,7 @@ def published_ports(accepted: Accepted) -> list[tuple[str, int, int]]:
     return [(p.protocol, p.published_port, p.target_port) for p in accepted.ports if p.published_port]
 
 
-def is_dealt_to(accepted: Accepted) -> bool:
+def is_load_balanced(accepted: Accepted) -> bool:
     """Whether a task gets load-balanced connections, through a virtual IP or the routing mesh."""
     if _built_in(accepted) == HOST:
         return False
@@ -41,7 +43,7 @@ def expected_ports(accepted: Accepted, exposed: Collection[int]) -> frozenset[in
 
     These are its published ports; else those that its image exposes, unless the service overrides the command.
     """
-    if not is_dealt_to(accepted):
+    if not is_load_balanced(accepted):
         return frozenset()
     published = frozenset(port.target_port for port in accepted.ports if port.protocol == "tcp")
     return published or frozenset(() if accepted.spec.container_spec.command else exposed)

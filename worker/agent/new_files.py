@@ -4,32 +4,32 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.agent.container_config import values_of, with_values
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 
 log = get_logger(__name__)
 
 
-class NewFiles:
+class FileUpdater:
     """One per task. `may_be_stale`: its files may differ from the versions that the managers sent."""
 
-    def __init__(self, at: Workplace) -> None:
-        self._at = at
-        self.may_have_come = False
+    def __init__(self, at: TaskContext) -> None:
+        self._context = at
+        self.may_be_stale = False
         self._signals_due: set[str] = set()
         """The signals still to be sent to the container for replaced files."""
 
-    async def put_in_place(self, task: Accepted) -> None:
+    async def update(self, task: Accepted) -> None:
         """Replace outdated files and signal the container. Raises Unavailable if the caller should retry."""
-        if self.may_have_come:
-            self.may_have_come = False
-            values = values_of(task, self._at.node_id, self._at.node)
-            secrets, spec = self._at.secrets, with_values(task, values)
+        if self.may_be_stale:
+            self.may_be_stale = False
+            values = values_of(task, self._context.node_id, self._context.node)
+            secrets, spec = self._context.secrets, with_values(task, values)
             signals = await secrets.off_loop_for_templates(spec, lambda: secrets.replace(task.task.id, spec, values))
             self._signals_due |= set(signals)
         for signal in sorted(self._signals_due):
             log.info("files were replaced", task=task.task.id, signal=signal)
             try:
-                await self._at.runtime.kill(task.task.id, signal)
+                await self._context.runtime.kill(task.task.id, signal)
             except Unavailable:
                 raise
             except SwarmError as error:

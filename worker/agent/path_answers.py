@@ -8,22 +8,22 @@ from functools import partial
 
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
 
 log = get_logger(__name__)
 
 ANSWER_SECONDS = 3.0
 """No manager waits longer."""
-LOOKS_AT_ONCE_MAX = 8
+CONCURRENT_CHECKS_MAX = 8
 """A stat on a file system whose server is down blocks its thread until the server is back."""
 
 
-class PathAnswers:
+class PathQueryHandler:
     """A node that cannot answer in time sends nothing, and the managers treat the result as unknown."""
 
     def __init__(self) -> None:
-        self._threads = threading.Semaphore(LOOKS_AT_ONCE_MAX)
+        self._threads = threading.Semaphore(CONCURRENT_CHECKS_MAX)
 
     async def answer(self, question: needs_pb2.PathQuestion, stub: "logs_pb2_grpc.LogBrokerAsyncStub") -> None:
         if not self._threads.acquire(blocking=False):
@@ -31,7 +31,9 @@ class PathAnswers:
             return
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                missing = await in_own_thread(partial(self._missing, list(question.paths)), name="look at paths")
+                missing = await run_in_dedicated_thread(
+                    partial(self._missing, list(question.paths)), name="look at paths"
+                )
                 await stub.AnswerPaths(needs_pb2.PathAnswer(question_id=question.id, missing=missing))
         except (SwarmError, TimeoutError) as error:
             log.warning("failed to answer a path query", reason=str(error) or "it took too long")

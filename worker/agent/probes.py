@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.spec import HealthConfig
-from pyswarm.worker.agent.health import Health, after_probe, is_news, pause_before_probe
+from pyswarm.worker.agent.health import Health, after_probe, pause_before_probe, should_report
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -35,7 +35,7 @@ class ProbeResult:
 Probe = Callable[[], Awaitable[ProbeResult | None]]
 """Make one probe; None when it could not be made."""
 
-Way = Callable[[], Awaitable[tuple[str, socket.socket]]]
+SocketFactory = Callable[[], Awaitable[tuple[str, socket.socket]]]
 """Return a container's address, and a new TCP socket that reaches it."""
 
 
@@ -59,21 +59,21 @@ class Prober:
             self.health = after_probe(
                 before, self._config, passed=outcome.passed, output=outcome.output, now=clock.time()
             )
-            if is_news(before, self.health):
+            if should_report(before, self.health):
                 self._changed()
             await asyncio.sleep(pause_before_probe(self.health, self._config))
 
 
 async def probe_container(
-    runtime: RuntimePort, container_id: str, config: HealthConfig, way: Way
+    runtime: RuntimePort, container_id: str, config: HealthConfig, open_socket: SocketFactory
 ) -> ProbeResult | None:
     """Make one probe of a running container."""
     kind, *words = config.test
     match kind:
         case "HTTP":
-            return await _within(config.timeout_seconds, _ask_http(way, words[0]))
+            return await _within(config.timeout_seconds, _http_get(open_socket, words[0]))
         case "TCP":
-            return await _within(config.timeout_seconds, _connect(way, words[0]))
+            return await _within(config.timeout_seconds, _connect(open_socket, words[0]))
         case "CMD":
             return await _execute(runtime, container_id, tuple(words), config.timeout_seconds)
         case _:
@@ -106,27 +106,27 @@ async def _within(timeout_seconds: float, answer: Awaitable[ProbeResult]) -> Pro
         return ProbeResult(passed=False, output=os.strerror(error.errno) if error.errno else str(error))
 
 
-async def _opened(way: Way, port: str) -> tuple[str, asyncio.StreamReader, asyncio.StreamWriter]:
-    address, line = await way()
+async def _opened(open_socket: SocketFactory, port: str) -> tuple[str, asyncio.StreamReader, asyncio.StreamWriter]:
+    address, sock = await open_socket()
     try:
-        line.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(line, (address, int(port)))
-        return address, *await asyncio.open_connection(sock=line, limit=STATUS_LINE_BYTES)
+        sock.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(sock, (address, int(port)))
+        return address, *await asyncio.open_connection(sock=sock, limit=STATUS_LINE_BYTES)
     except BaseException:
-        line.close()
+        sock.close()
         raise
 
 
-async def _connect(way: Way, port: str) -> ProbeResult:
-    _, _, writer = await _opened(way, port)
+async def _connect(open_socket: SocketFactory, port: str) -> ProbeResult:
+    _, _, writer = await _opened(open_socket, port)
     writer.transport.abort()
     return ProbeResult(passed=True)
 
 
-async def _ask_http(way: Way, target: str) -> ProbeResult:
+async def _http_get(open_socket: SocketFactory, target: str) -> ProbeResult:
     """GET a page: any answer from 200 to 399 passes. HTTP/1.0, so that the server ends the connection."""
     port, _, path = target.partition("/")
-    address, reader, writer = await _opened(way, port)
+    address, reader, writer = await _opened(open_socket, port)
     try:
         writer.write(f"GET /{path} HTTP/1.0\r\nHost: {address}:{port}\r\nUser-Agent: pyswarm-probe\r\n\r\n".encode())
         await writer.drain()

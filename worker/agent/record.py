@@ -11,13 +11,13 @@ from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.workplace import TaskContext
 
 log = get_logger(__name__)
 
 
 class TaskRecord:
-    def __init__(self, accepted: Accepted, at: Workplace) -> None:
+    def __init__(self, accepted: Accepted, at: TaskContext) -> None:
         self.accepted = accepted
         self._journal = at.journal
         self._report = at.report
@@ -50,9 +50,9 @@ class TaskRecord:
         if replaced := _with_files(before.spec, fresh.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
-            self._remember()
+            self._persist()
 
-    def want(self, desired: TaskState) -> None:
+    def set_desired_state(self, desired: TaskState) -> None:
         """Set a desired state locally, without the managers. It is journaled with the next state change."""
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, desired_state=desired))
 
@@ -70,7 +70,7 @@ class TaskRecord:
             timestamp=self._clock.now(),
             message=message,
             err=err,
-            container_status=_told_of(container),
+            container_status=_container_status(container),
             is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
             node_condition=node_condition,
         )
@@ -79,11 +79,11 @@ class TaskRecord:
             self.accepted = replace(self.accepted, status=status)
         else:
             self.accepted = replace(self.accepted, status=status)
-            self._remember()
+            self._persist()
         self._report(self.task_id, status)
         # The managers show intermediate states; logging each one took as long as journaling it.
-        tell = log.info if state >= TaskState.RUNNING else log.debug
-        tell("task moved", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
+        log_at_level = log.info if state >= TaskState.RUNNING else log.debug
+        log_at_level("task moved", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
 
     def note_wait(self, message: str) -> None:
         """Report what the task is waiting for in its current state. Not journaled: the next agent finds out itself."""
@@ -99,7 +99,7 @@ class TaskRecord:
     def forget(self) -> None:
         self._journal.remove(self.task_id)
 
-    def _remember(self) -> None:
+    def _persist(self) -> None:
         """Journal the task, best effort: the next agent can also recover this from the container and the managers."""
         try:
             self._journal.write(self.accepted)
@@ -112,7 +112,7 @@ def lets_connections_in(accepted: Accepted) -> bool:
     return accepted.status.state is TaskState.RUNNING and not accepted.is_shut
 
 
-def _told_of(container: pb.Container | None) -> ContainerStatus | None:
+def _container_status(container: pb.Container | None) -> ContainerStatus | None:
     if container is None:
         return None
     return ContainerStatus(
@@ -123,9 +123,9 @@ def _told_of(container: pb.Container | None) -> ContainerStatus | None:
     )
 
 
-def _with_files(held: TaskSpec, told: TaskSpec) -> TaskSpec | None:
+def _with_files(current: TaskSpec, received: TaskSpec) -> TaskSpec | None:
     """Return the spec with the files that the managers sent; None if they are unchanged."""
-    before, after = held.container_spec, told.container_spec
+    before, after = current.container_spec, received.container_spec
     if (before.secrets, before.configs) == (after.secrets, after.configs):
         return None
-    return replace(held, container_spec=replace(before, secrets=after.secrets, configs=after.configs))
+    return replace(current, container_spec=replace(before, secrets=after.secrets, configs=after.configs))

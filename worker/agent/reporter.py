@@ -18,38 +18,38 @@ class Reporter:
 
     def __init__(self) -> None:
         self._waiting: dict[str, TaskStatus] = {}
-        self._something = asyncio.Event()
+        self._has_pending = asyncio.Event()
         self._urgent = asyncio.Event()
-        self._is_silent = False
+        self._is_muted = False
 
     def report(self, task_id: str, status: TaskStatus) -> None:
-        if self._is_silent:
+        if self._is_muted:
             return
         self._waiting[task_id] = status
-        self._something.set()
+        self._has_pending.set()
         if status.state >= TaskState.RUNNING:
             self._urgent.set()
 
-    def fall_silent(self) -> None:
+    def mute(self) -> None:
         """Take no more reports: the next session, after the machine's reboot, begins with every task's status."""
-        self._is_silent = True
+        self._is_muted = True
 
     async def take(self) -> dict[str, TaskStatus]:
         """Wait for pending statuses and return them all. The caller requeues what it cannot send."""
-        await self._something.wait()
+        await self._has_pending.wait()
         try:
             async with asyncio.timeout(GATHER_SECONDS):
                 await self._urgent.wait()
         except TimeoutError:
             pass  # nothing urgent arrived: send what is pending
-        self._something.clear()
+        self._has_pending.clear()
         self._urgent.clear()
         taken, self._waiting = self._waiting, {}
         return taken
 
-    def give_back(self, unsent: dict[str, TaskStatus]) -> None:
+    def requeue(self, unsent: dict[str, TaskStatus]) -> None:
         """Keep statuses for the next attempt, unless something newer came meanwhile."""
         self._waiting = {**unsent, **self._waiting}
         if self._waiting:
-            self._something.set()
+            self._has_pending.set()
             self._urgent.set()

@@ -21,7 +21,7 @@ BACKOFF = Backoff(first_seconds=0.2, cap_seconds=5.0)
 
 
 @dataclass(frozen=True)
-class RoleStanding:
+class RoleState:
     """A node's role; `promotions` counts how often it became a manager after it had joined."""
 
     role: Role
@@ -29,41 +29,39 @@ class RoleStanding:
 
 
 class NodeRole:
-    def __init__(
-        self, standing: RoleStanding, *, settle: Callable[[RoleStanding], Awaitable[bool]], entropy: Entropy
-    ) -> None:
+    def __init__(self, state: RoleState, *, settle: Callable[[RoleState], Awaitable[bool]], entropy: Entropy) -> None:
         """`settle` asks pyswarmd to apply a role, and returns whether it has."""
-        self._settled: RoleStanding | None = standing
+        self._applied: RoleState | None = state
         """None while it is not known, because pyswarmd was asked and has not answered."""
-        self._wanted = standing
+        self._wanted = state
         self._is_wanted = asyncio.Event()
-        self._settle = settle
+        self._apply = settle
         self._entropy = entropy
 
     @property
     def may_be_manager(self) -> bool:
         """Whether a manager may run here that is a member of the consensus group."""
-        return self._settled is None or self._settled.role is Role.MANAGER
+        return self._applied is None or self._applied.role is Role.MANAGER
 
-    def want(self, standing: RoleStanding) -> None:
+    def want(self, state: RoleState) -> None:
         """Set the desired role, replacing any that has not been applied yet."""
-        if standing != self._wanted:
-            log.info("the managers want another role", role=standing.role.name.lower(), promotions=standing.promotions)
-            self._wanted = standing
+        if state != self._wanted:
+            log.info("the managers want another role", role=state.role.name.lower(), promotions=state.promotions)
+            self._wanted = state
         self._is_wanted.set()
 
     async def run(self) -> None:
         """Reconcile until cancelled."""
         attempt = 0
         while True:
-            if self._settled == self._wanted:
+            if self._applied == self._wanted:
                 attempt = 0
                 self._is_wanted.clear()
                 await self._is_wanted.wait()
                 continue
-            wanted, self._settled = self._wanted, None
-            if await self._settle(wanted):
-                self._settled = wanted
+            wanted, self._applied = self._wanted, None
+            if await self._apply(wanted):
+                self._applied = wanted
             else:
                 await asyncio.sleep(BACKOFF.delay_seconds(attempt, self._entropy.uniform(0, 1)))
                 attempt += 1

@@ -23,27 +23,27 @@ from pyswarm.proto.instance import Instance
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
-from pyswarm.proto.own_task import in_own_task
+from pyswarm.proto.own_task import run_in_dedicated_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.silence import (
     ANNOUNCEMENT_SECONDS,
-    DUPLICATE_PAUSES,
-    LATE_SECONDS,
-    LINE_SILENT_SECONDS,
-    LOOK_SECONDS,
-    REFUSED_PAUSES,
-    answer_seconds,
+    DUPLICATE_BACKOFF,
+    QUEUED_TIMEOUT_SECONDS,
+    REFUSED_BACKOFF,
+    STALL_CHECK_SECONDS,
+    STALL_SECONDS,
+    heartbeat_timeout_seconds,
     is_prompt,
-    opening_seconds,
-    pauses,
-    reopening_seconds,
+    reconnect_backoff,
+    session_open_seconds,
+    session_reopen_seconds,
 )
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.assignments import KINDS, read_assignments
 from pyswarm.worker.agent.contact import Contact
-from pyswarm.worker.agent.network_talk import NetworkTalk, Troubles
+from pyswarm.worker.agent.network_talk import GetProblems, NetworkReporter
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.stream import SessionEnded, SessionStream
 
@@ -51,7 +51,7 @@ log = get_logger(__name__)
 
 RPC_SECONDS = 5.0
 
-REPORTS_APART_SECONDS_MAX = 2.0
+REPORT_INTERVAL_SECONDS_MAX = 2.0
 """After a report, the next waits as long as the managers took to respond, up to this limit, or as long as they request:
 when thousands of agents report at once, each sends larger batches.
 """
@@ -64,7 +64,7 @@ connection. A new session would only report everything again.
 CONDITIONS_POLL_SECONDS = 0.5
 """How soon a change of the node's conditions is noticed."""
 
-TIME_APART_SECONDS = 30.0
+TIME_REPORT_INTERVAL_SECONDS = 30.0
 """How often the leader is sent this machine's time while the clock does not jump: it may drift."""
 
 RECONNECT_SECONDS = 5.0
@@ -96,7 +96,7 @@ class Sessions:
         on_message: OnMessage,
         contact: Contact,
         may_try: Callable[[], Awaitable[None]] = _at_once,
-        troubles: Troubles | None = None,
+        troubles: GetProblems | None = None,
         layers_port: int = 0,
         conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
         instance: Instance | None = None,
@@ -111,7 +111,7 @@ class Sessions:
         """Its id, and how many heartbeats and reports were sent in it."""
         self._conditions = conditions
         self._sent_conditions: tuple[NodeCondition, ...] = ()
-        self._troubles = troubles
+        self._network_problems = troubles
         self._pool = pool
         self._agent = agent
         self._reporter = reporter
@@ -125,36 +125,41 @@ class Sessions:
         self._session_id = ""
         self._is_leaving = False
         self._period_seconds = 0.0
-        self._heard_at = 0.0
+        self._last_response_at = 0.0
         """When the managers last answered, on the loop's clock."""
-        self._opening_seconds = opening_seconds(0, None)
+        self._opening_seconds = session_open_seconds(0, None)
         self._unanswered = 0
         """Heartbeats that were not answered since one last was in good time."""
-        self._is_beat_under_way = False
+        self._is_heartbeat_in_flight = False
 
     async def run(self) -> None:
         attempt = refusals = 0
         while not self._is_leaving:
             self._session_id = ""
-            if not self._heard_at or asyncio.get_running_loop().time() > self._heard_at + RECONNECT_SECONDS:
+            if (
+                not self._last_response_at
+                or asyncio.get_running_loop().time() > self._last_response_at + RECONNECT_SECONDS
+            ):
                 await self._may_try()
             try:
-                await in_own_task(self._session, name="session")
+                await run_in_dedicated_task(self._session, name="session")
             except* SwarmError as group:
                 error = _first(group)
                 self._contact.failed(error, manager=self._pool.address)
                 refusals = refusals + 1 if isinstance(error, PermissionDenied | NotFound) else 0
-                if self._must_move_on(error):
-                    self._opening_seconds = opening_seconds(attempt, self._period_seconds or None)
+                if self._should_switch_manager(error):
+                    self._opening_seconds = session_open_seconds(attempt, self._period_seconds or None)
                     await self._pool.move_on()
                 else:
-                    self._opening_seconds = reopening_seconds(self._period_seconds)
+                    self._opening_seconds = session_reopen_seconds(self._period_seconds)
             except* grpc.aio.UsageError:
                 log.warning("the channel was closed under the session", manager=self._pool.address)
             attempt = 0 if self._session_id else attempt + 1
             # A removed node retries less and less often, since the rejection is permanent.
-            refused_pauses = DUPLICATE_PAUSES if self._contact.is_duplicate else REFUSED_PAUSES
-            delays, count = (refused_pauses, refusals) if refusals else (pauses(self._period_seconds), attempt)
+            refused_pauses = DUPLICATE_BACKOFF if self._contact.is_duplicate else REFUSED_BACKOFF
+            delays, count = (
+                (refused_pauses, refusals) if refusals else (reconnect_backoff(self._period_seconds), attempt)
+            )
             if refusals and self._contact.is_duplicate:
                 await self._give_up_tasks()
             await asyncio.sleep(delays.delay_seconds(count, self._entropy.uniform(0, 1)))
@@ -165,7 +170,7 @@ class Sessions:
         if not self._is_leaving:
             self._agent.take(read_assignments(pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE)))
 
-    def _must_move_on(self, error: SwarmError) -> bool:
+    def _should_switch_manager(self, error: SwarmError) -> bool:
         """Whether to try another manager next.
 
         A manager that ended an open session is still responsive: a new leader is being elected, and it will learn
@@ -176,11 +181,11 @@ class Sessions:
             return True
         return isinstance(error, Unavailable | NotLeader) and not self._session_id
 
-    def open_no_more(self) -> None:
+    def stop_reconnecting(self) -> None:
         """Make the current session the last, because the node is leaving. A new one would assign its tasks again."""
         self._is_leaving = True
 
-    async def say_goodbye(self, *, for_good: bool) -> None:
+    async def send_leave(self, *, for_good: bool) -> None:
         """Notify the managers that this node is leaving. Raises SwarmError if they are unreachable."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=for_good), timeout=RPC_SECONDS)
@@ -202,7 +207,7 @@ class Sessions:
         stream = SessionStream(dispatcher_pb2_grpc.DispatcherStub(self._pool.channel()))
         try:
             await self._open(stream)
-            await self._live(stream)
+            await self._run_session(stream)
         finally:
             if self._session_id:
                 self._previous_session = (self._session_id, stream.requests)
@@ -224,7 +229,7 @@ class Sessions:
             was_refused=instance is not None and instance.is_refused,
             time=self._time_to_send(),
         )
-        stream.say(pb.SessionRequest(open=opening))
+        stream.send(pb.SessionRequest(open=opening))
         try:
             first = await self._opened(stream)
         except TimeoutError as error:
@@ -232,7 +237,7 @@ class Sessions:
         if self._is_leaving:
             raise SessionEnded("the node leaves")
         self._session_id = first.session_id
-        self._is_heard(first.heartbeat_period_seconds)
+        self._record_response(first.heartbeat_period_seconds)
         self._set_duplicate(False)
         self._contact.made()
         log.info("session open", session=first.session_id, manager=self._pool.address)
@@ -240,15 +245,15 @@ class Sessions:
 
     async def _opened(self, stream: SessionStream) -> pb.SessionMessage:
         """Return the first message of the open session; until then, a busy manager reports that the node is queued."""
-        patience = self._opening_seconds
+        timeout = self._opening_seconds
         while True:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(timeout):
                 message = await stream.opening()
             if message.session_id:
                 return message
             if message.is_duplicate:
                 self._set_duplicate(True)
-            patience = LINE_SILENT_SECONDS
+            timeout = QUEUED_TIMEOUT_SECONDS
 
     def _set_duplicate(self, is_duplicate: bool) -> None:
         self._contact.is_duplicate = is_duplicate
@@ -259,21 +264,23 @@ class Sessions:
         else:
             self._instance.mark_accepted()
 
-    async def _live(self, stream: SessionStream) -> None:
-        talk = NetworkTalk(stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._troubles)
+    async def _run_session(self, stream: SessionStream) -> None:
+        network_reporter = NetworkReporter(
+            stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._network_problems
+        )
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(stream), name="heartbeats")
-            group.create_task(self._assignments(stream, talk, group), name="assignments")
+            group.create_task(self._assignments(stream, network_reporter, group), name="assignments")
             group.create_task(self._report_all_statuses(), name="all-statuses")
             group.create_task(self._reports(stream), name="reports")
-            group.create_task(self._news(stream), name="news")
+            group.create_task(self._session_messages(stream), name="news")
             try:
                 await stream.listen()
             except Unreachable:
-                self._unanswered += self._is_beat_under_way
+                self._unanswered += self._is_heartbeat_in_flight
                 raise
 
-    async def _news(self, stream: SessionStream) -> None:
+    async def _session_messages(self, stream: SessionStream) -> None:
         while True:
             await self._on_message(await stream.news.get())
 
@@ -281,15 +288,15 @@ class Sessions:
         """Send a heartbeat when the managers have heard nothing of this node for a period, or its conditions change."""
         now = asyncio.get_running_loop().time
         while True:
-            wait = self._heard_at + self._period_seconds - now()
+            wait = self._last_response_at + self._period_seconds - now()
             conditions = self._changed_conditions()
             if wait > 0 and conditions is None:
                 await asyncio.sleep(wait if self._conditions is None else min(wait, CONDITIONS_POLL_SECONDS))
                 continue  # a report may have been answered meanwhile
-            stream.say(
+            stream.send(
                 pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions, time=self._time_if_due()))
             )
-            self._is_heard(await self._answer(stream))
+            self._record_response(await self._heartbeat_response(stream))
 
     def _changed_conditions(self) -> pb.NodeConditions | None:
         """Return the node's conditions if they differ from those last sent in this session. The caller sends them."""
@@ -300,7 +307,7 @@ class Sessions:
 
     def _time_if_due(self) -> float:
         """Return the wall time if the leader should get it again, else 0. The caller sends it."""
-        if not self._jumps.has_jumped() and self._clock.monotonic() < self._time_sent_at + TIME_APART_SECONDS:
+        if not self._jumps.has_jumped() and self._clock.monotonic() < self._time_sent_at + TIME_REPORT_INTERVAL_SECONDS:
             return 0.0
         return self._time_to_send()
 
@@ -308,28 +315,30 @@ class Sessions:
         self._time_sent_at = self._clock.monotonic()
         return self._clock.now()
 
-    def _is_heard(self, period_seconds: float) -> None:
-        self._heard_at = asyncio.get_running_loop().time()
+    def _record_response(self, period_seconds: float) -> None:
+        self._last_response_at = asyncio.get_running_loop().time()
         self._period_seconds = period_seconds or self._period_seconds
         self._pool.period = self._period_seconds or None
 
-    async def _answer(self, stream: SessionStream) -> float:
+    async def _heartbeat_response(self, stream: SessionStream) -> float:
         """Return the period that the managers answer a heartbeat with. Raises Unreachable when they do not."""
-        deadline = answer_seconds(self._period_seconds, self._unanswered)
+        deadline = heartbeat_timeout_seconds(self._period_seconds, self._unanswered)
         began = asyncio.get_running_loop().time()
-        self._is_beat_under_way = True
+        self._is_heartbeat_in_flight = True
         try:
-            answer = await _within(deadline, stream.heartbeats.get(), lambda: stream.told_at)
+            response = await _within(deadline, stream.heartbeats.get(), lambda: stream.last_received_at)
         except TimeoutError as error:
             self._unanswered += 1
             raise Unreachable(f"{self._pool.address} did not answer a heartbeat within {deadline:g} s") from error
         finally:
-            self._is_beat_under_way = False
+            self._is_heartbeat_in_flight = False
         if is_prompt(asyncio.get_running_loop().time() - began, self._period_seconds):
             self._unanswered = 0
-        return answer.period_seconds
+        return response.period_seconds
 
-    async def _assignments(self, stream: SessionStream, talk: NetworkTalk, group: asyncio.TaskGroup) -> None:
+    async def _assignments(
+        self, stream: SessionStream, network_reporter: NetworkReporter, group: asyncio.TaskGroup
+    ) -> None:
         sequence = 0
         while True:
             message = await stream.assignments.get()
@@ -337,15 +346,15 @@ class Sessions:
             await self._agent.resumed()
             if message.type == pb.AssignmentsMessage.INCREMENTAL and message.applies_to != sequence:
                 raise SessionEnded(f"assignments have a gap: {message.applies_to} follows {sequence}")
-            told = read_assignments(message)
-            self._agent.take(told)
+            update = read_assignments(message)
+            self._agent.take(update)
             sequence = message.results_in
             receipt = sequence if message.wants_receipt else 0
-            talk.heard(group, has_place=told.networks.place is not None, receipt=receipt)
+            network_reporter.on_assignments(group, has_place=update.networks.place is not None, receipt=receipt)
 
     async def _report_all_statuses(self) -> None:
         await self._agent.resumed()
-        self._reporter.give_back(self._agent.statuses())
+        self._reporter.requeue(self._agent.statuses())
 
     async def _reports(self, stream: SessionStream) -> None:
         """Send reports, also before the agent has resumed: tasks may end while the runtime cannot start."""
@@ -354,14 +363,14 @@ class Sessions:
             try:
                 message = _reports_message(taken, self._changed_conditions(), self._time_if_due())
                 began = asyncio.get_running_loop().time()
-                stream.say(message)
-                answer = await self._written(stream)
+                stream.send(message)
+                response = await self._written(stream)
             except BaseException:
-                self._reporter.give_back(taken)
+                self._reporter.requeue(taken)
                 raise
-            self._is_heard(answer.period_seconds)
-            took = self._heard_at - began
-            await asyncio.sleep(max(answer.apart_seconds, min(took, REPORTS_APART_SECONDS_MAX)))
+            self._record_response(response.period_seconds)
+            took = self._last_response_at - began
+            await asyncio.sleep(max(response.apart_seconds, min(took, REPORT_INTERVAL_SECONDS_MAX)))
 
     async def _written(self, stream: SessionStream) -> pb.UpdateTaskStatusResponse:
         """Return the managers' response once the reports are committed. Raises Unreachable on timeout."""
@@ -372,33 +381,33 @@ class Sessions:
             raise Unreachable(f"{self._pool.address} wrote no reports within {REPORT_SECONDS:g} s") from error
 
 
-async def _within(seconds: float, answer: Awaitable[T], told_at: Callable[[], float]) -> T:
+async def _within(seconds: float, answer: Awaitable[T], last_received_at: Callable[[], float]) -> T:
     """Await `response`; raise TimeoutError after this process has run for `seconds` without it.
 
     `last_received_at` returns when any other message last arrived on the stream; while messages arrive, the connection
     is not the problem.
     """
     loop = asyncio.get_running_loop()
-    looks_max = max(1, round(seconds / LOOK_SECONDS))
-    looks, since = 0, loop.time()
+    checks_max = max(1, round(seconds / STALL_CHECK_SECONDS))
+    checks, since = 0, loop.time()
     timer: asyncio.TimerHandle
 
-    def look_again() -> asyncio.TimerHandle:
-        due = loop.time() + seconds / looks_max
-        return loop.call_at(due, look, due)
+    def schedule_check() -> asyncio.TimerHandle:
+        due = loop.time() + seconds / checks_max
+        return loop.call_at(due, check, due)
 
-    def look(due: float) -> None:
-        nonlocal timer, looks, since
-        looks += 1
-        if told_at() > since:
-            looks, since = 0, loop.time()
-        if looks >= looks_max and loop.time() < due + LATE_SECONDS:
+    def check(due: float) -> None:
+        nonlocal timer, checks, since
+        checks += 1
+        if last_received_at() > since:
+            checks, since = 0, loop.time()
+        if checks >= checks_max and loop.time() < due + STALL_SECONDS:
             limit.reschedule(due)
         else:
-            timer = look_again()
+            timer = schedule_check()
 
     async with asyncio.timeout(None) as limit:
-        timer = look_again()
+        timer = schedule_check()
         try:
             return await answer
         finally:

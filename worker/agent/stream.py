@@ -16,7 +16,7 @@ ASSIGNMENTS_WAITING_MAX = 100
 requested again.
 """
 
-SAID_MAX = 6
+SEND_QUEUE_MAX = 6
 """One each of: open request, heartbeat, reports, receipt, network problems, and end of stream."""
 
 T = TypeVar("T")
@@ -28,12 +28,12 @@ class SessionEnded(Unavailable):
 
 class SessionStream:
     def __init__(self, stub: "dispatcher_pb2_grpc.DispatcherAsyncStub") -> None:
-        self._said: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue(SAID_MAX)
-        self._mentioned: dict[str | None, pb.SessionRequest] = {}
+        self._outgoing: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue(SEND_QUEUE_MAX)
+        self._queued_one_way: dict[str | None, pb.SessionRequest] = {}
         """The queued requests that get no response, by kind."""
         self._call = stub.Session(self._requests())
         self._responses = aiter(self._call)
-        self.told_at = asyncio.get_running_loop().time()
+        self.last_received_at = asyncio.get_running_loop().time()
         """When anything last came from the managers, on the loop's clock."""
         self.requests = 0
         """How many heartbeats and reports were sent."""
@@ -43,16 +43,16 @@ class SessionStream:
         self.news: asyncio.Queue[pb.SessionMessage] = asyncio.Queue(1)
         """Only the latest is kept, since each is complete."""
 
-    def say(self, request: pb.SessionRequest) -> None:
+    def send(self, request: pb.SessionRequest) -> None:
         """Send a request: a further heartbeat, or further reports, only once the last were answered."""
         self.requests += not request.HasField("open")
-        self._said.put_nowait(request)
+        self._outgoing.put_nowait(request)
 
-    def mention(self, request: pb.SessionRequest) -> None:
+    def send_one_way(self, request: pb.SessionRequest) -> None:
         """Send a request that gets no response. It replaces a queued one of the same kind."""
-        waiting = self._mentioned.setdefault(request.WhichOneof("what"), request)
+        waiting = self._queued_one_way.setdefault(request.WhichOneof("what"), request)
         if waiting is request:
-            self._said.put_nowait(request)
+            self._outgoing.put_nowait(request)
         else:
             waiting.CopyFrom(request)
 
@@ -67,12 +67,12 @@ class SessionStream:
         now = asyncio.get_running_loop().time
         parts = pb.AssignmentsMessage()
         async for response in self._responses:
-            self.told_at = now()
+            self.last_received_at = now()
             kind = response.WhichOneof("what")
             if kind == "heartbeat":
-                _keep(self.heartbeats, response.heartbeat)
+                _enqueue(self.heartbeats, response.heartbeat)
             elif kind == "reports":
-                _keep(self.reports, response.reports)
+                _enqueue(self.reports, response.reports)
             elif kind == "session":
                 if self.news.full():
                     self.news.get_nowait()
@@ -80,22 +80,22 @@ class SessionStream:
             elif kind == "assignments":
                 parts.MergeFrom(response.assignments)
                 if not response.assignments.is_continued:
-                    _keep(self.assignments, parts)
+                    _enqueue(self.assignments, parts)
                     parts = pb.AssignmentsMessage()
         raise SessionEnded("the manager ended the session")
 
     def close(self) -> None:
         """End the call, and with it the session."""
         self._call.cancel()
-        self._said.put_nowait(None)
+        self._outgoing.put_nowait(None)
 
     async def _requests(self) -> AsyncIterator[pb.SessionRequest]:
-        while (request := await self._said.get()) is not None:
-            self._mentioned.pop(request.WhichOneof("what"), None)
+        while (request := await self._outgoing.get()) is not None:
+            self._queued_one_way.pop(request.WhichOneof("what"), None)
             yield request
 
 
-def _keep(queue: asyncio.Queue[T], message: T) -> None:
+def _enqueue(queue: asyncio.Queue[T], message: T) -> None:
     if queue.full():
         raise SessionEnded("the managers sent more messages than this node can queue; opening a new session")
     queue.put_nowait(message)

@@ -16,7 +16,7 @@ from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
 
-HOOK_LEAVES_SECONDS = 1.0
+GRACE_AFTER_HOOK_SECONDS = 1.0
 """The grace period left to the container if the pre-stop hook has used all of it."""
 
 
@@ -25,37 +25,37 @@ class TaskContainer:
         self._report_wait = report_wait
         self._runtime = runtime
         self._task_id = task_id
-        self.seen: pb.Container | None = None
+        self.latest: pb.Container | None = None
         """The runtime's latest report; None if there is no container."""
         self._ended = asyncio.Event()
 
     @property
     def is_alive(self) -> bool:
-        return self.seen is not None and self.seen.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
+        return self.latest is not None and self.latest.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
 
     @property
     def is_running(self) -> bool:
         """Whether its processes run: a paused container is alive but not running."""
-        return self.seen is not None and self.seen.state == pb.CONTAINER_RUNNING
+        return self.latest is not None and self.latest.state == pb.CONTAINER_RUNNING
 
-    def see(self, container: pb.Container | None) -> None:
-        self.seen = container
+    def observe(self, container: pb.Container | None) -> None:
+        self.latest = container
         if container is None or container.state == pb.STOPPED:
             self._ended.set()
         else:
             # For a new task, the agent first reported that there is no container.
             self._ended.clear()
 
-    def see_answer(self, answer: pb.Container) -> None:
+    def observe_response(self, response: pb.Container) -> None:
         """Keep whichever is newer: the runtime's response to a call, or a watch event that arrived meanwhile.
 
         A container that exits at once may be reported as stopped before the response to its start arrives.
         """
-        if self.seen is None or self.seen.state <= answer.state:
-            self.see(answer)
+        if self.latest is None or self.latest.state <= response.state:
+            self.observe(response)
 
     async def start(self) -> None:
-        self.see_answer(await self._runtime.start(self._task_id))
+        self.observe_response(await self._runtime.start(self._task_id))
 
     async def wait_for_end(self, seconds: float) -> None:
         """Wait until it has ended by itself, at most `seconds`."""
@@ -71,9 +71,9 @@ class TaskContainer:
         if spec.pre_stop and not self._ended.is_set():
             self._report_wait(f"running its pre-stop hook, for up to {grace:g} s")
             await self._run_hook(spec.pre_stop, grace)
-            grace = max(min(HOOK_LEAVES_SECONDS, grace), ends_at - clock.time())
+            grace = max(min(GRACE_AFTER_HOOK_SECONDS, grace), ends_at - clock.time())
         self._report_wait(f"waiting up to {round(grace, 1):g} s for it to exit (stop grace period)")
-        self.see(await self._runtime.stop(self._task_id, grace_seconds=grace))
+        self.observe(await self._runtime.stop(self._task_id, grace_seconds=grace))
 
     async def _run_hook(self, args: Sequence[str], seconds: float) -> None:
         """A failing hook is logged and does not prevent the stop."""

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 
-class SharedTurns(Generic[T]):
+class Coalescer(Generic[T]):
     """Runs `work` one at a time. Callers that arrive during a run share the next one, since the current one may have
     missed their change. If the caller that started a run is cancelled, the run ends and the next caller starts another.
     """
@@ -23,13 +23,13 @@ class SharedTurns(Generic[T]):
         needed = self._begun + 1
         async with self._lock:
             if self._last[0] < needed:
-                self._last = await self._turn()
+                self._last = await self._run_once()
         _, result, failure = self._last
         if failure is not None:
             raise failure
         return result  # type: ignore[return-value]  # None only if that is what the work returns
 
-    async def _turn(self) -> tuple[int, T | None, Exception | None]:
+    async def _run_once(self) -> tuple[int, T | None, Exception | None]:
         self._begun += 1
         number = self._begun
         try:

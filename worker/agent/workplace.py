@@ -14,7 +14,7 @@ from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
 
 
-class Workplace(Struct, frozen=True):
+class TaskContext(Struct, frozen=True):
     runtime: RuntimePort
     images: Images
     network: Networks

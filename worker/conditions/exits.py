@@ -17,7 +17,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import RestartCondition, TaskState
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.worker.agent.journal import Accepted, Journal
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.conditions.monitor import INTERVAL_SECONDS
@@ -42,7 +42,9 @@ async def report_exits(
         await asyncio.sleep(INTERVAL_SECONDS)
         if any(condition.type == DAEMON_UNRESPONSIVE for condition in conditions()):
             try:
-                statuses = await in_own_thread(partial(ended_tasks, journal.load(), containers), name="exit-probe")
+                statuses = await run_in_dedicated_thread(
+                    partial(ended_tasks, journal.load(), containers), name="exit-probe"
+                )
             except (OSError, RuntimeError) as error:
                 log.warning("failed to check which containers are still running", reason=error)
                 continue

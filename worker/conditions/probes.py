@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import PID_PRESSURE, NodeCondition
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
 from pyswarm.proto.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
@@ -69,7 +69,9 @@ class NodeProbes:
         now = asyncio.get_running_loop().time()
         try_writing = now >= self._next_write_test_at
         try:
-            disks = await in_own_thread(partial(sample_disks, self._paths, try_writing=try_writing), name="disk-probe")
+            disks = await run_in_dedicated_thread(
+                partial(sample_disks, self._paths, try_writing=try_writing), name="disk-probe"
+            )
         except RuntimeError:
             remedy = "Raise `TasksMax` of pyswarmd.service, or stop processes on that node."
             return (NodeCondition(PID_PRESSURE, "pyswarm-worker cannot start a thread", remedy),)

@@ -20,27 +20,27 @@ from pyswarm.proto.rpc.tls import read_certificates, server_credentials
 from pyswarm.proto.tickets import check_ticket
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
-from pyswarm.worker.layers.speed import piece_bytes
+from pyswarm.worker.layers.speed import chunk_bytes
 
 log = get_logger(__name__)
 
 READERS_MAX = 8
 """Nodes that may read layers at once. Two are assigned for each image; the others use this node as a fallback."""
-STREAMS_OF_A_READER_MAX = 16
+STREAMS_PER_READER_MAX = 16
 WAIT_SECONDS = 1.0
 """How long each call to the runtime waits for an image that this node is about to get."""
 PACED_SECONDS = 0.05
 """Under a rate limit, no chunk takes longer than this, so that every reader sees frequent progress."""
 
 
-class LayersDoor(layers_pb2_grpc.LayersServicer):
+class LayersServicer(layers_pb2_grpc.LayersServicer):
     """`is_awaited`: whether this node is about to get an image, by its digest."""
 
     def __init__(self, runtime: Any, certificates: Path, is_awaited: Callable[[str], bool], upload_mbit: float) -> None:
         self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
         self._certificates = certificates
         self._is_awaited = is_awaited
-        self._bytes_a_second = upload_mbit * 1e6 / 8
+        self._bytes_per_second = upload_mbit * 1e6 / 8
         self._sent_until = 0.0
         self._sent_to_all = 0
         self._readers = Counter[str]()
@@ -61,11 +61,11 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
     async def GetDocuments(self, request: pb.AskForImage, context: Any) -> pb.ImageDocuments:
         self._check(request)
         while True:
-            asked = self._for_runtime(request)
+            runtime_request = self._for_runtime(request)
             try:
-                return await self._runtime.GetDocuments(asked)
+                return await self._runtime.GetDocuments(runtime_request)
             except NotFound:
-                if not asked.wait_seconds:
+                if not runtime_request.wait_seconds:
                     raise
 
     async def ReadLayer(self, request: pb.AskForImage, context: Any) -> AsyncIterator[pb.LayerPiece]:
@@ -74,10 +74,10 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
             now = asyncio.get_running_loop().time
             sent, begun = 0, now()
             while True:
-                asked = self._for_runtime(request)
+                runtime_request = self._for_runtime(request)
                 try:
-                    async for piece in self._runtime.ReadLayer(asked):
-                        for part in self._parts(piece, piece_bytes(sent, now() - begun)):
+                    async for chunk in self._runtime.ReadLayer(runtime_request):
+                        for part in self._parts(chunk, chunk_bytes(sent, now() - begun)):
                             await self._pace(len(part.data))
                             sent += len(part.data)
                             self._sent_to_all += len(part.data)
@@ -85,7 +85,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
                             yield part
                     break
                 except NotFound:
-                    if sent or not asked.wait_seconds:
+                    if sent or not runtime_request.wait_seconds:
                         raise
                 # The runtime rejects a layer that is not in the image at once, so sleep to avoid a busy loop.
                 await asyncio.sleep(begun + WAIT_SECONDS - now())
@@ -105,7 +105,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
     @contextmanager
     def _reading(self, node_id: str) -> Iterator[None]:
         is_full = node_id not in self._readers and len(self._readers) >= READERS_MAX
-        if is_full or self._readers[node_id] >= STREAMS_OF_A_READER_MAX:
+        if is_full or self._readers[node_id] >= STREAMS_PER_READER_MAX:
             raise ResourceExhausted("it is busy with other readers", remedy="Ask another node.")
         self._readers[node_id] += 1
         try:
@@ -113,18 +113,18 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
         finally:
             self._readers -= Counter([node_id])
 
-    def _parts(self, piece: pb.LayerPiece, most: int) -> list[pb.LayerPiece]:
-        most, data = min(most, int(self._bytes_a_second * PACED_SECONDS) or most), piece.data
-        if len(data) <= most:
-            return [piece]
-        parts = [pb.LayerPiece(data=data[at : at + most]) for at in range(0, len(data), most)]
-        parts[-1].is_waiting, parts[-1].is_last = piece.is_waiting, piece.is_last
+    def _parts(self, chunk: pb.LayerPiece, max_bytes: int) -> list[pb.LayerPiece]:
+        max_bytes, data = min(max_bytes, int(self._bytes_per_second * PACED_SECONDS) or max_bytes), chunk.data
+        if len(data) <= max_bytes:
+            return [chunk]
+        parts = [pb.LayerPiece(data=data[offset : offset + max_bytes]) for offset in range(0, len(data), max_bytes)]
+        parts[-1].is_waiting, parts[-1].is_last = chunk.is_waiting, chunk.is_last
         return parts
 
     async def _pace(self, count: int) -> None:
-        if self._bytes_a_second:
+        if self._bytes_per_second:
             now = asyncio.get_running_loop().time()
             # Allow catching up on recently unused bandwidth, because sleeps overshoot.
-            turn = max(self._sent_until, now - PACED_SECONDS)
-            self._sent_until = turn + count / self._bytes_a_second
-            await asyncio.sleep(turn - now)
+            send_at = max(self._sent_until, now - PACED_SECONDS)
+            self._sent_until = send_at + count / self._bytes_per_second
+            await asyncio.sleep(send_at - now)

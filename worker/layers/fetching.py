@@ -25,7 +25,7 @@ from pyswarm.proto.errors import (
     WrongDigest,
 )
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_task import in_own_task
+from pyswarm.proto.own_task import run_in_dedicated_task
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.proto.v1.runtime_pb2 import PullProgress
@@ -36,11 +36,11 @@ from pyswarm.worker.layers.source import Shut, Source, TooSlow
 
 log = get_logger(__name__)
 
-BEGUN_ANEW_MAX = 3
+LAYER_RESTARTS_MAX = 3
 """How often a source may restart a layer, as it does when it switches to its next source."""
-REGISTRY_SPARED_SECONDS = 60.0
+REGISTRY_BACKOFF_SECONDS = 60.0
 """After a registry fails for a cluster image, it is not retried for this long: it may not have that image at all."""
-REMEMBERED_MAX = 1024
+CACHED_FAILURES_MAX = 1024
 
 
 class Fetcher:
@@ -49,50 +49,62 @@ class Fetcher:
     def __init__(self, runtime: Any, certificates: Path) -> None:
         self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
         self._certificates = certificates
-        self._wrong: dict[tuple[str, str], str] = {}
+        self._bad_data: dict[tuple[str, str], str] = {}
         """Descriptions of bad data that nodes have sent, by image digest and node."""
         self._registry_failed: dict[str, tuple[float, SwarmError]] = {}
 
     async def fetch(
         self,
         reference: str,
-        told: Callable[[], pb.AssignedImage],
+        assignment: Callable[[], pb.AssignedImage],
         pull: Callable[[], Awaitable[object]],
         status: PullStatus,
     ) -> str:
         """Get the image onto this node, and return a description of any problems on the way. Raises SwarmError."""
-        digest, is_of_cluster = told().id, told().is_of_cluster
+        digest, is_of_cluster = assignment().id, assignment().is_of_cluster
 
         def asking() -> pb.AskForImage:
-            return pb.AskForImage(digest=digest, ticket=told().ticket)
+            return pb.AskForImage(digest=digest, ticket=assignment().ticket)
 
-        sources = [Source(each, self._certificates, asking) for each in told().sources]
+        sources = [Source(each, self._certificates, asking) for each in assignment().sources]
         attempt = _Attempt(
             self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest, status
         )
-        known = {source: said for source in sources if (said := self._wrong.get((digest, source.node_id)))}
+        known = {
+            source: description for source in sources if (description := self._bad_data.get((digest, source.node_id)))
+        }
         try:
-            if not await attempt.run([source for source in sources if source not in known], is_patient=False):
+            if not await attempt.run([source for source in sources if source not in known], accepts_slow=False):
                 try:
                     await self._pull(digest, pull, is_of_cluster=is_of_cluster)
                 except SwarmError as error:
-                    slow = [source for source, why in attempt.failures.items() if isinstance(why, TooSlow)]
-                    if not slow or not await attempt.run(slow, is_patient=True):
+                    slow = [
+                        source for source, source_error in attempt.failures.items() if isinstance(source_error, TooSlow)
+                    ]
+                    if not slow or not await attempt.run(slow, accepts_slow=True):
                         raise _failure(error, attempt.failures, list(known.values()), is_of_cluster) from error
-            troubles = [_told(s, why) for s, why in attempt.failures.items() if not isinstance(why, NotFound)]
-            return "; ".join([*known.values(), *troubles])
+            problems = [
+                _describe_failure(s, source_error)
+                for s, source_error in attempt.failures.items()
+                if not isinstance(source_error, NotFound)
+            ]
+            return "; ".join([*known.values(), *problems])
         finally:
             for source in sources:
                 await source.close()
-                if (why := attempt.failures.get(source)) is not None:
-                    log.warning("failed to fetch an image from a node", image=reference, reason=_told(source, why))
-                    if source in attempt.wrong:
-                        _remember(self._wrong, (digest, source.node_id), _told(source, why))
+                if (source_error := attempt.failures.get(source)) is not None:
+                    log.warning(
+                        "failed to fetch an image from a node",
+                        image=reference,
+                        reason=_describe_failure(source, source_error),
+                    )
+                    if source in attempt.bad_data_sources:
+                        _remember(self._bad_data, (digest, source.node_id), _describe_failure(source, source_error))
 
     async def _pull(self, digest: str, pull: Callable[[], Awaitable[object]], *, is_of_cluster: bool) -> None:
         now = asyncio.get_running_loop().time
         since, failure = self._registry_failed.pop(digest, (0.0, None))
-        if failure is None or now() > since + REGISTRY_SPARED_SECONDS:
+        if failure is None or now() > since + REGISTRY_BACKOFF_SECONDS:
             try:
                 await pull()
                 return
@@ -123,13 +135,13 @@ class _Attempt:
         self._status = status
         self._totals = PullTotals(())
         self._sources: list[Source] = []
-        self._is_patient = False
+        self._accepts_slow = False
         self.failures: dict[Source, SwarmError] = {}
-        self.wrong: set[Source] = set()
+        self.bad_data_sources: set[Source] = set()
 
-    async def run(self, sources: list[Source], *, is_patient: bool) -> bool:
+    async def run(self, sources: list[Source], *, accepts_slow: bool) -> bool:
         """Return whether the image is here."""
-        self._sources, self._is_patient = sources, is_patient
+        self._sources, self._accepts_slow = sources, accepts_slow
         with suppress(NotFound):
             return await self._receive(await self._runtime.GetDocuments(pb.AskForImage(digest=self._digest)))
         for source in list(sources):
@@ -156,7 +168,7 @@ class _Attempt:
                 if step.missing:
                     self._totals = _initial_totals(documents, step.missing)
                 try:
-                    await in_own_task(partial(self._layers, step.missing), name="layers")
+                    await run_in_dedicated_task(partial(self._layers, step.missing), name="layers")
                 except* (SwarmError, _NoSource) as failures:
                     failure = failures.exceptions[0]
                 if isinstance(failure, _NoSource):
@@ -170,19 +182,19 @@ class _Attempt:
     async def _layers(self, missing: Iterable[pb.MissingLayer]) -> None:
         async with asyncio.TaskGroup() as group:
             for layer in missing:
-                has_come = asyncio.Event()
-                group.create_task(self._layer(layer, has_come), name=f"layer-{layer.position}")
-                await has_come.wait()
+                is_received = asyncio.Event()
+                group.create_task(self._layer(layer, is_received), name=f"layer-{layer.position}")
+                await is_received.wait()
 
-    async def _layer(self, layer: pb.MissingLayer, has_come: asyncio.Event) -> None:
+    async def _layer(self, layer: pb.MissingLayer, is_received: asyncio.Event) -> None:
         for source in list(self._sources):
-            for _ in range(BEGUN_ANEW_MAX):
+            for _ in range(LAYER_RESTARTS_MAX):
                 if source not in self._sources:
                     break
-                failure = await self._layer_from(source, layer, has_come)
+                failure = await self._layer_from(source, layer, is_received)
                 if failure is None:
                     self._report(source, layer, "Pull complete")
-                    has_come.set()
+                    is_received.set()
                     return
                 if isinstance(failure, NotFound | FailedPrecondition):
                     self.failures[source] = failure  # it may have the other layers
@@ -191,7 +203,9 @@ class _Attempt:
                     self._drop(source, failure)
         raise _NoSource
 
-    async def _layer_from(self, source: Source, layer: pb.MissingLayer, has_come: asyncio.Event) -> SwarmError | None:
+    async def _layer_from(
+        self, source: Source, layer: pb.MissingLayer, is_received: asyncio.Event
+    ) -> SwarmError | None:
         """Transfer one layer; return the source's error, or None on success."""
         failure: SwarmError | None = None
 
@@ -205,17 +219,17 @@ class _Attempt:
         async def pieces() -> AsyncIterator[pb.LayerPiece]:
             nonlocal failure
             yield pb.LayerPiece(digest=self._digest, position=layer.position)
-            coming = source.layer(layer.diff_id, is_patient=self._is_patient, is_whole_elsewhere=is_whole_elsewhere)
+            stream = source.layer(layer.diff_id, accepts_slow=self._accepts_slow, is_whole_elsewhere=is_whole_elsewhere)
             received = 0
             self._report(source, layer, "Downloading")
             try:
-                async with aclosing(coming):
-                    async for piece in coming:
-                        received += len(piece.data)
-                        self._report(source, layer, "Extracting" if piece.is_last else "Downloading", received)
-                        if piece.is_last:
-                            has_come.set()
-                        yield piece
+                async with aclosing(stream):
+                    async for chunk in stream:
+                        received += len(chunk.data)
+                        self._report(source, layer, "Extracting" if chunk.is_last else "Downloading", received)
+                        if chunk.is_last:
+                            is_received.set()
+                        yield chunk
             except SwarmError as error:
                 failure = error  # the runtime sees the layer end early, and keeps nothing
 
@@ -233,7 +247,7 @@ class _Attempt:
 
     def _is_wrong(self, source: Source, error: SwarmError) -> bool:
         if isinstance(error, WrongDigest):
-            self.wrong.add(source)
+            self.bad_data_sources.add(source)
         return isinstance(error, WrongDigest)
 
     def _drop(self, source: Source, error: SwarmError) -> None:
@@ -250,11 +264,13 @@ def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLa
     return totals
 
 
-def _told(source: Source, why: SwarmError) -> str:
-    if isinstance(why, Shut):
-        return why.message
+def _describe_failure(source: Source, source_error: SwarmError) -> str:
+    if isinstance(source_error, Shut):
+        return source_error.message
     return (
-        f"{source.name}: {why.code}: {why.message}" if isinstance(why, WrongDigest) else f"{source.name}: {why.message}"
+        f"{source.name}: {source_error.code}: {source_error.message}"
+        if isinstance(source_error, WrongDigest)
+        else f"{source.name}: {source_error.message}"
     )
 
 
@@ -262,18 +278,20 @@ def _failure(
     error: SwarmError, failures: dict[Source, SwarmError], known: list[str], is_of_cluster: bool
 ) -> SwarmError:
     """Return the registry's error with those of the nodes. An image of the cluster is waited for instead."""
-    said = "; ".join([*known, *(_told(source, why) for source, why in failures.items())])
+    description = "; ".join(
+        [*known, *(_describe_failure(source, source_error) for source, source_error in failures.items())]
+    )
     if is_of_cluster and not isinstance(error, ResourceExhausted | Unreachable):
-        is_shut = bool(failures) and all(isinstance(why, Shut) for why in failures.values())
+        is_shut = bool(failures) and all(isinstance(source_error, Shut) for source_error in failures.values())
         return (OutOfReach if is_shut else Unavailable)(
-            f"its image is kept by the cluster, and no node gives it: {said or 'all its keepers are down'}",
+            f"its image is kept by the cluster, and no node gives it: {description or 'all its keepers are down'}",
             remedy="`pyswarm image ls --cluster` shows its keepers.",
         )
-    error.message += f" (and no node gives it: {said})" if said else ""
+    error.message += f" (and no node gives it: {description})" if description else ""
     return error
 
 
-def _remember(memory: dict[Any, Any], key: object, value: object) -> None:
-    if len(memory) >= REMEMBERED_MAX:
-        del memory[next(iter(memory))]
-    memory[key] = value
+def _remember(cache: dict[Any, Any], key: object, value: object) -> None:
+    if len(cache) >= CACHED_FAILURES_MAX:
+        del cache[next(iter(cache))]
+    cache[key] = value

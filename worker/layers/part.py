@@ -15,16 +15,16 @@ from pyswarm.proto.paths import LAYERS_PORT, NodePaths
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.layers.pull_status import PullStatus
-from pyswarm.worker.layers.told import ToldImages
+from pyswarm.worker.layers.told import AssignedImages
 
 if TYPE_CHECKING:
-    from pyswarm.worker.layers.door import LayersDoor
+    from pyswarm.worker.layers.door import LayersServicer
     from pyswarm.worker.layers.fetching import Fetcher
 
 log = get_logger(__name__)
 
 RETRY_SECONDS = 5.0
-CHECKED_EVERY_SECONDS = 60.0
+CHECK_INTERVAL_SECONDS = 60.0
 """The longest that an image stays missing after a user has removed it from its holder."""
 
 
@@ -32,19 +32,19 @@ class OutOfReach(Unavailable):
     """A cluster image is unavailable because none of its sources can be reached."""
 
 
-class LayersPart:
+class ImageDistribution:
     """`runtime` is a channel to this node's runtime. `port` is the servicer's, or 0 if serving is disabled."""
 
     def __init__(
         self, paths: NodePaths, node: NodeRecord, settings: NodeSettings, *, runtime: Any, port: int = LAYERS_PORT
     ) -> None:
-        self.told = ToldImages(paths.kept_images_file)
+        self.assigned = AssignedImages(paths.kept_images_file)
         self.port = port if settings.images_peers else 0
         self._paths = paths
         self._node = node
         self._upload_mbit = settings.images_upload_mbit
         self._runtime = runtime
-        self._door: LayersDoor | None = None
+        self._servicer: LayersServicer | None = None
 
     @cached_property
     def _fetcher(self) -> "Fetcher":
@@ -52,85 +52,91 @@ class LayersPart:
 
         return Fetcher(self._runtime, self._paths.certificates)
 
-    async def bring(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
+    async def ensure_image(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
         """Get an image onto this node, from peers or by `pull`. Return any warnings for the user about the transfer.
 
         Progress of a transfer from peers goes to `status`. Raises SwarmError.
         """
         digest = reference.partition("@")[2]
-        told = self.told.images.get(digest)
-        if told is None or not told.HasField("ticket"):
+        assignment = self.assigned.images.get(digest)
+        if assignment is None or not assignment.HasField("ticket"):
             await pull()
             return ""
-        self.told.awaited.add(digest)
+        self.assigned.awaited.add(digest)
         try:
-            if not told.sources and not told.is_of_cluster:
+            if not assignment.sources and not assignment.is_of_cluster:
                 await pull()
                 return ""
-            return await self._fetcher.fetch(reference, lambda: self._latest(told), pull, status)
+            return await self._fetcher.fetch(reference, lambda: self._latest(assignment), pull, status)
         finally:
-            self.told.awaited.discard(digest)
+            self.assigned.awaited.discard(digest)
 
-    def _latest(self, told: pb.AssignedImage) -> pb.AssignedImage:
-        latest = self.told.images.get(told.id, told)
-        return latest if latest.HasField("ticket") else told
+    def _latest(self, assignment: pb.AssignedImage) -> pb.AssignedImage:
+        latest = self.assigned.images.get(assignment.id, assignment)
+        return latest if latest.HasField("ticket") else assignment
 
-    async def run(self, keep: Callable[[pb.AssignedImage], Coroutine[Any, Any, None]]) -> None:
+    async def run(self, hold: Callable[[pb.AssignedImage], Coroutine[Any, Any, None]]) -> None:
         """Run until cancelled. `hold` runs for each image that this node holds, and restarts when that is confirmed."""
-        keeping: dict[tuple[str, str, bool], asyncio.Task[None]] = {}
+        hold_tasks: dict[tuple[str, str, bool], asyncio.Task[None]] = {}
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    self.told.changed.clear()
-                    images = self.told.images.values()
+                    self.assigned.changed.clear()
+                    images = self.assigned.images.values()
                     wanted = {(t.id, t.reference, t.is_confirmed): t for t in images if t.why == FOR_THE_CLUSTER}
-                    for key in keeping.keys() - wanted.keys():
-                        keeping.pop(key).cancel()
-                    for key in wanted.keys() - keeping.keys():
-                        keeping[key] = group.create_task(keep(wanted[key]), name=f"keep-{key[0]}")
-                    is_done = await self._set_door(is_open=bool(self.port) and any(t.may_be_asked_for for t in images))
+                    for key in hold_tasks.keys() - wanted.keys():
+                        hold_tasks.pop(key).cancel()
+                    for key in wanted.keys() - hold_tasks.keys():
+                        hold_tasks[key] = group.create_task(hold(wanted[key]), name=f"keep-{key[0]}")
+                    is_done = await self._set_serving(
+                        is_open=bool(self.port) and any(t.may_be_asked_for for t in images)
+                    )
                     with suppress(TimeoutError):
                         async with asyncio.timeout(None if is_done else RETRY_SECONDS):
-                            await self.told.changed.wait()
+                            await self.assigned.changed.wait()
         finally:
-            await self._set_door(is_open=False)
+            await self._set_serving(is_open=False)
 
-    async def _set_door(self, *, is_open: bool) -> bool:
+    async def _set_serving(self, *, is_open: bool) -> bool:
         """Start or stop the servicer; return whether that succeeded."""
-        if is_open and self._door is None:
-            from pyswarm.worker.layers.door import LayersDoor
+        if is_open and self._servicer is None:
+            from pyswarm.worker.layers.door import LayersServicer
 
-            door = LayersDoor(
-                self._runtime, self._paths.certificates, self.told.awaited.__contains__, self._upload_mbit
+            servicer = LayersServicer(
+                self._runtime, self._paths.certificates, self.assigned.awaited.__contains__, self._upload_mbit
             )
             try:
-                await door.open(self._node.listen_addr, self.port, cluster_id=self._node.cluster_id)
+                await servicer.open(self._node.listen_addr, self.port, cluster_id=self._node.cluster_id)
             except SwarmError as error:
                 log.warning("other nodes cannot fetch images from this one", reason=error.message)
                 return False
-            self._door = door
-        elif not is_open and self._door is not None:
-            door, self._door = self._door, None
-            await door.close()
+            self._servicer = servicer
+        elif not is_open and self._servicer is not None:
+            servicer, self._servicer = self._servicer, None
+            await servicer.close()
         return True
 
 
-async def keep_image(told: pb.AssignedImage, *, have: Callable[[str], Awaitable[object]], pool: ManagerPool) -> None:
+async def hold_image(
+    assignment: pb.AssignedImage, *, ensure_image: Callable[[str], Awaitable[object]], pool: ManagerPool
+) -> None:
     """Keep an image on this node until cancelled, and correct the managers' record of whether it is here."""
     from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub
 
     while True:
         try:
-            await have(told.reference)
+            await ensure_image(assignment.reference)
             has_it: bool | None = True
         except SwarmError as error:
-            log.warning("failed to fetch a cluster image", image=told.reference, reason=error.message)
+            log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error.message)
             has_it = None if isinstance(error, Unreachable) else False  # a runtime that restarts has lost nothing
-        is_told = has_it in (None, told.is_confirmed)
-        if not is_told:
-            request = pb.ConfirmClusterImageRequest(digest=told.id, has_it=bool(has_it))
+        is_reported = has_it in (None, assignment.is_confirmed)
+        if not is_reported:
+            request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(has_it))
             try:
                 await ClusterImagesStub(pool.channel()).ConfirmClusterImage(request)
             except SwarmError as error:
-                log.warning("failed to report an image to the managers", image=told.reference, reason=error.message)
-        await asyncio.sleep(CHECKED_EVERY_SECONDS if has_it and is_told else RETRY_SECONDS)
+                log.warning(
+                    "failed to report an image to the managers", image=assignment.reference, reason=error.message
+                )
+        await asyncio.sleep(CHECK_INTERVAL_SECONDS if has_it and is_reported else RETRY_SECONDS)

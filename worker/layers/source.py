@@ -18,7 +18,7 @@ from pyswarm.worker.layers.speed import Speed, Speedometer
 KNOCK_SECONDS = 1.0
 OPENING_SECONDS = 3.0
 """How long a node that has only just been assigned the image may refuse connections."""
-KNOCKS_APART_SECONDS = 0.05
+CONNECT_RETRY_SECONDS = 0.05
 
 
 class Shut(Unreachable):
@@ -32,13 +32,13 @@ class TooSlow(Unavailable):
 
 
 class Source:
-    def __init__(self, told: pb.ImageSource, certificates: Path, asking: Callable[[], pb.AskForImage]) -> None:
+    def __init__(self, peer: pb.ImageSource, certificates: Path, make_request: Callable[[], pb.AskForImage]) -> None:
         """`make_request` returns the image request, with the latest ticket."""
-        self.node_id = told.node_id
-        self.name = told.name
-        self._told = told
+        self.node_id = peer.node_id
+        self.name = peer.name
+        self._peer = peer
         self._certificates = certificates
-        self._asking = asking
+        self._make_request = make_request
         self._channel: grpc.aio.Channel | None = None
         self._connecting = asyncio.Lock()
 
@@ -48,38 +48,38 @@ class Source:
 
     async def documents(self, *, seconds: float) -> pb.ImageDocuments:
         """Raises SwarmError."""
-        return await (await self._stub()).GetDocuments(self._asking(), timeout=seconds)
+        return await (await self._stub()).GetDocuments(self._make_request(), timeout=seconds)
 
     async def layer(
-        self, diff_id: str, *, is_patient: bool, is_whole_elsewhere: Callable[[], Awaitable[bool]]
+        self, diff_id: str, *, accepts_slow: bool, is_whole_elsewhere: Callable[[], Awaitable[bool]]
     ) -> AsyncGenerator[pb.LayerPiece]:
         """Yield a layer's chunks. Raises SwarmError, including TooSlow unless `accepts_slow`."""
-        asked, meter, now = self._asking(), Speedometer(), asyncio.get_running_loop().time
-        asked.diff_id = diff_id
-        call = (await self._stub()).ReadLayer(asked)
-        pieces = aiter(call)
+        request, meter, now = self._make_request(), Speedometer(), asyncio.get_running_loop().time
+        request.diff_id = diff_id
+        call = (await self._stub()).ReadLayer(request)
+        chunks = aiter(call)
         try:
             while True:
                 since = now()
                 try:
-                    async with asyncio.timeout(speed.STALLED_SECONDS if is_patient else speed.WINDOW_SECONDS):
-                        piece = await anext(pieces, None)
+                    async with asyncio.timeout(speed.STALLED_SECONDS if accepts_slow else speed.WINDOW_SECONDS):
+                        chunk = await anext(chunks, None)
                 except TimeoutError as error:
                     raise TooSlow("it has stopped sending") from error
-                if piece is None:
+                if chunk is None:
                     raise Unavailable("it has ended the layer early", remedy="Ask another node.")
-                found = meter.after(
-                    now() - since, len(piece.data), is_waiting=piece.is_waiting, sent_to_all=piece.sent_to_all
+                verdict = meter.after(
+                    now() - since, len(chunk.data), is_waiting=chunk.is_waiting, sent_to_all=chunk.sent_to_all
                 )
-                if not piece.is_last:
-                    if found is Speed.STALLED:
+                if not chunk.is_last:
+                    if verdict is Speed.STALLED:
                         raise Unavailable("it is not receiving the layer itself", remedy="Ask another node.")
-                    if found is Speed.SLOW and not is_patient:
+                    if verdict is Speed.SLOW and not accepts_slow:
                         raise TooSlow("it sends less than 0.5 MB/s")
-                    if found is Speed.STARVED and not is_patient and await is_whole_elsewhere():
+                    if verdict is Speed.STARVED and not accepts_slow and await is_whole_elsewhere():
                         raise TooSlow("it gets less than 0.5 MB/s itself")
-                yield piece
-                if piece.is_last:
+                yield chunk
+                if chunk.is_last:
                     return
         finally:
             call.cancel()
@@ -87,24 +87,24 @@ class Source:
     async def _stub(self) -> "layers_pb2_grpc.LayersAsyncStub":
         async with self._connecting:
             if self._channel is None:
-                await self._knock()
-                address = with_port(self._told.host, self._told.port)
+                await self._probe_port()
+                address = with_port(self._peer.host, self._peer.port)
                 self._channel = open_node_channel(address, channel_credentials(self._certificates), self.node_id)
         return layers_pb2_grpc.LayersStub(self._channel)
 
-    async def _knock(self) -> None:
+    async def _probe_port(self) -> None:
         """Raise Shut unless a TCP connection succeeds. A busy node's kernel responds at once, long before
         its TLS does.
         """
         now = asyncio.get_running_loop().time
-        until = now() + (OPENING_SECONDS if self._told.is_new else 0.0)
+        until = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)
         while True:
             try:
                 async with asyncio.timeout(KNOCK_SECONDS):
-                    _, writer = await asyncio.open_connection(self._told.host, self._told.port)
+                    _, writer = await asyncio.open_connection(self._peer.host, self._peer.port)
                 writer.close()
                 return
             except OSError as error:
                 if not isinstance(error, ConnectionRefusedError) or now() >= until:
-                    raise Shut(f"{self.name} cannot be reached on {self._told.port}") from error
-            await asyncio.sleep(KNOCKS_APART_SECONDS)
+                    raise Shut(f"{self.name} cannot be reached on {self._peer.port}") from error
+            await asyncio.sleep(CONNECT_RETRY_SECONDS)

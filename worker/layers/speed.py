@@ -8,12 +8,12 @@ from enum import Enum
 from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
-LEAST_BYTES_A_SECOND: Final = 500_000
+MIN_BYTES_PER_SECOND: Final = 500_000
 """Summed over all its readers: half the capacity of a 10 Mbit/s link."""
 SHARED_BY_MAX: Final = 4
 STALLED_SECONDS: Final = 30.0
-PIECE_SECONDS: Final = 0.25
-PIECE_BYTES_MIN: Final = 1 << 16
+CHUNK_SECONDS: Final = 0.25
+CHUNK_BYTES_MIN: Final = 1 << 16
 
 
 class Speed(Enum):
@@ -23,9 +23,9 @@ class Speed(Enum):
     STALLED = "it has sent nothing for long"
 
 
-def piece_bytes(sent: int, seconds: float) -> int:
+def chunk_bytes(sent: int, seconds: float) -> int:
     """Return the chunk size for a reader that has taken `sent` bytes in `seconds`. It sees only whole chunks."""
-    return max(PIECE_BYTES_MIN, int(sent * PIECE_SECONDS / max(seconds, PIECE_SECONDS)))
+    return max(CHUNK_BYTES_MIN, int(sent * CHUNK_SECONDS / max(seconds, CHUNK_SECONDS)))
 
 
 class Speedometer:
@@ -49,6 +49,6 @@ class Speedometer:
         if self._seconds < WINDOW_SECONDS:
             return Speed.FINE
         sent = max(self._bytes, min(sent_to_all - self._sent_before, SHARED_BY_MAX * self._bytes))
-        is_fine, has_waited = sent >= self._seconds * LEAST_BYTES_A_SECOND, self._has_waited
+        is_fine, has_waited = sent >= self._seconds * MIN_BYTES_PER_SECOND, self._has_waited
         self._seconds, self._bytes, self._sent_before, self._has_waited = 0.0, 0, sent_to_all, False
         return Speed.FINE if is_fine else Speed.STARVED if has_waited else Speed.SLOW

@@ -11,7 +11,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 log = get_logger(__name__)
 
 
-class ToldImages:
+class AssignedImages:
     """Keyed by digest, or by reference if it has no digest."""
 
     def __init__(self, file: Path) -> None:
@@ -24,29 +24,31 @@ class ToldImages:
 
     def take(self, images: Mapping[str, pb.AssignedImage]) -> None:
         if images:
-            self.awaited.update(id for id, told in images.items() if _is_wanted(told) > _is_wanted(self.images.get(id)))
-            self._have({**self.images, **images})
+            self.awaited.update(
+                id for id, assignment in images.items() if _is_wanted(assignment) > _is_wanted(self.images.get(id))
+            )
+            self._set_images({**self.images, **images})
 
     def keep_only(self, images: Mapping[str, pb.AssignedImage]) -> None:
         self.take(images)
-        self._have(dict(images))
+        self._set_images(dict(images))
 
     def forget(self, ids: Iterable[str]) -> None:
-        gone = set(ids)
-        self._have({id: told for id, told in self.images.items() if id not in gone})
+        removed = set(ids)
+        self._set_images({id: assignment for id, assignment in self.images.items() if id not in removed})
 
-    def _have(self, images: dict[str, pb.AssignedImage]) -> None:
+    def _set_images(self, images: dict[str, pb.AssignedImage]) -> None:
         self.images = images
         self.awaited.intersection_update(images)
         self.changed.set()
-        kept = {id: told.why for id, told in images.items() if told.why}
-        if kept != self._written:
+        pinned = {id: assignment.why for id, assignment in images.items() if assignment.why}
+        if pinned != self._written:
             try:
-                write_kept_images(self._file, kept)
-                self._written = kept
+                write_kept_images(self._file, pinned)
+                self._written = pinned
             except OSError as error:
                 log.warning("the list of images to keep cannot be written", file=self._file, reason=error)
 
 
-def _is_wanted(told: pb.AssignedImage | None) -> bool:
-    return told is not None and told.HasField("ticket")
+def _is_wanted(assignment: pb.AssignedImage | None) -> bool:
+    return assignment is not None and assignment.HasField("ticket")

@@ -14,8 +14,8 @@ from pyswarm.proto.model.spec import HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.checks import STATUS
 from pyswarm.worker.agent.health import Health, HealthState, after_probe, pause_before_probe
-from pyswarm.worker.agent.probes import RETRY_SECONDS, Way, probe_container
-from pyswarm.worker.local.life import Seen
+from pyswarm.worker.agent.probes import RETRY_SECONDS, SocketFactory, probe_container
+from pyswarm.worker.local.life import ObservedState
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -30,12 +30,24 @@ class Check:
     """Resumes from the health status in the runtime, since a previous worker may have checked the container."""
 
     def __init__(
-        self, runtime: RuntimePort, clock: Clock, container_id: str, config: HealthConfig, seen: Seen, way: Way
+        self,
+        runtime: RuntimePort,
+        clock: Clock,
+        container_id: str,
+        config: HealthConfig,
+        observed: ObservedState,
+        open_socket: SocketFactory,
     ) -> None:
-        self._runtime, self._clock, self._id, self._config, self._way = runtime, clock, container_id, config, way
-        started_at = asyncio.get_running_loop().time() - max(0.0, clock.now() - seen.started_at)
-        verdict = _VERDICTS.get(seen.health, HealthState.STARTING)
-        self._health = Health(verdict, started_at, started_at, seen.failing_streak)
+        self._runtime, self._clock, self._id, self._config, self._way = (
+            runtime,
+            clock,
+            container_id,
+            config,
+            open_socket,
+        )
+        started_at = asyncio.get_running_loop().time() - max(0.0, clock.now() - observed.started_at)
+        verdict = _VERDICTS.get(observed.health, HealthState.STARTING)
+        self._health = Health(verdict, started_at, started_at, observed.failing_streak)
         self._probes: deque[pb.HealthProbe] = deque(maxlen=PROBES_KEPT)
         self._reporting = asyncio.Lock()
 
@@ -62,11 +74,11 @@ class Check:
     async def report(self) -> None:
         async with self._reporting:
             health = self._health
-            told = pb.ContainerHealth(
+            message = pb.ContainerHealth(
                 status=STATUS[health.verdict], failing_streak=health.failures, output=health.output, probes=self._probes
             )
             try:
-                await self._runtime.report_health(self._id, told)
+                await self._runtime.report_health(self._id, message)
             except SwarmError as error:
                 # It has just exited, or the runtime is down; a restarted runtime gets the status again once it is
                 # missed.

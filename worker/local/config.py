@@ -27,12 +27,16 @@ def with_ids(spec: OwnSpec, id_of: Callable[[str], str]) -> OwnSpec:
         return OF_CONTAINER + id_of(mode.removeprefix(OF_CONTAINER)) if mode.startswith(OF_CONTAINER) else mode
 
     container = spec.container_spec
-    if (shut := container.confinement) is not None:
-        shut = replace(shut, pid_namespace=namespace(shut.pid_namespace), ipc_namespace=namespace(shut.ipc_namespace))
+    if (confinement := container.confinement) is not None:
+        confinement = replace(
+            confinement,
+            pid_namespace=namespace(confinement.pid_namespace),
+            ipc_namespace=namespace(confinement.ipc_namespace),
+        )
     sources = (source.partition(":") for source in spec.volumes_from)
     return replace(
         spec,
-        container_spec=replace(container, confinement=shut),
+        container_spec=replace(container, confinement=confinement),
         endpoints=tuple(replace(endpoint, network=namespace(endpoint.network)) for endpoint in spec.endpoints),
         volumes_from=tuple(id_of(name) + colon + mode for name, colon, mode in sources),
     )

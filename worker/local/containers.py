@@ -24,12 +24,12 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.local import config, life
-from pyswarm.worker.local.controller import Controller, tell
-from pyswarm.worker.local.following import refresh, seen_in
-from pyswarm.worker.local.journal import Kept
+from pyswarm.worker.local.controller import Controller, wake_waiters
+from pyswarm.worker.local.following import observed_state_of, refresh
+from pyswarm.worker.local.journal import ContainerRecord
 from pyswarm.worker.local.life import Phase
-from pyswarm.worker.local.names import checked_name, made_up_name
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.names import checked_name, generate_name
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.local.shared_containers import resolve_shared, shares_anything
 from pyswarm.worker.local.table import Entry, Table, not_found
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
@@ -43,17 +43,22 @@ class Containers:
     """Methods that return a bool return whether there was anything to do. `exist` is set with the first container."""
 
     def __init__(
-        self, table: Table, controller: Controller, runtime: RuntimeClient, networks: OwnNetworks, entropy: Entropy
+        self,
+        table: Table,
+        controller: Controller,
+        runtime: RuntimeClient,
+        networks: StandaloneNetworks,
+        entropy: Entropy,
     ) -> None:
         self._table, self._controller, self._networks, self._entropy = table, controller, networks, entropy
         self._runtime = runtime
         self.exist = asyncio.Event()
 
-    async def create(self, asked: OwnSpec) -> Entry:
-        name = asked.name and checked_name(asked.name)
-        _validate(asked)
-        await _check_sources(asked)
-        spec, of_owner = await self._networks.check(asked), ""
+    async def create(self, requested: OwnSpec) -> Entry:
+        name = requested.name and checked_name(requested.name)
+        _validate(requested)
+        await _check_sources(requested)
+        spec, of_owner = await self._networks.check(requested), ""
         if shares_anything(spec):
             listed = await self._runtime.stub.ListContainers(
                 pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
@@ -61,38 +66,38 @@ class Containers:
             spec, of_owner = resolve_shared(spec, listed.containers)
         container_id = self._entropy.bytes(32).hex()
         hostname = config.hostname_of(container_id, spec, of_node=socket.gethostname(), of_owner=of_owner)
-        spec = replace(spec, name=name or made_up_name(container_id, self._table.by_name))
+        spec = replace(spec, name=name or generate_name(container_id, self._table.by_name))
         request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
-        entry = self._table.add(Kept(container_id, hostname, spec))
+        entry = self._table.add(ContainerRecord(container_id, hostname, spec))
         self.exist.set()
-        async with entry.turn:
+        async with entry.lock:
             try:
                 # The journal first: a worker that dies in between leaves a record, which the next one drops.
                 await self._table.store(entry, spec)
-                made = await self._runtime.stub.CreateContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
+                created = await self._runtime.stub.CreateContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
             except Unavailable:
                 # The runtime may have made it.
-                self._table.note(entry, life.removing(entry.standing, with_volumes=True))
-                self._controller.look_at(entry)
+                self._table.set_state(entry, life.removing(entry.state, with_volumes=True))
+                self._controller.schedule(entry)
                 raise
             except SwarmError as error:
                 self._table.drop(entry)
                 if isinstance(error, NotFound) and "no such image" in error.message.lower():
                     raise NotFound(f"No such image: {_with_tag(spec)}", remedy="Pull it first.") from error
                 raise
-            entry.seen, entry.is_created = seen_in(made), True
+            entry.observed, entry.is_created = observed_state_of(created), True
         return entry
 
     async def start(self, entry: Entry) -> bool:
-        async with self._turn(entry):
-            if entry.seen.runs:
-                found = await self._runtime.stub.GetContainer(pb.ContainerId(id=entry.id))
-                if found.state == pb.CONTAINER_PAUSED:
+        async with self._locked(entry):
+            if entry.observed.runs:
+                container = await self._runtime.stub.GetContainer(pb.ContainerId(id=entry.id))
+                if container.state == pb.CONTAINER_PAUSED:
                     raise FailedPrecondition("cannot start a paused container, try unpause instead", remedy="")
             return await self._start(entry)
 
     async def _start(self, entry: Entry) -> bool:
-        if entry.standing.phase in _ALIVE:
+        if entry.state.phase in _ALIVE:
             return False
         try:
             await self._controller.start(entry, by_policy=False)
@@ -103,18 +108,18 @@ class Containers:
                 await self._controller.settle(entry, may_start=False)
             raise
         # So that its health is already `starting` when the caller inspects it. An exit is not awaited.
-        if entry.seen.runs and (entry.news is None or entry.news.runs):
+        if entry.observed.runs and (entry.news is None or entry.news.runs):
             await self._controller.settle(entry, may_start=False)
         return True
 
     async def stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> bool:
         _check_stop(grace_seconds, signal)
-        async with self._turn(entry):
-            if entry.standing.phase not in _ALIVE:
+        async with self._locked(entry):
+            if entry.state.phase not in _ALIVE:
                 return False
-            await self._table.note_for_good(entry, life.stopped(entry.standing))
-            if not entry.seen.runs:
-                tell(entry.exits, entry.seen.exit_code)
+            await self._table.set_state_durably(entry, life.stopped(entry.state))
+            if not entry.observed.runs:
+                wake_waiters(entry.exits, entry.observed.exit_code)
                 return True
         await self._stop(entry, grace_seconds, signal)
         return True
@@ -122,20 +127,20 @@ class Containers:
     async def _stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
         # Without the lock, so that the user can still kill or remove it during the grace period.
         await self._controller.stop(entry, grace_seconds, signal)
-        async with entry.turn:
+        async with entry.lock:
             await self._controller.settle(entry, may_start=False)
 
     async def restart(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
         _check_stop(grace_seconds, signal)
-        async with self._turn(entry):
-            entry.restarts_asked += 1
+        async with self._locked(entry):
+            entry.pending_restarts += 1
         try:
             await self._stop(entry, grace_seconds, signal)
         finally:
-            entry.restarts_asked -= 1
-        async with self._turn(entry):
-            if entry.standing.phase is Phase.WAITING:
-                self._table.note(entry, life.stopped(entry.standing))
+            entry.pending_restarts -= 1
+        async with self._locked(entry):
+            if entry.state.phase is Phase.WAITING:
+                self._table.set_state(entry, life.stopped(entry.state))
             await self._start(entry)
             await self._runtime.stub.TellEvent(pb.ContainerEvent(action="restart", id=entry.id))
 
@@ -145,44 +150,44 @@ class Containers:
         """
         _check_stop(None, signal)
         is_deadly = signal.upper().removeprefix("SIG") in ("", "KILL", "9")
-        async with self._turn(entry):
-            if entry.standing.phase not in _ALIVE:
+        async with self._locked(entry):
+            if entry.state.phase not in _ALIVE:
                 raise FailedPrecondition(
                     f"Cannot kill container: {entry.spec.name}: Container {entry.id} is not running",
                     remedy="Start it first.",
                 )
-            if is_deadly or not entry.seen.runs:
-                await self._table.note_for_good(entry, life.stopped(entry.standing))
-            if not entry.seen.runs:
-                tell(entry.exits, entry.seen.exit_code)
+            if is_deadly or not entry.observed.runs:
+                await self._table.set_state_durably(entry, life.stopped(entry.state))
+            if not entry.observed.runs:
+                wake_waiters(entry.exits, entry.observed.exit_code)
                 return
             # It may end by itself meanwhile.
             with suppress(FailedPrecondition):
                 await self._runtime.kill(entry.id, signal or "SIGKILL")
             if is_deadly:
                 await self._runtime.stub.WaitContainer(pb.ContainerId(id=entry.id), timeout=CREATE_SECONDS)
-                entry.is_doubted = True
+                entry.is_stale = True
                 await self._controller.settle(entry, may_start=False)
 
     async def remove(self, entry: Entry, *, force: bool, with_volumes: bool) -> None:
-        async with entry.turn:
+        async with entry.lock:
             if entry.is_gone:
                 return  # it was there when the caller asked
             await self._settle_for_a_caller(entry)
-            if entry.standing.phase in _ALIVE and not force and not entry.is_gone:
+            if entry.state.phase in _ALIVE and not force and not entry.is_gone:
                 raise FailedPrecondition(
-                    f"You cannot remove a {'running' if entry.seen.runs else 'restarting'} container {entry.id}. "
+                    f"You cannot remove a {'running' if entry.observed.runs else 'restarting'} container {entry.id}. "
                     "Stop the container before attempting removal or force remove",
                     remedy="",
                 )
             if not entry.is_gone:
                 with_volumes = with_volumes or entry.spec.auto_remove
-                self._table.note(entry, life.removing(entry.standing, with_volumes=with_volumes))
+                self._table.set_state(entry, life.removing(entry.state, with_volumes=with_volumes))
                 await self._settle_for_a_caller(entry)
 
-    async def rename(self, entry: Entry, asked: str) -> None:
-        name = checked_name(asked)
-        async with self._turn(entry):
+    async def rename(self, entry: Entry, requested: str) -> None:
+        name = checked_name(requested)
+        async with self._locked(entry):
             old = entry.spec
             if name == old.name:
                 raise InvalidArgument(
@@ -199,7 +204,7 @@ class Containers:
     async def update(
         self, entry: Entry, limits: Resources, tuning: Tuning, restart: OwnRestart, *, without_swap: bool = False
     ) -> None:
-        async with self._turn(entry):
+        async with self._locked(entry):
             spec = config.updated(entry.spec, limits, tuning, restart)
             if without_swap:
                 spec = replace(spec, limits=replace(spec.limits, swap_bytes=0))
@@ -218,16 +223,16 @@ class Containers:
                 tuning=None if tuning == Tuning() else to_message(tuning, types_pb2.Tuning),
             )
             await self._runtime.stub.UpdateContainer(request)
-            was_waiting = entry.standing.phase is Phase.WAITING
-            self._table.note(entry, life.after_update(entry.standing, spec))
+            was_waiting = entry.state.phase is Phase.WAITING
+            self._table.set_state(entry, life.after_update(entry.state, spec))
             await self._table.store(entry, spec)
-            if was_waiting and entry.standing.phase is Phase.RESTING:
-                tell(entry.exits, entry.seen.exit_code)
+            if was_waiting and entry.state.phase is Phase.RESTING:
+                wake_waiters(entry.exits, entry.observed.exit_code)
 
     async def change(self, container: str, do: Callable[[str, OwnSpec], Awaitable[OwnSpec]]) -> str:
         """Replace a container's spec with what `do` returns for its id and spec, under its lock; return its id."""
         entry = self._table.find(container)
-        async with self._turn(entry):
+        async with self._locked(entry):
             await self._table.store(entry, await do(entry.id, entry.spec))
         return entry.id
 
@@ -236,30 +241,30 @@ class Containers:
         """Yield a future that gets the container's exit code once the condition holds."""
         if condition not in CONDITIONS:
             raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of {', '.join(CONDITIONS)}.")
-        if entry.standing.phase not in _ALIVE and entry.seen == life.Seen():
+        if entry.state.phase not in _ALIVE and entry.observed == life.ObservedState():
             await self._until_known(entry)  # its exit code, after a restart of the worker
         with _waiter(entry.removals if condition == "removed" else entry.exits) as end:
-            runs = entry.seen.runs or entry.standing.phase in _ALIVE
+            runs = entry.observed.runs or entry.state.phase in _ALIVE
             if entry.is_gone or (condition == "not-running" and not runs):
-                end.set_result(entry.seen.exit_code)
+                end.set_result(entry.observed.exit_code)
             yield end
 
     async def _until_known(self, entry: Entry) -> None:
-        async with entry.turn:
+        async with entry.lock:
             await refresh(self._runtime, entry)
 
     @asynccontextmanager
-    async def _turn(self, entry: Entry) -> AsyncIterator[None]:
+    async def _locked(self, entry: Entry) -> AsyncIterator[None]:
         """Hold a container's lock, after taking all pending steps except a start. Raises NotFound."""
-        async with entry.turn:
+        async with entry.lock:
             await self._settle_for_a_caller(entry)
             if entry.is_gone:
                 raise not_found(entry.spec.name)
             try:
                 yield
             finally:
-                if life.next_step(entry.standing, entry.seen, 0.0) not in (life.Step.REST, life.Step.WATCH):
-                    self._controller.look_at(entry)
+                if life.next_step(entry.state, entry.observed, 0.0) not in (life.Step.REST, life.Step.WATCH):
+                    self._controller.schedule(entry)
 
     async def _settle_for_a_caller(self, entry: Entry) -> None:
         if self._controller.is_ending:
@@ -267,7 +272,7 @@ class Containers:
         try:
             await self._controller.settle(entry, may_start=False)
         except (SwarmError, OSError):
-            self._controller.look_at(entry)
+            self._controller.schedule(entry)
             raise
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.local.life import Phase, Seen
+from pyswarm.worker.local.life import ObservedState, Phase
 from pyswarm.worker.local.table import Entry, Table
 from pyswarm.worker.runtime.client import RuntimeClient
 
@@ -19,8 +19,8 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.2
 
 
-def seen_in(container: pb.Container) -> Seen:
-    return Seen(
+def observed_state_of(container: pb.Container) -> ObservedState:
+    return ObservedState(
         runs=container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED) and not container.removed,
         started_at=container.started_at,
         finished_at=container.finished_at,
@@ -32,20 +32,20 @@ def seen_in(container: pb.Container) -> Seen:
     )
 
 
-async def follow(runtime: RuntimeClient, table: Table, look_at: Callable[[Entry], None]) -> None:
+async def follow(runtime: RuntimeClient, table: Table, schedule: Callable[[Entry], None]) -> None:
     """Schedule a reconciliation for each container that may have changed, until cancelled."""
     while True:
         try:
             # A watch misses containers removed before it began. After its first event, it misses none.
-            await _doubt_the_absent(runtime, table, look_at)
+            await _mark_missing_stale(runtime, table, schedule)
             is_first = True
             async for container in runtime.watch():
                 if is_first:
                     is_first = False
-                    await _doubt_the_absent(runtime, table, look_at)
+                    await _mark_missing_stale(runtime, table, schedule)
                 if (entry := table.by_id.get(container.id)) is not None:
-                    entry.news, entry.is_lost = seen_in(container), entry.is_lost or container.removed
-                    look_at(entry)
+                    entry.news, entry.is_lost = observed_state_of(container), entry.is_lost or container.removed
+                    schedule(entry)
         except Unavailable as error:
             log.warning("the runtime does not answer: watching again", reason=error.message)
         await asyncio.sleep(RETRY_SECONDS)
@@ -53,31 +53,31 @@ async def follow(runtime: RuntimeClient, table: Table, look_at: Callable[[Entry]
 
 async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
     """Update `entry.observed`; requires its lock. Raises Unavailable."""
-    news, entry.news = entry.news, None
-    if news is not None:
-        if entry.is_lost or (entry.seen.runs and news.started_at == entry.seen.started_at):
-            entry.seen = news
-        elif news.started_at != entry.seen.started_at:
-            entry.is_doubted = True
-    if entry.is_doubted and not entry.is_lost:
+    event, entry.news = entry.news, None
+    if event is not None:
+        if entry.is_lost or (entry.observed.runs and event.started_at == entry.observed.started_at):
+            entry.observed = event
+        elif event.started_at != entry.observed.started_at:
+            entry.is_stale = True
+    if entry.is_stale and not entry.is_lost:
         # Reset before the call, whose response does not cover changes that happen meanwhile.
-        entry.is_doubted = False
+        entry.is_stale = False
         try:
-            asked = pb.ContainerId(id=entry.id)
-            entry.seen = seen_in(await runtime.stub.GetContainer(asked, wait_for_ready=True))
-            if entry.may_be_starting and entry.standing.phase is Phase.UP and not entry.seen.runs:
-                entry.seen = seen_in(await runtime.stub.GetContainerInTurn(asked, wait_for_ready=True))
+            request = pb.ContainerId(id=entry.id)
+            entry.observed = observed_state_of(await runtime.stub.GetContainer(request, wait_for_ready=True))
+            if entry.may_be_starting and entry.state.phase is Phase.UP and not entry.observed.runs:
+                entry.observed = observed_state_of(await runtime.stub.GetContainerInTurn(request, wait_for_ready=True))
             entry.may_be_starting = False
         except NotFound:
             entry.is_lost = True
         except BaseException:
-            entry.is_doubted = True
+            entry.is_stale = True
             raise
 
 
-async def _doubt_the_absent(runtime: RuntimeClient, table: Table, look_at: Callable[[Entry], None]) -> None:
+async def _mark_missing_stale(runtime: RuntimeClient, table: Table, schedule: Callable[[Entry], None]) -> None:
     present = {container.id for container in await runtime.containers()}
     for entry in list(table.by_id.values()):
         if entry.id not in present:
-            entry.is_doubted = True
-            look_at(entry)
+            entry.is_stale = True
+            schedule(entry)

@@ -8,11 +8,11 @@ from pyswarm.proto.model.spec import HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.runtime.client import RuntimeClient
 
-REMEMBERED = 256
+CACHE_SIZE = 256
 
 
 @dataclass(frozen=True)
-class ImageFacts:
+class ImageMetadata:
     healthcheck: HealthConfig
     shell: tuple[str, ...] = ()
     exposed: tuple[str, ...] = ()
@@ -23,21 +23,21 @@ class ImageFacts:
 class Images:
     def __init__(self, runtime: RuntimeClient) -> None:
         self._runtime = runtime
-        self._known: dict[str, ImageFacts] = {}
+        self._cache: dict[str, ImageMetadata] = {}
 
-    async def facts(self, image_id: str) -> ImageFacts:
+    async def metadata(self, image_id: str) -> ImageMetadata:
         """Return the image's metadata; empty if the image was removed by force."""
-        if (known := self._known.get(image_id)) is not None:
-            return known
+        if (cached := self._cache.get(image_id)) is not None:
+            return cached
         image = next((each for each in await self._runtime.images() if each.id == image_id), None)
         if image is None:
-            return ImageFacts(HealthConfig())
+            return ImageMetadata(HealthConfig())
         config = await self._runtime.stub.GetImageConfig(pb.GetImageConfigRequest(reference=image_id))
         settings = json.loads(config.json).get("config") or {}
         ports, env = settings.get("ExposedPorts"), tuple(map(str, settings.get("Env") or ()))
         exposed = tuple(sorted(ports)) if isinstance(ports, dict) else ()
-        if len(self._known) >= REMEMBERED:
-            del self._known[next(iter(self._known))]
-        facts = ImageFacts(from_message(image.healthcheck, HealthConfig), tuple(image.shell), exposed, env)
-        self._known[image_id] = facts
-        return facts
+        if len(self._cache) >= CACHE_SIZE:
+            del self._cache[next(iter(self._cache))]
+        metadata = ImageMetadata(from_message(image.healthcheck, HealthConfig), tuple(image.shell), exposed, env)
+        self._cache[image_id] = metadata
+        return metadata

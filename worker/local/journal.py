@@ -16,7 +16,7 @@ from msgspec import Struct, json
 from pyswarm.proto.certificate_files import sync_directory
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.own_containers import OwnSpec
-from pyswarm.worker.local.life import Standing
+from pyswarm.worker.local.life import LifecycleState
 
 log = get_logger(__name__)
 
@@ -26,11 +26,11 @@ LINES_MAX = 100
 """A file with this many lines is compacted."""
 
 
-class Kept(Struct, frozen=True):
+class ContainerRecord(Struct, frozen=True):
     id: str
     hostname: str
     spec: OwnSpec
-    standing: Standing = Standing()
+    standing: LifecycleState = LifecycleState()
 
 
 class _Version(Struct):
@@ -39,7 +39,7 @@ class _Version(Struct):
 
 class _Line(Struct, omit_defaults=True):
     version: int
-    standing: Standing
+    standing: LifecycleState
     spec: OwnSpec | None = None
     hostname: str = ""
 
@@ -52,27 +52,27 @@ class Journal:
         self._written: dict[str, tuple[OwnSpec, int]] = {}
         """By id: the spec in the file, and the number of lines."""
 
-    def load(self) -> list[Kept]:
+    def load(self) -> list[ContainerRecord]:
         """Return every container, sorted by id. A file that cannot be read is named in the log, and left as it is."""
-        found = []
+        records = []
         for path in sorted(self.directory.glob("*.log")):
             lines = path.read_bytes().split(b"\n")
-            if (kept := _read(path, lines)) is not None:
-                self._written[kept.id] = (kept.spec, len(lines))
-                found.append(kept)
-        return found
+            if (record := _read(path, lines)) is not None:
+                self._written[record.id] = (record.spec, len(lines))
+                records.append(record)
+        return records
 
-    def write(self, kept: Kept) -> None:
+    def write(self, record: ContainerRecord) -> None:
         """Persist a container. Raises OSError if the write fails; the journal then keeps the previous version."""
-        spec, lines = self._written.get(kept.id, (None, 0))
+        spec, lines = self._written.get(record.id, (None, 0))
         if spec is None:
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        whole = _Line(VERSION, kept.standing, kept.spec, kept.hostname)
+        whole = _Line(VERSION, record.standing, record.spec, record.hostname)
         if lines < LINES_MAX:
-            _append(self._path(kept.id), _Line(VERSION, kept.standing) if spec is kept.spec else whole)
+            _append(self._path(record.id), _Line(VERSION, record.standing) if spec is record.spec else whole)
         else:
-            self._write_anew(self._path(kept.id), whole)
-        self._written[kept.id] = (kept.spec, lines + 1 if lines < LINES_MAX else 1)
+            self._compact(self._path(record.id), whole)
+        self._written[record.id] = (record.spec, lines + 1 if lines < LINES_MAX else 1)
 
     async def sync(self, container_id: str) -> None:
         """Wait until what was written of a container is on the disk. Raises OSError."""
@@ -96,16 +96,16 @@ class Journal:
         for directory in (self.directory, self.directory.parent, self.directory.parent.parent):
             sync_directory(directory)
 
-    def _write_anew(self, path: Path, whole: _Line) -> None:
-        aside = path.with_suffix(".new")
+    def _compact(self, path: Path, whole: _Line) -> None:
+        temporary = path.with_suffix(".new")
         try:
-            aside.unlink(missing_ok=True)
-            _append(aside, whole)
-            _sync_file(aside)
-            aside.rename(path)
+            temporary.unlink(missing_ok=True)
+            _append(temporary, whole)
+            _sync_file(temporary)
+            temporary.rename(path)
         except OSError:
             with suppress(OSError):
-                aside.unlink()
+                temporary.unlink()
             raise
 
 
@@ -120,8 +120,8 @@ def _sync_file(path: Path) -> None:
         os.fdatasync(file.fileno())
 
 
-def _read(path: Path, lines: list[bytes]) -> Kept | None:
-    kept: Kept | None = None
+def _read(path: Path, lines: list[bytes]) -> ContainerRecord | None:
+    record: ContainerRecord | None = None
     for text in filter(None, lines):
         try:
             if (version := json.decode(text, type=_Version).version) > VERSION:
@@ -134,9 +134,9 @@ def _read(path: Path, lines: list[bytes]) -> Kept | None:
             log.error("a line of the journal is damaged", file=path, error=error)
             continue
         if line.spec is not None:
-            kept = Kept(path.stem, line.hostname, line.spec, line.standing)
-        elif kept is not None:
-            kept = Kept(kept.id, kept.hostname, kept.spec, line.standing)
+            record = ContainerRecord(path.stem, line.hostname, line.spec, line.standing)
+        elif record is not None:
+            record = ContainerRecord(record.id, record.hostname, record.spec, line.standing)
     if not any(text.strip(b"\0") for text in lines):
         path.unlink()  # a power cut came before its first line was on the disk
-    return kept
+    return record

@@ -36,7 +36,7 @@ class Phase(Enum):
     REMOVING = "removing"
 
 
-class Standing(Struct, frozen=True, omit_defaults=True):
+class LifecycleState(Struct, frozen=True, omit_defaults=True):
     """The persistent state of a container besides its spec. `start_at` is in seconds since the epoch."""
 
     phase: Phase = Phase.RESTING
@@ -51,7 +51,7 @@ class Standing(Struct, frozen=True, omit_defaults=True):
     with_volumes: bool = False
 
 
-class Seen(Struct, frozen=True):
+class ObservedState(Struct, frozen=True):
     """The state that the runtime reports. `runs` includes paused; `started_at` identifies the run."""
 
     runs: bool = False
@@ -68,108 +68,108 @@ class Step(Enum):
     REST = "nothing is to be done"
     WATCH = "it runs: have its health checked"
     ADOPT = "somebody has started it past the worker"
-    JUDGE_BOOT = "decide what the boot means for it"
-    JUDGE_END = "take its network away, and decide what its end means"
+    HANDLE_BOOT = "decide what the boot means for it"
+    HANDLE_EXIT = "take its network away, and decide what its end means"
     PAUSE = "look again when its start is due"
     START = "start it for its policy"
     REMOVE = "remove it"
 
 
-def next_step(standing: Standing, seen: Seen, now: float) -> Step:
-    if standing.phase is Phase.REMOVING:
+def next_step(state: LifecycleState, observed: ObservedState, now: float) -> Step:
+    if state.phase is Phase.REMOVING:
         return Step.REMOVE
-    if standing.has_booted:
-        return Step.JUDGE_BOOT
-    if seen.runs:
-        return Step.WATCH if standing.phase is Phase.UP else Step.ADOPT
-    if standing.phase is Phase.UP:
-        return Step.JUDGE_END
-    if standing.phase is Phase.WAITING:
-        return Step.PAUSE if seconds_to_start(standing, now) > 0 else Step.START
+    if state.has_booted:
+        return Step.HANDLE_BOOT
+    if observed.runs:
+        return Step.WATCH if state.phase is Phase.UP else Step.ADOPT
+    if state.phase is Phase.UP:
+        return Step.HANDLE_EXIT
+    if state.phase is Phase.WAITING:
+        return Step.PAUSE if seconds_to_start(state, now) > 0 else Step.START
     return Step.REST
 
 
-def seconds_to_start(standing: Standing, now: float) -> float:
+def seconds_to_start(state: LifecycleState, now: float) -> float:
     """Return the remaining restart delay; 0 if the clock was set back to before the delay began."""
-    left = standing.start_at - now
-    return left if 0 < left <= standing.pause_seconds + PAUSE_FIRST_SECONDS else 0.0
+    left = state.start_at - now
+    return left if 0 < left <= state.pause_seconds + PAUSE_FIRST_SECONDS else 0.0
 
 
-def started_by_hand(standing: Standing) -> Standing:
+def started_by_user(state: LifecycleState) -> LifecycleState:
     """A manual start resets the restart policy's counters."""
-    return Standing(Phase.UP, was_started=standing.was_started)
+    return LifecycleState(Phase.UP, was_started=state.was_started)
 
 
-def started_by_policy(standing: Standing) -> Standing:
-    return replace(standing, phase=Phase.UP, start_at=0.0)
+def started_by_policy(state: LifecycleState) -> LifecycleState:
+    return replace(state, phase=Phase.UP, start_at=0.0)
 
 
-def stopped(standing: Standing) -> Standing:
+def stopped(state: LifecycleState) -> LifecycleState:
     """The user has stopped it."""
-    return replace(
-        standing, is_stopped=True, phase=Phase.RESTING if standing.phase is Phase.WAITING else standing.phase
-    )
+    return replace(state, is_stopped=True, phase=Phase.RESTING if state.phase is Phase.WAITING else state.phase)
 
 
-def removing(standing: Standing, *, with_volumes: bool) -> Standing:
-    return replace(standing, phase=Phase.REMOVING, with_volumes=with_volumes)
+def removing(state: LifecycleState, *, with_volumes: bool) -> LifecycleState:
+    return replace(state, phase=Phase.REMOVING, with_volumes=with_volumes)
 
 
-def after_end(standing: Standing, spec: OwnSpec, seen: Seen, *, now: float, is_restarted: bool = False) -> Standing:
+def after_exit(
+    state: LifecycleState, spec: OwnSpec, observed: ObservedState, *, now: float, is_restarted: bool = False
+) -> LifecycleState:
     """`is_restarted`: it was stopped by a restart operation, which is about to start it again."""
-    was_started = standing.was_started or seen.started_at > 0
-    is_stopped = standing.is_stopped or (seen.was_stopped and not is_restarted)
-    rests = replace(standing, phase=Phase.RESTING, was_started=was_started, is_stopped=is_stopped)
+    was_started = state.was_started or observed.started_at > 0
+    is_stopped = state.is_stopped or (observed.was_stopped and not is_restarted)
+    resting = replace(state, phase=Phase.RESTING, was_started=was_started, is_stopped=is_stopped)
     if is_restarted:
-        return rests
+        return resting
     if spec.auto_remove:
-        return removing(rests, with_volumes=True)
-    if is_stopped or not _is_started_again(spec, rests, has_failed=seen.exit_code != 0):
-        return rests
-    return _waiting(rests, now, was_steady=seen.finished_at - seen.started_at >= STEADY_SECONDS)
+        return removing(resting, with_volumes=True)
+    if is_stopped or not _should_restart(spec, resting, has_failed=observed.exit_code != 0):
+        return resting
+    return _waiting(resting, now, was_steady=observed.finished_at - observed.started_at >= STEADY_SECONDS)
 
 
-def after_failed_start(standing: Standing, spec: OwnSpec, *, now: float, by_policy: bool) -> Standing:
+def after_failed_start(state: LifecycleState, spec: OwnSpec, *, now: float, by_policy: bool) -> LifecycleState:
     """A manual start returns the error to the user. A restart policy keeps trying: after a boot, a dependency such as a
     cluster network or the container whose namespace it shares may come up later.
     """
-    rests = replace(standing, phase=Phase.RESTING)
+    resting = replace(state, phase=Phase.RESTING)
     if spec.auto_remove:
-        return removing(rests, with_volumes=True)
-    if by_policy and _is_started_again(spec, rests, has_failed=True):
-        return _waiting(rests, now, was_steady=False)
-    return rests
+        return removing(resting, with_volumes=True)
+    if by_policy and _should_restart(spec, resting, has_failed=True):
+        return _waiting(resting, now, was_steady=False)
+    return resting
 
 
-def after_boot(standing: Standing, spec: OwnSpec, seen: Seen) -> Standing:
-    if seen.runs:
-        return replace(standing, phase=Phase.UP, has_booted=False)
+def after_boot(state: LifecycleState, spec: OwnSpec, observed: ObservedState) -> LifecycleState:
+    if observed.runs:
+        return replace(state, phase=Phase.UP, has_booted=False)
     if spec.auto_remove:
-        return removing(Standing(), with_volumes=True)
-    was_started = standing.was_started or seen.started_at > 0
-    is_stopped = standing.is_stopped or (standing.phase is Phase.UP and seen.was_stopped)
+        return removing(LifecycleState(), with_volumes=True)
+    was_started = state.was_started or observed.started_at > 0
+    is_stopped = state.is_stopped or (state.phase is Phase.UP and observed.was_stopped)
     if was_started and (spec.restart.name == "always" or (spec.restart.name == "unless-stopped" and not is_stopped)):
-        return Standing(Phase.WAITING, was_started=True)
-    return Standing(was_started=was_started, is_stopped=is_stopped, restart_count=standing.restart_count)
+        return LifecycleState(Phase.WAITING, was_started=True)
+    return LifecycleState(was_started=was_started, is_stopped=is_stopped, restart_count=state.restart_count)
 
 
-def after_update(standing: Standing, spec: OwnSpec) -> Standing:
+def after_update(state: LifecycleState, spec: OwnSpec) -> LifecycleState:
     """Removing the policy cancels a pending restart. A new policy does not start an exited container."""
-    is_called_off = standing.phase is Phase.WAITING and not has_policy(spec)
-    return replace(standing, phase=Phase.RESTING) if is_called_off else standing
+    is_called_off = state.phase is Phase.WAITING and not has_policy(spec)
+    return replace(state, phase=Phase.RESTING) if is_called_off else state
 
 
 def has_policy(spec: OwnSpec) -> bool:
     return spec.restart.name not in ("", "no")
 
 
-def _is_started_again(spec: OwnSpec, standing: Standing, *, has_failed: bool) -> bool:
+def _should_restart(spec: OwnSpec, state: LifecycleState, *, has_failed: bool) -> bool:
     if spec.restart.name == "on-failure":
-        return has_failed and not 0 < spec.restart.max_attempts <= standing.restart_count
+        return has_failed and not 0 < spec.restart.max_attempts <= state.restart_count
     return has_policy(spec)
 
 
-def _waiting(standing: Standing, now: float, *, was_steady: bool) -> Standing:
-    pause = min(max(0.0 if was_steady else 2 * standing.pause_seconds, PAUSE_FIRST_SECONDS), PAUSE_MAX_SECONDS)
-    count = standing.restart_count + 1
-    return replace(standing, phase=Phase.WAITING, restart_count=count, pause_seconds=pause, start_at=now + pause)
+def _waiting(state: LifecycleState, now: float, *, was_steady: bool) -> LifecycleState:
+    pause = min(max(0.0 if was_steady else 2 * state.pause_seconds, PAUSE_FIRST_SECONDS), PAUSE_MAX_SECONDS)
+    count = state.restart_count + 1
+    return replace(state, phase=Phase.WAITING, restart_count=count, pause_seconds=pause, start_at=now + pause)

@@ -9,7 +9,7 @@ from itertools import groupby
 from pyswarm.proto.model.own_containers import OwnSpec
 from pyswarm.worker.local.networks.ports import exposed_in
 
-_NOT_HANDED_ON = ("HOME", "PATH")
+_NOT_INHERITED = ("HOME", "PATH")
 _RANGE_LEAST = 3
 """At least this many consecutive ports also get range variables."""
 
@@ -28,7 +28,7 @@ def link_variables(
         yield from _of_ports(prefix, protocol, address, [number for _, (_, number) in row])
     variables = {text.partition("=")[0]: text for text in (*image_env, *other.container_spec.env)}
     yield from (
-        f"{prefix}_ENV_{text}" for name, text in variables.items() if "=" in text and name not in _NOT_HANDED_ON
+        f"{prefix}_ENV_{text}" for name, text in variables.items() if "=" in text and name not in _NOT_INHERITED
     )
 
 

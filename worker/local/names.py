@@ -10,7 +10,7 @@ NAME_MAX: Final = 255
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 
-_QUALITIES: Final = """
+_ADJECTIVES: Final = """
     airy amber ample balmy breezy brisk bronze calm candid chalky civil coral cosy crisp dapper deft dewy dusky early
     earnest fleet fluent frosty gentle glossy golden hardy hazel hearty humble ivory jaunty leafy limber lively lofty
     mellow merry misty mossy nimble olive patient placid plucky polite prompt rosy rustic sandy silken sleek snowy spry
@@ -35,8 +35,8 @@ def checked_name(name: str) -> str:
     return bare
 
 
-def made_up_name(container_id: str, taken: Container[str]) -> str:
+def generate_name(container_id: str, taken: Container[str]) -> str:
     """Return two words that the id picks; where those are taken, with as much of the id as makes them free."""
-    number, qualities, animals = int(container_id, 16), _QUALITIES.split(), _ANIMALS.split()
-    words = f"{qualities[number % len(qualities)]}_{animals[number // len(qualities) % len(animals)]}"
+    number, adjectives, animals = int(container_id, 16), _ADJECTIVES.split(), _ANIMALS.split()
+    words = f"{adjectives[number % len(adjectives)]}_{animals[number // len(adjectives) % len(animals)]}"
     return next(name for n in range(len(container_id) + 1) if (name := words + container_id[:n]) not in taken)

@@ -22,7 +22,7 @@ from pyswarm.worker.local.controller import Controller
 from pyswarm.worker.local.following import follow
 from pyswarm.worker.local.journal import Journal
 from pyswarm.worker.local.life import Phase
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.local.networks.service import LocalNetworksServicer
 from pyswarm.worker.local.service import LocalServicer
 from pyswarm.worker.local.table import Table
@@ -31,7 +31,7 @@ from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
 log = get_logger(__name__)
 
 
-class LocalPart:
+class StandaloneSubsystem:
     """`tasks` owns all its work, including `run`."""
 
     def __init__(
@@ -45,17 +45,17 @@ class LocalPart:
     ) -> None:
         self._paths, self._runtime, self._tasks = paths, runtime, tasks
         self._table = Table(Journal(paths.local / "containers"))
-        self.networks = OwnNetworks(paths, settings, tell=self._tell_of_network, is_in_cluster=is_in_cluster)
+        self.networks = StandaloneNetworks(paths, settings, tell=self._emit_network_event, is_in_cluster=is_in_cluster)
         self._controller = Controller(self._table, runtime, self.networks, SYSTEM_CLOCK, tasks)
         self._containers = Containers(self._table, self._controller, runtime, self.networks, SYSTEM_ENTROPY)
 
     async def run(self) -> None:
         """Resume where the last worker stopped, and serve until cancelled."""
         has_booted = is_first_since_boot(self._paths.boot_mark)
-        up = [] if has_booted else [e.id for e in self._table if e.standing.phase is not Phase.RESTING]
+        up = [] if has_booted else [e.id for e in self._table if e.state.phase is not Phase.RESTING]
         for entry in self._table:
-            if has_booted or entry.standing.phase is Phase.DOWN:
-                self._table.note(entry, replace(entry.standing, has_booted=True))
+            if has_booted or entry.state.phase is Phase.DOWN:
+                self._table.set_state(entry, replace(entry.state, has_booted=True))
         note_boot(self._paths.boot_mark)
         self._tasks.create_task(self.networks.run(), name="own-networks")
         await self.networks.keep_only(up)
@@ -74,7 +74,7 @@ class LocalPart:
             # A watch costs the runtime a message for each change of each task.
             if not self._table.by_id:
                 await self._containers.exist.wait()
-            await follow(self._runtime, self._table, self._controller.look_at)
+            await follow(self._runtime, self._table, self._controller.schedule)
         finally:
             self._controller.is_ending = True
             self._paths.worker_socket.unlink(missing_ok=True)
@@ -97,13 +97,13 @@ class LocalPart:
         except SwarmError as error:
             log.warning("failed to remove leftover auto-remove containers", reason=error.message)
 
-    async def _tell_of_network(self, action: str, network_id: str, attributes: Mapping[str, str]) -> None:
+    async def _emit_network_event(self, action: str, network_id: str, attributes: Mapping[str, str]) -> None:
         """Send an event without making the container wait for the response: calls on one channel arrive in order."""
         event = pb.ContainerEvent(kind="network", action=action, id=network_id, attributes=attributes)
-        self._tasks.create_task(_answered(self._runtime.stub.TellEvent(event), action), name="own-event")
+        self._tasks.create_task(_log_event_failure(self._runtime.stub.TellEvent(event), action), name="own-event")
 
 
-async def _answered(call: Awaitable[object], action: str) -> None:
+async def _log_event_failure(call: Awaitable[object], action: str) -> None:
     try:
         await call
     except SwarmError as error:

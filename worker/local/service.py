@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import local_pb2 as pb
 from pyswarm.proto.v1 import local_pb2_grpc
 from pyswarm.worker.local.containers import Containers
 from pyswarm.worker.local.life import Phase
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.local.table import Entry, Table
 
 T = TypeVar("T")
@@ -24,7 +24,9 @@ T = TypeVar("T")
 class LocalServicer(local_pb2_grpc.LocalServicer):
     """`tasks` owns the work of all calls."""
 
-    def __init__(self, table: Table, containers: Containers, networks: OwnNetworks, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self, table: Table, containers: Containers, networks: StandaloneNetworks, tasks: asyncio.TaskGroup
+    ) -> None:
         self._table, self._containers, self._networks, self._tasks = table, containers, networks, tasks
         self._listed: dict[bool, dict[str, tuple[object, bytes]]] = {False: {}, True: {}}
         """Cache of the last list, with and without `as_sent`: each encoded record with the inputs it was built from."""
@@ -33,31 +35,31 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         self, request: pb.CreateOwnContainerRequest, context: Any
     ) -> pb.CreateOwnContainerResponse:
         check_understood(request)
-        entry = await self._carry_out(self._containers.create(from_message(request.spec, OwnSpec)))
-        return pb.CreateOwnContainerResponse(container=to_message(self._shown(entry), pb.OwnContainer))
+        entry = await self._run_to_completion(self._containers.create(from_message(request.spec, OwnSpec)))
+        return pb.CreateOwnContainerResponse(container=to_message(self._describe(entry), pb.OwnContainer))
 
     async def StartOwnContainer(self, request: pb.OwnContainerName, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        return pb.OwnChange(id=entry.id, nothing_to_do=not await self._carry_out(self._containers.start(entry)))
+        return pb.OwnChange(id=entry.id, nothing_to_do=not await self._run_to_completion(self._containers.start(entry)))
 
     async def StopOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        is_done = await self._carry_out(self._containers.stop(entry, _grace_of(request), request.signal))
+        is_done = await self._run_to_completion(self._containers.stop(entry, _grace_of(request), request.signal))
         return pb.OwnChange(id=entry.id, nothing_to_do=not is_done)
 
     async def RestartOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        await self._carry_out(self._containers.restart(entry, _grace_of(request), request.signal))
+        await self._run_to_completion(self._containers.restart(entry, _grace_of(request), request.signal))
         return pb.OwnChange(id=entry.id)
 
     async def KillOwnContainer(self, request: pb.KillOwnContainerRequest, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        await self._carry_out(self._containers.kill(entry, request.signal))
+        await self._run_to_completion(self._containers.kill(entry, request.signal))
         return pb.OwnChange(id=entry.id)
 
     async def RenameOwnContainer(self, request: pb.RenameOwnContainerRequest, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        await self._carry_out(self._containers.rename(entry, request.name))
+        await self._run_to_completion(self._containers.rename(entry, request.name))
         return pb.OwnChange(id=entry.id)
 
     async def UpdateOwnContainer(self, request: pb.UpdateOwnContainerRequest, context: Any) -> pb.OwnChange:
@@ -65,36 +67,42 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         entry = self._table.find(request.container)
         limits, tuning = from_message(request.limits, Resources), from_message(request.tuning, Tuning)
         restart = from_message(request.restart, OwnRestart)
-        await self._carry_out(
+        await self._run_to_completion(
             self._containers.update(entry, limits, tuning, restart, without_swap=request.without_swap)
         )
         return pb.OwnChange(id=entry.id)
 
     async def RemoveOwnContainer(self, request: pb.RemoveOwnContainerRequest, context: Any) -> pb.OwnChange:
         entry = self._table.find(request.container)
-        await self._carry_out(self._containers.remove(entry, force=request.force, with_volumes=request.with_volumes))
+        await self._run_to_completion(
+            self._containers.remove(entry, force=request.force, with_volumes=request.with_volumes)
+        )
         return pb.OwnChange(id=entry.id)
 
     async def GetOwnContainer(self, request: pb.OwnContainerName, context: Any) -> pb.OwnContainer:
-        return to_message(self._shown(self._table.find(request.container)), pb.OwnContainer)
+        return to_message(self._describe(self._table.find(request.container)), pb.OwnContainer)
 
     async def ListOwnContainers(
         self, request: pb.ListOwnContainersRequest, context: Any
     ) -> pb.ListOwnContainersResponse:
-        answer = pb.ListOwnContainersResponse(tasks=[to_message(t, pb.OwnContainer) for t in self._networks.tasks()])
+        response = pb.ListOwnContainersResponse(tasks=[to_message(t, pb.OwnContainer) for t in self._networks.tasks()])
         before = self._listed[request.without_as_sent]
         now: dict[str, tuple[object, bytes]] = {}
         for entry in self._table:
-            sources = entry.kept, entry.is_restarting, self._networks.sources_of(entry.id, entry.spec)
+            sources = entry.record, entry.is_restarting, self._networks.sources_of(entry.id, entry.spec)
             known, encoded = before.get(entry.id, (None, b""))
             if known != sources:
-                shown = self._shown(entry)
-                sent = replace(shown, spec=replace(shown.spec, as_sent="")) if request.without_as_sent else shown
+                described = self._describe(entry)
+                sent = (
+                    replace(described, spec=replace(described.spec, as_sent=""))
+                    if request.without_as_sent
+                    else described
+                )
                 encoded = to_message(sent, pb.OwnContainer).SerializeToString()
             now[entry.id] = (sources, encoded)
-            answer.containers.add().MergeFromString(encoded)
+            response.containers.add().MergeFromString(encoded)
         self._listed[request.without_as_sent] = now
-        return answer
+        return response
 
     async def WaitOwnContainer(self, request: pb.WaitOwnContainerRequest, context: Any) -> AsyncIterator[pb.OwnEnd]:
         entry = self._table.find(request.container)
@@ -105,21 +113,21 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
 
     async def change(self, container: str, do: Callable[[str, OwnSpec], Awaitable[OwnSpec]]) -> str:
         """For `LocalNetworks`: see `Containers.change`."""
-        return await self._carry_out(self._containers.change(container, do))
+        return await self._run_to_completion(self._containers.change(container, do))
 
-    def _shown(self, entry: Entry) -> OwnContainer:
-        standing = entry.standing
+    def _describe(self, entry: Entry) -> OwnContainer:
+        state = entry.state
         return OwnContainer(
             id=entry.id,
             spec=entry.spec,
             links=self._networks.links_of(entry.id, entry.spec),
             ports=self._networks.ports_of(entry.id),
-            restart_count=standing.restart_count,
+            restart_count=state.restart_count,
             is_restarting=entry.is_restarting,
-            is_removing=standing.phase is Phase.REMOVING,
+            is_removing=state.phase is Phase.REMOVING,
         )
 
-    async def _carry_out(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _run_to_completion(self, work: Coroutine[Any, Any, T]) -> T:
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         async def to_its_end() -> None:

@@ -12,7 +12,7 @@ from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.own_containers import OwnSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.local import config
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Sandbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.networks import Networks
@@ -44,12 +44,12 @@ def resolve_shared(spec: OwnSpec, containers: Sequence[pb.Container]) -> tuple[O
     return spec, owner.hostname
 
 
-def joinable(network: "Networks") -> list[Presence]:
+def joinable(network: "Networks") -> list[Sandbox]:
     """Return the containers whose network namespace `--network container:` can join."""
-    presences = list(network.own.present.values())
-    for task_id, wish in network.wishes.items():
-        on_bridge = network.machine.place_of(task_id)
-        address = wish.places[0].address if wish.places else on_bridge[0] if on_bridge else ""
+    sandboxes = list(network.standalone.present.values())
+    for task_id, request in network.requests.items():
+        on_bridge = network.machine.bridge_address_of(task_id)
+        address = request.addresses[0].address if request.addresses else on_bridge[0] if on_bridge else ""
         gateway = network.machine.gateway if on_bridge else ""
-        presences.append(Presence(task_id, task_id, address=address, gateway=gateway, has_names=bool(wish.places)))
-    return presences
+        sandboxes.append(Sandbox(task_id, task_id, address=address, gateway=gateway, has_names=bool(request.addresses)))
+    return sandboxes

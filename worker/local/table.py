@@ -13,8 +13,8 @@ from pyswarm.proto.codec.name_resolution import (
 from pyswarm.proto.errors import MAKE_ROOM, AlreadyExists, NotFound, ResourceExhausted
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.own_containers import OwnSpec
-from pyswarm.worker.local.journal import Journal, Kept
-from pyswarm.worker.local.life import Phase, Seen, Standing, has_policy
+from pyswarm.worker.local.journal import ContainerRecord, Journal
+from pyswarm.worker.local.life import LifecycleState, ObservedState, Phase, has_policy
 
 log = get_logger(__name__)
 
@@ -23,12 +23,12 @@ log = get_logger(__name__)
 class Entry:
     """One container. Hold its `lock` to change it, or to call the runtime or the network about it."""
 
-    kept: Kept
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
-    seen: Seen = field(default_factory=Seen)
-    news: Seen | None = None
+    record: ContainerRecord
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    observed: ObservedState = field(default_factory=ObservedState)
+    news: ObservedState | None = None
     """The latest event from the runtime's watch. It may be older than `observed`, which may come from a response."""
-    is_doubted: bool = True
+    is_stale: bool = True
     """`observed` may be out of date: the runtime has to be queried."""
     may_be_starting: bool = True
     """The runtime may be executing a start whose response is lost: the last worker's, or one that timed out."""
@@ -40,7 +40,7 @@ class Entry:
     """A reconciliation is scheduled."""
     is_started_by_policy: bool = False
     """A start by the restart policy is in progress."""
-    restarts_asked: int = 0
+    pending_restarts: int = 0
     timer: asyncio.TimerHandle | None = None
     exits: set[asyncio.Future[int]] = field(default_factory=set)
     removals: set[asyncio.Future[int]] = field(default_factory=set)
@@ -48,28 +48,28 @@ class Entry:
 
     @property
     def id(self) -> str:
-        return self.kept.id
+        return self.record.id
 
     @property
     def spec(self) -> OwnSpec:
-        return self.kept.spec
+        return self.record.spec
 
     @property
-    def standing(self) -> Standing:
-        return self.kept.standing
+    def state(self) -> LifecycleState:
+        return self.record.standing
 
     @property
     def is_restarting(self) -> bool:
         """True until it runs again: a client that saw `exited` in between would assume that it will not be
         restarted.
         """
-        return self.standing.phase is Phase.WAITING or self.is_started_by_policy
+        return self.state.phase is Phase.WAITING or self.is_started_by_policy
 
 
 class Table:
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self.by_id = {kept.id: Entry(kept) for kept in journal.load()}
+        self.by_id = {record.id: Entry(record) for record in journal.load()}
         self.by_name = {entry.spec.name: entry for entry in self.by_id.values()}
 
     def __iter__(self) -> Iterator[Entry]:
@@ -85,11 +85,11 @@ class Table:
             raise not_found(container)
         return entry
 
-    def add(self, kept: Kept) -> Entry:
+    def add(self, record: ContainerRecord) -> Entry:
         """Add a container that is about to be created, and reserve its name. Raises AlreadyExists."""
-        entry = Entry(kept, is_doubted=False, may_be_starting=False, is_created=False)
-        self.hold_name(entry, kept.spec.name)
-        self.by_id[kept.id] = entry
+        entry = Entry(record, is_stale=False, may_be_starting=False, is_created=False)
+        self.hold_name(entry, record.spec.name)
+        self.by_id[record.id] = entry
         return entry
 
     def hold_name(self, entry: Entry, name: str) -> None:
@@ -113,10 +113,10 @@ class Table:
 
     async def store(self, entry: Entry, spec: OwnSpec) -> None:
         """Persist a new spec, and sync it unless the container has `auto_remove`. Raises ResourceExhausted."""
-        kept = replace(entry.kept, spec=spec)
+        record = replace(entry.record, spec=spec)
         try:
-            self._journal.write(kept)
-            entry.kept = kept
+            self._journal.write(record)
+            entry.record = record
             if not spec.auto_remove:
                 await self._journal.sync(entry.id)
         except OSError as error:
@@ -125,20 +125,20 @@ class Table:
                 remedy=MAKE_ROOM,
             ) from error
 
-    def note(self, entry: Entry, standing: Standing) -> None:
+    def set_state(self, entry: Entry, state: LifecycleState) -> None:
         """Set a container's state even if the write fails: on a full disk it must still be stopped and removed."""
-        if standing != entry.standing:
-            entry.kept = replace(entry.kept, standing=standing)
+        if state != entry.state:
+            entry.record = replace(entry.record, standing=state)
             try:
-                self._journal.write(entry.kept)
+                self._journal.write(entry.record)
             except OSError as error:
                 log.warning("failed to write container state to the journal", container=entry.id, reason=error)
 
-    async def note_for_good(self, entry: Entry, standing: Standing) -> None:
+    async def set_state_durably(self, entry: Entry, state: LifecycleState) -> None:
         """Like `set_state`, but also sync it if the container has a restart policy; for others it makes no
         difference.
         """
-        self.note(entry, standing)
+        self.set_state(entry, state)
         try:
             if has_policy(entry.spec):
                 await self._journal.sync(entry.id)

@@ -29,7 +29,7 @@ def validate(spec: OwnSpec) -> None:
 
 def _problems(spec: OwnSpec) -> Iterator[Problem]:
     container = spec.container_spec
-    yield from container_problems(_as_a_tasks(container))
+    yield from container_problems(_as_task_spec(container))
     yield from log_driver_problems(spec.log_driver)
     yield from _restart_problems(spec)
     yield from _limit_problems(spec.limits)
@@ -54,7 +54,7 @@ def _problems(spec: OwnSpec) -> Iterator[Problem]:
             yield Problem(f"invalid mode: {mode}", "Write CONTAINER[:ro|rw].")
 
 
-def _as_a_tasks(spec: ContainerSpec) -> ContainerSpec:
+def _as_task_spec(spec: ContainerSpec) -> ContainerSpec:
     """Return the spec without what Docker lets a container have and a task may not.
 
     An image may be named by its id, a hostname may have underscores.

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from pyswarm.worker.names import wire
-from pyswarm.worker.names.zone import Asker, Network, Service, small
+from pyswarm.worker.names.zone import Client, Network, Service, normalize_name
 
 _TASKS = b"tasks."
 _REVERSE4, _REVERSE6 = b".in-addr.arpa", b".ip6.arpa"
@@ -28,56 +28,56 @@ EMPTY = Answer()
 """The name exists but has no record of that type. NXDOMAIN would stop some resolvers from querying other types."""
 
 
-class _Found(NamedTuple):
+class _Match(NamedTuple):
     network: Network
     addresses: list[bytes]
 
 
-def decide(asker: Asker, name: bytes, kind: int) -> Answer | None:
+def decide(client: Client, name: bytes, kind: int) -> Answer | None:
     """Return the answer, None when the name is not ours."""
-    found = _look_up(asker, name)
-    if found is None:
+    match = _look_up(client, name)
+    if match is None:
         if name.endswith((_REVERSE4, _REVERSE6)):
-            return _backwards(asker, name, kind)
-        return EMPTY if name.startswith(b"_") and _is_port_of_ours(asker, name) else None
+            return _reverse_lookup(client, name, kind)
+        return EMPTY if name.startswith(b"_") and _is_port_of_ours(client, name) else None
     if kind in (wire.A, wire.ANY):
-        return Answer(wire.NOERROR, wire.A, found.addresses)
-    if kind == wire.AAAA and (step := found.network.to_twin) is not None:
-        return Answer(wire.NOERROR, kind, [(int.from_bytes(each) + step).to_bytes(16) for each in found.addresses])
+        return Answer(wire.NOERROR, wire.A, match.addresses)
+    if kind == wire.AAAA and (step := match.network.to_twin) is not None:
+        return Answer(wire.NOERROR, kind, [(int.from_bytes(each) + step).to_bytes(16) for each in match.addresses])
     return EMPTY
 
 
-def searched_for(asker: Asker, name: bytes, domains: Sequence[bytes]) -> bytes:
+def searched_for(client: Client, name: bytes, domains: Sequence[bytes]) -> bytes:
     """Return our name that a resolver expanded to `name` with one of its search domains, or nothing."""
     stems = (name[: -len(domain) - 1] for domain in domains if name.endswith(b"." + domain))
-    return next((stem for stem in stems if _look_up(asker, stem) is not None), b"")
+    return next((stem for stem in stems if _look_up(client, stem) is not None), b"")
 
 
-def _look_up(asker: Asker, name: bytes) -> _Found | None:
-    for alias, linked in asker.admitted.links:
-        if small(alias) == name and (found := _on(asker.networks, small(linked), asker.stack)):
-            return found
-    if found := _on(asker.networks, name, asker.stack):
-        return found
-    for network in asker.networks:
-        if name.endswith(network.suffix) and (found := _on((network,), name[: -len(network.suffix)], asker.stack)):
-            return found
+def _look_up(client: Client, name: bytes) -> _Match | None:
+    for alias, linked in client.admitted.links:
+        if normalize_name(alias) == name and (match := _on(client.networks, normalize_name(linked), client.stack)):
+            return match
+    if match := _on(client.networks, name, client.stack):
+        return match
+    for network in client.networks:
+        if name.endswith(network.suffix) and (match := _on((network,), name[: -len(network.suffix)], client.stack)):
+            return match
     return None
 
 
-def _on(networks: Sequence[Network], name: bytes, stack: str) -> _Found | None:
+def _on(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
     if named := _services(networks, name, stack):
         network, services = named
         addresses = [service.virtual_address for service in services if service.virtual_address]
-        return _Found(network, addresses + _tasks(network, [each for each in services if not each.virtual_address]))
+        return _Match(network, addresses + _tasks(network, [each for each in services if not each.virtual_address]))
     if name.startswith(_TASKS) and (named := _services(networks, name[len(_TASKS) :], stack)):
-        return _Found(named[0], _tasks(*named))
+        return _Match(named[0], _tasks(*named))
     others = None
     for network in networks:
         if endpoints := network.containers_named(name):
             if own := [each.address for each in endpoints if network.stack_of(each) == stack]:
-                return _Found(network, own)
-            others = others or _Found(network, [each.address for each in endpoints])
+                return _Match(network, own)
+            others = others or _Match(network, [each.address for each in endpoints])
     return others
 
 
@@ -98,17 +98,17 @@ def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
     return addresses
 
 
-def _is_port_of_ours(asker: Asker, name: bytes) -> bool:
+def _is_port_of_ours(client: Client, name: bytes) -> bool:
     """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and it need not be forwarded."""
     labels = name.split(b".", 2)
-    return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _look_up(asker, labels[2]) is not None
+    return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _look_up(client, labels[2]) is not None
 
 
-def _backwards(asker: Asker, name: bytes, kind: int) -> Answer | None:
+def _reverse_lookup(client: Client, name: bytes, kind: int) -> Answer | None:
     """Answer a reverse lookup in the client's networks with a container, or the service of a virtual IP."""
-    asked = _address_in(name)
-    for network in asker.networks if asked else ():
-        if address := network.within(asked):
+    queried = _address_in(name)
+    for network in client.networks if queried else ():
+        if address := network.within(queried):
             owner = network.endpoints.get(address) or network.service_at.get(address)
             if owner is None:
                 return Answer(wire.NXDOMAIN)

@@ -10,7 +10,7 @@ import socket
 import struct
 from collections.abc import Iterable
 
-CROWDED = 1 / 8
+CONGESTED_FRACTION = 1 / 8
 """Of the socket's buffer: a few thousand queries, which take at most a tenth of a second to answer."""
 MUTED_MAX = 256
 COUNTED_MAX = 1_024
@@ -27,7 +27,7 @@ _SOURCE = (-0x100000 + 12) & 0xFFFFFFFF
 """linux/filter.h: where the IP header is, and the sender's address in that."""
 
 
-class Crowd:
+class FloodFilter:
     def __init__(self, datagrams: socket.socket) -> None:
         self._socket = datagrams
         self._read: dict[str, int] = {}
@@ -37,16 +37,16 @@ class Crowd:
     def count(self, source: str) -> None:
         self._read[source] = self._read.get(source, 0) + 1
 
-    def goes_on(self) -> None:
+    def on_backlog(self) -> None:
         """Many queries were read, and more are queued."""
-        waiting, room = _MEMORY.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMORY.size))
-        if waiting > room * CROWDED:
+        waiting, capacity = _MEMORY.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMORY.size))
+        if waiting > capacity * CONGESTED_FRACTION:
             most = max(self._read.values())
             self._mute([source for source, count in self._read.items() if count * 2 >= most][:MUTED_MAX])
         if sum(self._read.values()) > COUNTED_MAX:
             self._read = {source: count // 2 for source, count in self._read.items() if count > 1}
 
-    def is_over(self) -> None:
+    def on_drained(self) -> None:
         """The socket is empty."""
         self._read.clear()
         if self._muted:

@@ -5,22 +5,22 @@ import socket
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.supervisor_client import tell_supervisor
+from pyswarm.proto.supervisor_client import notify_supervisor
 
 START_SECONDS = 15.0
 """Longer than it takes to restart pyswarmd."""
-AGAIN_SECONDS = 0.25
+RETRY_SECONDS = 0.25
 WITHDRAW_SECONDS = 2.0
 
-_LOOK = {"op": "names"}
+_CHECK_REQUEST = {"op": "names"}
 
 
-class Demand:
+class ServerActivation:
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
         self._served = 0
         """The overlay namespace in which the server listens, by its inode."""
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def make(self) -> None:
         """Return once queries are queued for the server or answered. Raises Unavailable."""
@@ -28,12 +28,12 @@ class Demand:
         if self._served == namespace:
             return
         try:
-            async with asyncio.timeout(START_SECONDS), self._one_at_a_time:
+            async with asyncio.timeout(START_SECONDS), self._lock:
                 while self._served != namespace:
                     if await self._is_started():
                         self._served = namespace
                     else:
-                        await asyncio.sleep(AGAIN_SECONDS)
+                        await asyncio.sleep(RETRY_SECONDS)
         except TimeoutError as error:
             raise Unavailable(
                 "pyswarmd does not answer, so the containers' DNS server cannot be started",
@@ -42,17 +42,17 @@ class Demand:
 
     async def withdraw(self) -> None:
         """If pyswarmd misses the request, it checks by itself when it starts."""
-        async with self._one_at_a_time:
+        async with self._lock:
             self._served = 0
-            await tell_supervisor(self._paths.supervisor_socket, _LOOK, seconds=WITHDRAW_SECONDS)
+            await notify_supervisor(self._paths.supervisor_socket, _CHECK_REQUEST, seconds=WITHDRAW_SECONDS)
 
     async def _is_started(self) -> bool:
-        answer = await tell_supervisor(self._paths.supervisor_socket, _LOOK)
-        if answer is None:
+        response = await notify_supervisor(self._paths.supervisor_socket, _CHECK_REQUEST)
+        if response is None:
             return self._runs_by_itself()
-        if not answer["ok"]:
+        if not response["ok"]:
             raise Unavailable(
-                f"failed to start the containers' DNS server: {answer.get('message')}",
+                f"failed to start the containers' DNS server: {response.get('message')}",
                 remedy=f"See {self._paths.logs}/, and restart pyswarmd: containers go on meanwhile.",
             )
         return True

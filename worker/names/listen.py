@@ -10,10 +10,10 @@ import socket
 import sys
 from pathlib import Path
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.supervisor.names_sockets import NamesSockets
+from pyswarm.worker.supervisor.names_sockets import DnsSockets
 
 WAITING_BYTES = 4 << 20
 """Enough for about ten thousand queries, as the kernel accounts them: they queue here while the server restarts."""
@@ -23,15 +23,15 @@ _IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
 """linux/in.h, asm-generic/socket.h."""
 
 
-def listen(paths: NodePaths) -> NamesSockets:
+def listen(paths: NodePaths) -> DnsSockets:
     """Raises OSError."""
     datagrams, listener = namespaces.within(paths.overlay_namespace, _at_port_53)
-    door = socket.socket(socket.AF_UNIX)
-    os.fchmod(door.fileno(), 0o600)  # the file gets the socket's mode
+    handover = socket.socket(socket.AF_UNIX)
+    os.fchmod(handover.fileno(), 0o600)  # the file gets the socket's mode
     paths.names_socket.unlink(missing_ok=True)
-    door.bind(str(paths.names_socket))
-    door.listen()
-    return NamesSockets(datagrams, listener, door)
+    handover.bind(str(paths.names_socket))
+    handover.listen()
+    return DnsSockets(datagrams, listener, handover)
 
 
 def _at_port_53() -> tuple[socket.socket, socket.socket]:
@@ -45,15 +45,15 @@ def _at_port_53() -> tuple[socket.socket, socket.socket]:
     for each in (datagrams, listener):
         # The worker may still be setting up the namespace.
         each.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
-        each.bind((OWN_RESOLVER, 53))
+        each.bind((EMBEDDED_DNS_ADDRESS, 53))
     listener.listen(WAITING_CONNECTIONS)
     return datagrams, listener
 
 
 def main() -> None:
     try:
-        with socket.socket(fileno=sys.stdin.fileno()) as asker:
-            listen(NodePaths(Path(sys.argv[1]))).send(asker)
+        with socket.socket(fileno=sys.stdin.fileno()) as parent:
+            listen(NodePaths(Path(sys.argv[1]))).send(parent)
     except OSError as error:
         sys.exit(str(error))
 

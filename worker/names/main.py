@@ -21,37 +21,37 @@ from pyswarm.proto import log as logging
 from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.names.server import NameServer
-from pyswarm.worker.supervisor.names_sockets import NamesSockets
+from pyswarm.worker.names.server import DnsServer
+from pyswarm.worker.supervisor.names_sockets import DnsSockets
 
 log = logging.get_logger(__name__)
 
 RESOLVER_FILE = Path("/etc/resolv.conf")
 
 
-async def serve(paths: NodePaths, sockets: NamesSockets) -> None:
+async def serve(paths: NodePaths, sockets: DnsSockets) -> None:
     """Run until SIGTERM or SIGINT."""
     start_heartbeat()
     loop = asyncio.get_running_loop()
-    told = asyncio.Event()
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, told.set)
-    server = NameServer(sockets.datagrams, sockets.listener, names_file=paths.names_file, resolver_file=RESOLVER_FILE)
-    sockets.door.setblocking(False)
-    loop.add_reader(sockets.door.fileno(), _hand_over, sockets)
+        loop.add_signal_handler(number, stop_requested.set)
+    server = DnsServer(sockets.datagrams, sockets.listener, names_file=paths.names_file, resolver_file=RESOLVER_FILE)
+    sockets.handover.setblocking(False)
+    loop.add_reader(sockets.handover.fileno(), _hand_over, sockets)
     log.info("answering")
     async with asyncio.TaskGroup() as group:
         answering = group.create_task(server.run(), name="names")
-        await told.wait()
+        await stop_requested.wait()
         await server.finish()
         answering.cancel()
     log.info("stopped")
 
 
-def _hand_over(sockets: NamesSockets) -> None:
+def _hand_over(sockets: DnsSockets) -> None:
     """Give the sockets to a new pyswarmd, which keeps them for the server after this one."""
     try:
-        with sockets.door.accept()[0] as caller:
+        with sockets.handover.accept()[0] as caller:
             sockets.send(caller)
     except OSError as error:
         log.debug("failed to hand the sockets over", reason=error)
@@ -65,7 +65,7 @@ def main() -> None:
     paths = NodePaths(Path(sys.argv[2]))
     try:
         with socket.socket(fileno=sys.stdin.fileno()) as given:
-            sockets = NamesSockets.receive(given)
+            sockets = DnsSockets.receive(given)
     except OSError as error:
         sys.exit(f"pyswarm-names: it was given no sockets: {error}\nLeave it to pyswarmd to start it.")
     logging.configure(component="names")

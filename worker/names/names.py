@@ -11,23 +11,23 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS, is_on_loopback
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.names import entries, rules
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 from pyswarm.worker.names.names_file import Writer, admitted_in
 from pyswarm.worker.names.records import Admitted, Dismissed, Record
 from pyswarm.worker.network import dumps, namespaces
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import keep_looking, log_restored
+from pyswarm.worker.network.looking import log_restored, run_periodically
 from pyswarm.worker.network.nft import run_once
 from pyswarm.worker.network.scripts import Table
 from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")
 
-LOOK_SECONDS = 30.0
+IDLE_CHECK_SECONDS = 30.0
 """The server stops at the second check that finds no network. Starting it takes as long as starting ten containers, and
 each of a series of jobs would otherwise wait for that.
 """
@@ -37,13 +37,13 @@ REPAIR_SECONDS = 4.0
 _RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
 
 
-class Names:
+class DnsController:
     """A `views.Follower`. Once a method has returned, the next query sees its effect."""
 
     def __init__(self, paths: NodePaths) -> None:
         self.failures = RepairFailures()
         self._paths = paths
-        self._demand = Demand(paths)
+        self._activation = ServerActivation(paths)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
         # The rest belongs to the thread.
         self._views: Views | None = None
@@ -51,28 +51,29 @@ class Names:
         self._file = Writer(paths.names_file, self._everything)
         self._limited = 0
         """The overlay namespace in which floods are limited, by its inode."""
-        self._rate_limit_rules = dumps.Census()
-        self._looks_left = 0
+        self._rate_limit_rules = dumps.RuleCounts()
+        self._idle_checks_left = 0
         """For this many more checks, the file and the server stay although there is no network."""
 
     async def converge(self, views: Views) -> None:
         had_file = self._paths.names_file.exists()
-        await self._run(lambda: self._begin(views))
+        await self._in_thread(lambda: self._begin(views))
         if had_file and not views.networks:
-            await self._demand.withdraw()
+            await self._activation.withdraw()
 
     async def follow(self, views: Views, changes: Changes) -> None:
         if not changes.networks:
             return
-        await self._run(lambda: self._follow(views, changes))
+        await self._in_thread(lambda: self._follow(views, changes))
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(
-                keep_looking(self.look, seconds=LOOK_SECONDS, at="the DNS server's idle state"), name="end-dns"
+                run_periodically(self.stop_if_idle, seconds=IDLE_CHECK_SECONDS, at="the DNS server's idle state"),
+                name="end-dns",
             )
-            repairing = keep_looking(
+            repairing = run_periodically(
                 self.repair, seconds=REPAIR_SECONDS, at="the DNS rate limit", failures=self.failures
             )
             group.create_task(repairing, name="repair-dns")
@@ -80,11 +81,11 @@ class Names:
     async def repair(self) -> None:
         """Restore the table in the overlay namespace that limits each container's rate of queries."""
         if self._admitted:
-            await self._run(self._restore_rate_limit)
+            await self._in_thread(self._restore_rate_limit)
 
-    async def look(self) -> None:
-        if await self._run(self._ends_unused):
-            await self._demand.withdraw()
+    async def stop_if_idle(self) -> None:
+        if await self._in_thread(self._ends_unused):
+            await self._activation.withdraw()
 
     async def admit(
         self,
@@ -106,47 +107,47 @@ class Names:
         Raises InvalidArgument, FailedPrecondition, OSError, and Unavailable when pyswarmd does not start the server.
         """
         # A query forwarded to that address would loop back here.
-        servers = tuple(each for each in map(_checked, dns_servers) if each != OWN_RESOLVER)
+        servers = tuple(each for each in map(_checked, dns_servers) if each != EMBEDDED_DNS_ADDRESS)
         admitted = Admitted(
             container_id, _checked(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
         )
         redirected = redirects and [each for each in map(_checked, redirects) if _can_be_redirected(each)]
-        await self._run(lambda: self._admit(admitted, redirected))
-        await self._demand.make()
+        await self._in_thread(lambda: self._admit(admitted, redirected))
+        await self._activation.make()
 
     async def dismiss(self, container_id: str) -> None:
         """Forget a container. One that started without a network queries its own servers again."""
-        await self._run(lambda: self._dismiss(container_id))
+        await self._in_thread(lambda: self._dismiss(container_id))
 
     async def close(self) -> None:
         """The server keeps running."""
-        await self._run(self._file.close)
+        await self._in_thread(self._file.close)
         self._thread.shutdown()
 
     async def remove_everything(self) -> None:
         had_file = self._paths.names_file.exists()
-        await self._run(self._admitted.clear)
-        await self._run(lambda: self._begin(Views()))
+        await self._in_thread(self._admitted.clear)
+        await self._in_thread(lambda: self._begin(Views()))
         if had_file:
-            await self._demand.withdraw()
+            await self._activation.withdraw()
 
-    async def _run(self, do: Callable[[], T]) -> T:
+    async def _in_thread(self, do: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, do)
 
     # -- in the thread
 
     def _begin(self, views: Views) -> None:
-        self._views, self._looks_left = views, 0
+        self._views, self._idle_checks_left = views, 0
         self._admitted = {id: each for id, each in self._admitted.items() if Path(each.namespace).exists()}
         self._file.close()
         self._write(())
 
     def _follow(self, views: Views, changes: Changes) -> None:
-        self._views, self._looks_left = views, 0 if views.networks else 2
+        self._views, self._idle_checks_left = views, 0 if views.networks else 2
         self._write(entries.of_changes(changes))
 
     def _ends_unused(self) -> bool:
-        is_last, self._looks_left = self._looks_left == 1, max(0, self._looks_left - 1)
+        is_last, self._idle_checks_left = self._idle_checks_left == 1, max(0, self._idle_checks_left - 1)
         if is_last:
             self._file.remove()
         return is_last
@@ -169,14 +170,14 @@ class Names:
         overlay = self._paths.overlay_namespace
         if (inode := overlay.stat().st_ino) != self._limited:
             _run_in(overlay, rules.limiting())
-            self._rate_limit_rules = namespaces.visit(overlay, lambda: dumps.Census([_RATE_LIMIT_TABLE]))
+            self._rate_limit_rules = namespaces.visit(overlay, lambda: dumps.RuleCounts([_RATE_LIMIT_TABLE]))
             self._limited = inode
 
     def _restore_rate_limit(self) -> None:
         overlay = self._paths.overlay_namespace
         if not namespaces.is_pinned(overlay):
             return  # the overlay pins it again
-        is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.holds)
+        is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.is_intact)
         if is_damaged:
             self._limited = 0
         self._limit_floods()
@@ -193,7 +194,7 @@ class Names:
     def _write(self, changes: Iterable[Record]) -> None:
         if self._views is None:
             return  # the server knows more than this worker does yet; `converge` writes all
-        if self._views.networks or self._looks_left:
+        if self._views.networks or self._idle_checks_left:
             self._file.append(changes)
         else:
             self._file.remove()

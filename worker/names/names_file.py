@@ -29,7 +29,7 @@ class Writer:
         self._everything = everything
         self._file: BinaryIO | None = None
         self._id = ""
-        self._room_bytes = 0
+        self._bytes_until_compaction = 0
 
     def append(self, changes: Iterable[Record]) -> None:
         """Write what has changed in `everything`. Raises OSError; the next call makes up for it."""
@@ -45,22 +45,22 @@ class Writer:
             file.close()  # it may end within a line
             raise
         self._file = file
-        self._room_bytes -= len(lines)
-        if self._room_bytes < 0:
+        self._bytes_until_compaction -= len(lines)
+        if self._bytes_until_compaction < 0:
             self.replace(continues=self._id)
 
     def replace(self, *, continues: str = "") -> None:
         self.close()
         lines = records.to_lines(self._everything())
-        self._id, self._room_bytes = os.urandom(8).hex(), len(lines) + SLACK_BYTES
+        self._id, self._bytes_until_compaction = os.urandom(8).hex(), len(lines) + SLACK_BYTES
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        aside = self._path.with_suffix(".new")
+        temporary = self._path.with_suffix(".new")
         try:
-            with open(aside, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            with open(temporary, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
                 file.write(records.to_lines([Header(records.VERSION, self._id, continues, len(lines))]) + lines)
-            aside.rename(self._path)
+            temporary.rename(self._path)
         finally:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         self._file = self._path.open("ab")
 
     def remove(self) -> None:
@@ -85,10 +85,10 @@ class Reader:
     def zone(self) -> Zone:
         """Return the current zone; this costs one system call if the file is unchanged."""
         if self._file is not None:
-            found = os.fstat(self._file.fileno())
-            if found.st_size != self._read_bytes:
+            stat = os.fstat(self._file.fileno())
+            if stat.st_size != self._read_bytes:
                 self._read_on(self._file)
-            if found.st_nlink:
+            if stat.st_nlink:
                 return self._zone
         self._open()
         return self._zone
@@ -128,15 +128,15 @@ class Reader:
 
 def admitted_in(path: Path) -> dict[str, records.Admitted]:
     """Return the containers that a previous worker admitted, by id."""
-    found: dict[str, records.Admitted] = {}
+    admitted: dict[str, records.Admitted] = {}
     if path.exists():
         with path.open("rb") as file:
             for record in _records(file):
                 if isinstance(record, records.Admitted):
-                    found[record.container_id] = record
+                    admitted[record.container_id] = record
                 elif isinstance(record, records.Dismissed):
-                    found.pop(record.container_id, None)
-    return found
+                    admitted.pop(record.container_id, None)
+    return admitted
 
 
 def _records(file: BinaryIO) -> Iterator[Record]:

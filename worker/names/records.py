@@ -91,9 +91,9 @@ def to_lines(records: Iterable[Record]) -> bytes:
 def from_line(line: bytes) -> Record:
     """Return the record. Raises ValueError."""
     try:
-        name, *members = json.loads(line)
+        name, *fields = json.loads(line)
         kind = _KINDS[name]
-        record: Record = kind(*members[: len(kind._fields)])
+        record: Record = kind(*fields[: len(kind._fields)])
     except (KeyError, TypeError) as error:
         raise ValueError(f"no record: {line[:80]!r}") from error
     return record

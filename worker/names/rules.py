@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 
 TABLE: Final = "pyswarm_names"
 REMOVAL: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
@@ -23,11 +23,11 @@ def redirecting(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:
 {REMOVAL}table ip {TABLE} {{
   chain redirected {{
     type nat hook output priority -100;
-    ip daddr {{ {asked} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {OWN_RESOLVER}
+    ip daddr {{ {asked} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {EMBEDDED_DNS_ADDRESS}
   }}
   chain known {{
     type nat hook postrouting priority srcnat;
-    ct status dnat ip daddr {OWN_RESOLVER} snat to {address}
+    ct status dnat ip daddr {EMBEDDED_DNS_ADDRESS} snat to {address}
   }}
 }}
 """
@@ -41,7 +41,7 @@ def limiting() -> str:
   set askers {{ type ipv4_addr; flags dynamic, timeout; timeout 1m; size 65535; }}
   chain floods {{
     type filter hook input priority raw;
-    ip daddr {OWN_RESOLVER} udp dport 53 update @askers {{ ip saddr {limit} }} drop
+    ip daddr {EMBEDDED_DNS_ADDRESS} udp dport 53 update @askers {{ ip saddr {limit} }} drop
   }}
 }}
 """

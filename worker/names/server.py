@@ -13,16 +13,16 @@ from pathlib import Path
 
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.names import answers, upstream, wire
-from pyswarm.worker.names.crowd import Crowd
+from pyswarm.worker.names.crowd import FloodFilter
 from pyswarm.worker.names.names_file import Reader
-from pyswarm.worker.names.shares import Places
-from pyswarm.worker.names.upstream import MachinesResolver, Patience, Server
-from pyswarm.worker.names.zone import Asker, small
+from pyswarm.worker.names.shares import Quota
+from pyswarm.worker.names.upstream import ForwardPolicy, HostResolver, Server
+from pyswarm.worker.names.zone import Client, normalize_name
 
 log = get_logger(__name__)
 
 QUESTION_BYTES = 4_096
-AT_A_TIME = 32
+READ_BATCH = 32
 """How many datagrams are read before yielding to connections and replies."""
 IDLE_SECONDS = 10.0
 CATCH_UP_SECONDS = 5.0
@@ -30,11 +30,11 @@ CATCH_UP_SECONDS = 5.0
 FINISH_SECONDS = 0.5
 ACCEPT_AGAIN_SECONDS = 0.1
 
-USUAL = Patience(0.3, 4.0, wire.SERVFAIL)
+DEFAULT_POLICY = ForwardPolicy(0.3, 4.0, wire.SERVFAIL)
 """Resolvers give up after five seconds."""
-WITHOUT_DOT = Patience(0.3, 2.0, wire.SERVFAIL)
+SINGLE_LABEL_POLICY = ForwardPolicy(0.3, 2.0, wire.SERVFAIL)
 """Most likely a service that is not there yet."""
-ON_THE_WAY = Patience(0.0, 0.25, wire.NXDOMAIN)
+SEARCH_DOMAIN_POLICY = ForwardPolicy(0.0, 0.25, wire.NXDOMAIN)
 """A local name with a search domain appended. A host of that name may exist, and the domain's server is near; more
 likely a resolver tries this first, and falls back to the local name after NXDOMAIN.
 """
@@ -42,22 +42,22 @@ SEARCH_SECONDS = 1.0
 """For so long after an empty answer, the same question with a search domain is taken for the resolver's next try."""
 EMPTY_ANSWERS_KEPT = 1_024
 
-Later = Callable[[], Awaitable[bytes]]
+DeferredReply = Callable[[], Awaitable[bytes]]
 
 
-class NameServer:
+class DnsServer:
     def __init__(
         self, datagrams: socket.socket, listener: socket.socket, *, names_file: Path, resolver_file: Path
     ) -> None:
         self._datagrams, self._listener = datagrams, listener
         self._file = Reader(names_file)
-        self._machine = MachinesResolver(resolver_file)
-        self._crowd = Crowd(datagrams)
-        self._passed_on = Places(each=256, total=1_024)
-        self._connections = Places(each=64, total=512)
+        self._host_resolver = HostResolver(resolver_file)
+        self._flood_filter = FloodFilter(datagrams)
+        self._forwarded = Quota(each=256, total=1_024)
+        self._connections = Quota(each=64, total=512)
         self._answered_empty: dict[tuple[str, bytes, int], float] = {}
-        self._none_passed_on = asyncio.Event()
-        self._none_passed_on.set()
+        self._none_forwarded = asyncio.Event()
+        self._none_forwarded.set()
         self._loop = asyncio.get_running_loop()
 
     async def run(self) -> None:
@@ -82,18 +82,18 @@ class NameServer:
         self._loop.remove_reader(self._datagrams.fileno())
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
-                await self._none_passed_on.wait()
+                await self._none_forwarded.wait()
 
     def _read_datagrams(self, group: asyncio.TaskGroup) -> None:
-        for _ in range(AT_A_TIME):
+        for _ in range(READ_BATCH):
             try:
                 # It stays in the socket until it is answered: the next server finds it there if this one is killed.
                 message, sender = self._datagrams.recvfrom(QUESTION_BYTES, socket.MSG_PEEK)
             except BlockingIOError:
-                self._crowd.is_over()
+                self._flood_filter.on_drained()
                 return
             try:
-                self._crowd.count(sender[0])
+                self._flood_filter.count(sender[0])
                 reply = self._reply(message, sender[0], is_stream=False)
                 if isinstance(reply, bytes):
                     self._send(reply, sender)
@@ -101,9 +101,9 @@ class NameServer:
                     group.create_task(self._send_later(reply, sender))
             finally:
                 self._datagrams.recv(1)
-        self._crowd.goes_on()
+        self._flood_filter.on_backlog()
 
-    async def _send_later(self, reply: Later, sender: tuple[str, int]) -> None:
+    async def _send_later(self, reply: DeferredReply, sender: tuple[str, int]) -> None:
         self._send(await reply(), sender)
 
     def _send(self, reply: bytes, sender: tuple[str, int]) -> None:
@@ -122,12 +122,12 @@ class NameServer:
                 await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
                 continue
             if self._connections.take(source):
-                group.create_task(self._converse(connection, source))
+                group.create_task(self._serve_connection(connection, source))
             else:
                 connection.close()
             await asyncio.sleep(0)  # accepting on a ready socket does not yield, so yield here
 
-    async def _converse(self, connection: socket.socket, source: str) -> None:
+    async def _serve_connection(self, connection: socket.socket, source: str) -> None:
         try:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             while True:
@@ -135,73 +135,75 @@ class NameServer:
                     message = await upstream.receive_message(connection, QUESTION_BYTES)
                 if not (reply := self._reply(message, source, is_stream=True)):
                     return
-                said = reply if isinstance(reply, bytes) else await reply()
+                response = reply if isinstance(reply, bytes) else await reply()
                 async with asyncio.timeout(IDLE_SECONDS):
-                    await upstream.send_message(connection, said)
+                    await upstream.send_message(connection, response)
                 await asyncio.sleep(0)  # as in `_accept`
         except (OSError, EOFError) as error:
             log.debug("a connection has ended", source=source, reason=repr(error))
         finally:
             connection.close()
-            self._connections.give_back(source)
+            self._connections.release(source)
 
-    def _reply(self, message: bytes, source: str, *, is_stream: bool) -> bytes | Later:
+    def _reply(self, message: bytes, source: str, *, is_stream: bool) -> bytes | DeferredReply:
         """Return the reply, or a function that gets it from upstream; empty if the message gets no reply."""
         try:
             question = wire.read_question(message)
         except wire.Unanswerable as error:
             return error.reply
-        asker = self._file.zone().asker(source)
-        if asker is None or not question.is_internet:
+        client = self._file.zone().client(source)
+        if client is None or not question.is_internet:
             return wire.answer(question, wire.REFUSED)
-        decided = answers.decide(asker, question.name, question.kind)
+        decided = answers.decide(client, question.name, question.kind)
         if decided is None:
-            return self._from_others(asker, source, question, message, is_stream=is_stream)
+            return self._prepare_forward(client, source, question, message, is_stream=is_stream)
         code, kind, values = decided
         if not values:
             if len(self._answered_empty) >= EMPTY_ANSWERS_KEPT:
                 self._answered_empty.clear()
             self._answered_empty[source, question.name, question.kind] = self._loop.time()
             return wire.answer(question, code)
-        room = wire.room_for(question, len(values[0]), wire.STREAM_BYTES if is_stream else question.datagram_bytes)
+        capacity = wire.max_values(
+            question, len(values[0]), wire.STREAM_BYTES if is_stream else question.datagram_bytes
+        )
         # Those that fit are sent also when there are more: not every resolver asks again over TCP.
-        chosen = values if len(values) == 1 <= room else random.sample(values, min(room, len(values)))
-        return wire.answer(question, code, kind, chosen, is_truncated=len(values) > room and not is_stream)
+        chosen = values if len(values) == 1 <= capacity else random.sample(values, min(capacity, len(values)))
+        return wire.answer(question, code, kind, chosen, is_truncated=len(values) > capacity and not is_stream)
 
-    def _from_others(
-        self, asker: Asker, source: str, question: wire.Question, message: bytes, *, is_stream: bool
-    ) -> bytes | Later:
-        self._machine.look()
-        servers = _servers_for(asker, self._machine)
+    def _prepare_forward(
+        self, client: Client, source: str, question: wire.Question, message: bytes, *, is_stream: bool
+    ) -> bytes | DeferredReply:
+        self._host_resolver.reload()
+        servers = _servers_for(client, self._host_resolver)
         if not servers:
             return wire.answer(question, wire.NXDOMAIN)
-        patience = USUAL if b"." in question.name else WITHOUT_DOT
-        domains = [small(domain) for domain in asker.admitted.dns_search] or self._machine.search
-        if ours := answers.searched_for(asker, question.name, domains):
-            told_at = self._answered_empty.get((source, ours, question.kind))
-            if told_at is not None and self._loop.time() - told_at < SEARCH_SECONDS:
+        policy = DEFAULT_POLICY if b"." in question.name else SINGLE_LABEL_POLICY
+        domains = [normalize_name(domain) for domain in client.admitted.dns_search] or self._host_resolver.search
+        if ours := answers.searched_for(client, question.name, domains):
+            answered_at = self._answered_empty.get((source, ours, question.kind))
+            if answered_at is not None and self._loop.time() - answered_at < SEARCH_SECONDS:
                 return wire.answer(question, wire.NXDOMAIN)
-            patience = ON_THE_WAY
-        if not self._passed_on.take(source):
-            return wire.answer(question, patience.code)
-        self._none_passed_on.clear()
+            policy = SEARCH_DOMAIN_POLICY
+        if not self._forwarded.take(source):
+            return wire.answer(question, policy.code)
+        self._none_forwarded.clear()
         return partial(
-            self._pass_on, source, partial(upstream.pass_on, question, message, servers, patience, is_stream=is_stream)
+            self._forward, source, partial(upstream.forward, question, message, servers, policy, is_stream=is_stream)
         )
 
-    async def _pass_on(self, source: str, ask: Later) -> bytes:
+    async def _forward(self, source: str, ask: DeferredReply) -> bytes:
         try:
             return await ask()
         finally:
-            self._passed_on.give_back(source)
-            if not self._passed_on.taken:
-                self._none_passed_on.set()
+            self._forwarded.release(source)
+            if not self._forwarded.taken:
+                self._none_forwarded.set()
 
 
-def _servers_for(asker: Asker, machine: MachinesResolver) -> list[Server]:
+def _servers_for(client: Client, machine: HostResolver) -> list[Server]:
     """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
-    admitted = asker.admitted
-    own = [Server(each, admitted.namespace if asker.has_within(each) else "") for each in admitted.dns_servers]
-    if all(network.is_internal for network in asker.networks):
+    admitted = client.admitted
+    own = [Server(each, admitted.namespace if client.has_within(each) else "") for each in admitted.dns_servers]
+    if all(network.is_internal for network in client.networks):
         return [server for server in own if server.namespace]
     return own or [Server(each) for each in machine.servers]

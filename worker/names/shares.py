@@ -3,7 +3,7 @@
 from collections import Counter
 
 
-class Places:
+class Quota:
     """Counts held slots: `each` per client, and a few per client even when `total` are taken."""
 
     FEW = 4
@@ -20,7 +20,7 @@ class Places:
         self.taken += 1
         return True
 
-    def give_back(self, source: str) -> None:
+    def release(self, source: str) -> None:
         self.taken -= 1
         self._held[source] -= 1
         if not self._held[source]:

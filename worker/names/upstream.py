@@ -12,19 +12,19 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.proto.codec.name_servers import name_servers, search_domains
+from pyswarm.proto.codec.name_servers import parse_nameservers, search_domains
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.names import wire
-from pyswarm.worker.names.zone import small
+from pyswarm.worker.names.zone import normalize_name
 
 log = get_logger(__name__)
 
 SERVERS_MAX = 3
 """As many as a resolver uses, according to resolv.conf(5)."""
-AGAIN_SECONDS = 1.0
+RETRANSMIT_SECONDS = 1.0
 _DATAGRAM_BYTES = wire.DATAGRAM_BYTES + 1
 """Enough to detect a reply that is longer than any client accepts."""
-_ASK_ANOTHER = (wire.SERVFAIL, wire.NOTIMP, wire.REFUSED)
+_TRY_NEXT_CODES = (wire.SERVFAIL, wire.NOTIMP, wire.REFUSED)
 
 
 class Server(NamedTuple):
@@ -34,7 +34,7 @@ class Server(NamedTuple):
     namespace: str = ""
 
 
-class Patience(NamedTuple):
+class ForwardPolicy(NamedTuple):
     """The delay before the next server is queried too, the total timeout, and the response code after it."""
 
     next_seconds: float
@@ -42,80 +42,80 @@ class Patience(NamedTuple):
     code: int
 
 
-class MachinesResolver:
+class HostResolver:
     """The machine's resolv.conf as it is now."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._seen: tuple[int, ...] | None = None
+        self._file_version: tuple[int, ...] | None = None
         self.servers: Sequence[str] = ()
         self.search: Sequence[bytes] = ()
 
-    def look(self) -> None:
+    def reload(self) -> None:
         try:
-            found = self._path.stat()
-            seen = (found.st_ino, found.st_ctime_ns, found.st_size)
-            if seen == self._seen:
+            stat = self._path.stat()
+            version = (stat.st_ino, stat.st_ctime_ns, stat.st_size)
+            if version == self._file_version:
                 return
-            self._seen, text = seen, self._path.read_text(errors="replace")
+            self._file_version, text = version, self._path.read_text(errors="replace")
         except OSError:
-            self._seen, text = None, ""  # as the machine's own programs take it
-        self.servers = name_servers(text) or ["127.0.0.1"]
-        self.search = [small(domain) for domain in search_domains(text)]
+            self._file_version, text = None, ""  # as the machine's own programs take it
+        self.servers = parse_nameservers(text) or ["127.0.0.1"]
+        self.search = [normalize_name(domain) for domain in search_domains(text)]
 
 
-async def pass_on(
-    question: wire.Question, message: bytes, servers: Sequence[Server], patience: Patience, *, is_stream: bool
+async def forward(
+    question: wire.Question, message: bytes, servers: Sequence[Server], policy: ForwardPolicy, *, is_stream: bool
 ) -> bytes:
     """Return the first conclusive reply, else the last refusal, else the code of `policy`."""
     reply = b""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + patience.total_seconds
+    deadline = loop.time() + policy.total_seconds
     waiting = list(servers[:SERVERS_MAX])
     async with asyncio.TaskGroup() as group:
-        asked: set[asyncio.Task[bytes]] = set()
-        while (waiting or asked) and not _says_something(reply) and (left := deadline - loop.time()) > 0:
+        pending: set[asyncio.Task[bytes]] = set()
+        while (waiting or pending) and not _is_conclusive(reply) and (left := deadline - loop.time()) > 0:
             if waiting:
-                asked.add(group.create_task(_ask(waiting.pop(0), question, message, is_stream=is_stream)))
-            seconds = min(left, patience.next_seconds) if waiting else left
-            done, asked = await asyncio.wait(asked, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
-            reply = max(*(task.result() for task in done), reply, b"", key=lambda r: (_says_something(r), bool(r)))
-        for task in asked:
+                pending.add(group.create_task(_query(waiting.pop(0), question, message, is_stream=is_stream)))
+            seconds = min(left, policy.next_seconds) if waiting else left
+            done, pending = await asyncio.wait(pending, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            reply = max(*(task.result() for task in done), reply, b"", key=lambda r: (_is_conclusive(r), bool(r)))
+        for task in pending:
             task.cancel()
-    if not reply or (patience.code != wire.SERVFAIL and not _says_something(reply)):
-        return wire.answer(question, patience.code)
-    return wire.passed_back(question, reply, wire.STREAM_BYTES if is_stream else question.datagram_bytes)
+    if not reply or (policy.code != wire.SERVFAIL and not _is_conclusive(reply)):
+        return wire.answer(question, policy.code)
+    return wire.relayed_reply(question, reply, wire.STREAM_BYTES if is_stream else question.datagram_bytes)
 
 
-def _says_something(reply: bytes) -> bool:
-    return bool(reply) and wire.code_of(reply) not in _ASK_ANOTHER
+def _is_conclusive(reply: bytes) -> bool:
+    return bool(reply) and wire.code_of(reply) not in _TRY_NEXT_CODES
 
 
-async def _ask(server: Server, question: wire.Question, message: bytes, *, is_stream: bool) -> bytes:
+async def _query(server: Server, question: wire.Question, message: bytes, *, is_stream: bool) -> bytes:
     """Return the server's reply, nothing when it is not reached."""
     message = os.urandom(2) + message[2:]
     kind = socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM
     try:
         family, *_, where = socket.getaddrinfo(server.address.encode(), 53, type=kind, flags=socket.AI_NUMERICHOST)[0]
-        with _new_socket(family, kind, server.namespace) as own:
-            own.setblocking(False)
+        with _new_socket(family, kind, server.namespace) as sock:
+            sock.setblocking(False)
             if is_stream:
-                await asyncio.get_running_loop().sock_connect(own, where)
-                return await _over_stream(own, question, message)
-            own.connect(where)
-            return await _by_datagrams(own, question, message)
+                await asyncio.get_running_loop().sock_connect(sock, where)
+                return await _over_stream(sock, question, message)
+            sock.connect(where)
+            return await _by_datagrams(sock, question, message)
     except (OSError, EOFError) as error:
         log.debug("an upstream DNS server is unreachable", server=server.address, reason=error)
         return b""
 
 
-async def _by_datagrams(own: socket.socket, question: wire.Question, message: bytes) -> bytes:
+async def _by_datagrams(sock: socket.socket, question: wire.Question, message: bytes) -> bytes:
     while True:
-        own.send(message)
+        sock.send(message)
         try:
-            async with asyncio.timeout(AGAIN_SECONDS):
+            async with asyncio.timeout(RETRANSMIT_SECONDS):
                 while True:
-                    reply = await asyncio.get_running_loop().sock_recv(own, _DATAGRAM_BYTES)
+                    reply = await asyncio.get_running_loop().sock_recv(sock, _DATAGRAM_BYTES)
                     if wire.is_reply_to(question, message[:2], reply):
                         return reply
                     await asyncio.sleep(0)  # a flood of wrong replies must not starve the server
@@ -123,9 +123,9 @@ async def _by_datagrams(own: socket.socket, question: wire.Question, message: by
             continue
 
 
-async def _over_stream(own: socket.socket, question: wire.Question, message: bytes) -> bytes:
-    await send_message(own, message)
-    reply = await receive_message(own, wire.STREAM_BYTES)
+async def _over_stream(sock: socket.socket, question: wire.Question, message: bytes) -> bytes:
+    await send_message(sock, message)
+    reply = await receive_message(sock, wire.STREAM_BYTES)
     return reply if wire.is_reply_to(question, message[:2], reply) else b""
 
 
@@ -144,9 +144,9 @@ async def receive_message(stream: socket.socket, limit_bytes: int) -> bytes:
 async def _exactly(stream: socket.socket, count: int) -> bytes:
     received = bytearray()
     while len(received) < count:
-        if not (piece := await asyncio.get_running_loop().sock_recv(stream, count - len(received))):
+        if not (chunk := await asyncio.get_running_loop().sock_recv(stream, count - len(received))):
             raise EOFError("the connection has ended")
-        received += piece
+        received += chunk
     return bytes(received)
 
 

@@ -109,7 +109,7 @@ def _question_in(message: bytes, additional: int) -> Question:
     return question
 
 
-def room_for(question: Question, value_bytes: int, limit_bytes: int) -> int:
+def max_values(question: Question, value_bytes: int, limit_bytes: int) -> int:
     """Return how many values of this length fit into an answer."""
     free = limit_bytes - len(question.head) - (_OWN_OPT_BYTES if question.edns_bytes else 0)
     return free // (len(_ASKED_NAME) + _RECORD.size + value_bytes)
@@ -158,7 +158,7 @@ def is_reply_to(question: Question, id: bytes, reply: bytes) -> bool:
     return asked[:-4].lower() == repeated[:-4].lower() and asked[-4:] == repeated[-4:]
 
 
-def passed_back(question: Question, reply: bytes, limit_bytes: int) -> bytes:
+def relayed_reply(question: Question, reply: bytes, limit_bytes: int) -> bytes:
     """Return an upstream reply under the client's id, or a truncated one (retry over TCP) if it is too long."""
     if len(reply) > limit_bytes:
         return answer(question, code_of(reply), is_truncated=True)

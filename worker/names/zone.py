@@ -8,14 +8,14 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from sys import intern
 from typing import NamedTuple, TypeVar
 
-from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.worker.names import records
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 SHORT_ID_LENGTH = 12
-ASKERS_KEPT = 4_096
+CLIENT_CACHE_SIZE = 4_096
 
 
 class Service(NamedTuple):
@@ -48,13 +48,13 @@ class Network:
 
     def settle(self, record: records.Network) -> None:
         subnet = IPv4Network(record.subnet)
-        self.suffix = b"." + small(record.name)
+        self.suffix = b"." + normalize_name(record.name)
         self.is_internal = record.is_internal
         self.span = range(int(subnet.network_address), int(subnet.broadcast_address) + 1)
         self.to_twin: int | None = None
         """What is added to an IPv4 address to get its IPv6 address."""
         if record.subnet6:
-            first = twin_of(str(subnet.network_address), subnet=record.subnet, subnet6=record.subnet6)
+            first = derive_ipv6(str(subnet.network_address), subnet=record.subnet, subnet6=record.subnet6)
             self.to_twin = int(IPv6Address(first)) - self.span.start
 
     def within(self, address: bytes) -> bytes:
@@ -65,15 +65,15 @@ class Network:
         return number.to_bytes(4) if number in self.span else b""
 
     def containers_named(self, name: bytes) -> Collection[Endpoint]:
-        found = self.endpoints_named.get(name)
-        return () if found is None else found.values() if isinstance(found, dict) else (found,)
+        named = self.endpoints_named.get(name)
+        return () if named is None else named.values() if isinstance(named, dict) else (named,)
 
     def stack_of(self, endpoint: Endpoint) -> str:
         service = self.services.get(endpoint.service_id)
         return service.stack if service is not None else ""
 
 
-class Asker(NamedTuple):
+class Client(NamedTuple):
     """A querying container: its networks in the order of their names, and its admission record."""
 
     networks: tuple[Network, ...]
@@ -89,15 +89,15 @@ class Asker(NamedTuple):
 class Zone:
     def __init__(self) -> None:
         self._networks: dict[str, Network] = {}
-        self._places: dict[str, list[tuple[Network, Endpoint]]] = {}
+        self._endpoints: dict[str, list[tuple[Network, Endpoint]]] = {}
         """By container id."""
         self._admitted: dict[str, records.Admitted] = {}
         self._admitted_at: dict[str, records.Admitted] = {}
-        self._askers: dict[str, Asker] = {}
+        self._clients: dict[str, Client] = {}
 
     def take(self, record: records.Record) -> None:
         """Raises ValueError or KeyError when the record makes no sense."""
-        self._askers.clear()
+        self._clients.clear()
         match record:
             case records.Endpoint():
                 self._put_endpoint(self._networks[record.network_id], record)
@@ -115,31 +115,31 @@ class Zone:
             case records.Dismissed():
                 self._dismiss(record.container_id)
 
-    def asker(self, source: str) -> Asker | None:
+    def client(self, source: str) -> Client | None:
         """Return the client at an address, None if that is on no network of this node."""
-        found = self._askers.get(source)
-        if found is None and (found := self._find(source)) is not None:
-            if len(self._askers) >= ASKERS_KEPT:
-                self._askers.clear()
-            self._askers[source] = found
-        return found
+        client = self._clients.get(source)
+        if client is None and (client := self._find(source)) is not None:
+            if len(self._clients) >= CLIENT_CACHE_SIZE:
+                self._clients.clear()
+            self._clients[source] = client
+        return client
 
-    def _find(self, source: str) -> Asker | None:
+    def _find(self, source: str) -> Client | None:
         address = IPv4Address(source).packed
         admitted = self._admitted_at.get(source)
-        places = self._places.get(admitted.container_id, []) if admitted is not None else []
-        networks = {network for network, _ in places}
-        if not any(endpoint.address == address for _, endpoint in places):
+        endpoints = self._endpoints.get(admitted.container_id, []) if admitted is not None else []
+        networks = {network for network, _ in endpoints}
+        if not any(endpoint.address == address for _, endpoint in endpoints):
             # It was not admitted with this address, or the managers have given it up while it still runs.
-            home = next((network for network in self._networks.values() if network.within(address)), None)
-            if home is None:
+            source_network = next((network for network in self._networks.values() if network.within(address)), None)
+            if source_network is None:
                 return None
-            if admitted is None and (endpoint := home.endpoints.get(address)) is not None:
-                admitted, places = self._admitted.get(endpoint.container_id), self._places[endpoint.container_id]
-            networks = {home, *(network for network, _ in places)}
-        return Asker(
+            if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:
+                admitted, endpoints = self._admitted.get(endpoint.container_id), self._endpoints[endpoint.container_id]
+            networks = {source_network, *(network for network, _ in endpoints)}
+        return Client(
             tuple(sorted(networks, key=lambda network: network.suffix)),
-            max((network.stack_of(endpoint) for network, endpoint in places), default=""),
+            max((network.stack_of(endpoint) for network, endpoint in endpoints), default=""),
             admitted or records.Admitted("", source),
         )
 
@@ -149,7 +149,7 @@ class Zone:
         names = _names([record.name, record.container_id[:SHORT_ID_LENGTH], *record.aliases])
         endpoint = Endpoint(address, record.container_id, intern(record.service_id), names)
         network.endpoints[address] = endpoint
-        self._places.setdefault(endpoint.container_id, []).append((network, endpoint))
+        self._endpoints.setdefault(endpoint.container_id, []).append((network, endpoint))
         for name in names:
             others = network.endpoints_named.setdefault(name, endpoint)
             if isinstance(others, dict):
@@ -177,12 +177,12 @@ class Zone:
             _drop_service(network, gone.service_id)
         else:
             for endpoint in self._networks.pop(gone.network_id).endpoints.values():
-                _take_out(self._places, endpoint.container_id, (network, endpoint))
+                _take_out(self._endpoints, endpoint.container_id, (network, endpoint))
 
     def _drop_endpoint(self, network: Network, address: bytes) -> None:
         if (endpoint := network.endpoints.pop(address, None)) is None:
             return
-        _take_out(self._places, endpoint.container_id, (network, endpoint))
+        _take_out(self._endpoints, endpoint.container_id, (network, endpoint))
         for name in endpoint.names:
             named = network.endpoints_named[name]
             if isinstance(named, dict) and len(named) > 1:
@@ -200,13 +200,13 @@ class Zone:
             del self._admitted_at[before.address]
 
 
-def small(name: str) -> bytes:
+def normalize_name(name: str) -> bytes:
     """Normalize a name for comparison with queries: only ASCII letters are case-insensitive (RFC 4343)."""
     return name.encode(errors="replace").lower().removesuffix(b".")
 
 
 def _names(names: Sequence[str]) -> tuple[bytes, ...]:
-    return tuple(dict.fromkeys(filter(None, map(small, names))))
+    return tuple(dict.fromkeys(filter(None, map(normalize_name, names))))
 
 
 def _drop_service(network: Network, id: str) -> None:

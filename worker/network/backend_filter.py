@@ -12,8 +12,8 @@ from immutables import Map
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint
-from pyswarm.worker.network.path.rounds import Way, tunnel_of
-from pyswarm.worker.network.views import Changes, Turn, View, ViewChange, Views
+from pyswarm.worker.network.path.rounds import PeerPath, tunnel_of
+from pyswarm.worker.network.views import Changes, Delta, View, ViewChange, Views
 
 
 @dataclass
@@ -29,11 +29,11 @@ class BackendFilter:
 
     def __init__(self, views: Views) -> None:
         self._filtered = views
-        self._unreachable: frozenset[Way] = frozenset()
+        self._unreachable: frozenset[PeerPath] = frozenset()
         self._backends: dict[str, dict[str, _Backends]] = {}
         """By network and service; empty while all nodes are reachable."""
 
-    def apply(self, views: Views, changes: Changes, unreachable: frozenset[Way]) -> tuple[Views, Changes]:
+    def apply(self, views: Views, changes: Changes, unreachable: frozenset[PeerPath]) -> tuple[Views, Changes]:
         """Return the filtered views, and how they differ from those that the previous call returned.
 
         `changes` led from the previous call's `views` to these.
@@ -44,7 +44,7 @@ class BackendFilter:
         by_network = {change.id: change for change in changes.networks}
         is_recounted, self._unreachable = unreachable != self._unreachable, unreachable
         if is_recounted:
-            unchanged = (ViewChange(id, Turn(view.settings, view.settings)) for id, view in views.networks.items())
+            unchanged = (ViewChange(id, Delta(view.settings, view.settings)) for id, view in views.networks.items())
             by_network |= {change.id: change for change in unchanged if change.id not in by_network}
         networks, filtered_changes = self._filtered.networks, []
         for id, change in by_network.items():
@@ -53,7 +53,7 @@ class BackendFilter:
                 assert before is not None, "a network that is gone was there"
                 self._backends.pop(id, None)
                 networks = networks.delete(id)
-                change = replace(change, endpoints=tuple(Turn(each, None) for each in before.endpoints.values()))
+                change = replace(change, endpoints=tuple(Delta(each, None) for each in before.endpoints.values()))
             else:
                 view, change = self._filter_network(before, view, change, is_recounted=is_recounted)
                 networks = networks.set(id, view)
@@ -70,17 +70,17 @@ class BackendFilter:
         self, before: View | None, view: View, change: ViewChange, *, is_recounted: bool
     ) -> tuple[View, ViewChange]:
         services = self._backends.setdefault(change.id, {})
-        addresses = {each.address for turn in change.endpoints for each in turn if each is not None}
+        addresses = {each.address for delta in change.endpoints for each in delta if each is not None}
         if is_recounted or change.settings.old != change.settings.new:
             addresses.update(*(backends.unreachable for backends in services.values()))
             services.clear()
-            turns: Iterable[Turn[Endpoint]] = [Turn(None, each) for each in view.endpoints.values()]
+            deltas: Iterable[Delta[Endpoint]] = [Delta(None, each) for each in view.endpoints.values()]
         else:
-            turns = change.endpoints
-        addresses |= self._count(services, view, turns)
+            deltas = change.endpoints
+        addresses |= self._count(services, view, deltas)
 
         endpoints = (before or View(view.settings)).endpoints
-        filtered_turns, hidden = [], []
+        filtered_deltas, hidden = [], []
         for address in sorted(addresses):
             old, new = endpoints.get(address), view.endpoints.get(address)
             backends = services.get(new.service_id) if new is not None else None
@@ -90,21 +90,21 @@ class BackendFilter:
                     hidden.append(address)
             if old != new:
                 endpoints = endpoints.delete(address) if new is None else endpoints.set(address, new)
-                filtered_turns.append(Turn(old, new))
-        change = replace(change, endpoints=tuple(filtered_turns), unreachable=tuple(hidden))
+                filtered_deltas.append(Delta(old, new))
+        change = replace(change, endpoints=tuple(filtered_deltas), unreachable=tuple(hidden))
         return replace(view, endpoints=endpoints), change
 
-    def _count(self, services: dict[str, _Backends], view: View, turns: Iterable[Turn[Endpoint]]) -> set[str]:
+    def _count(self, services: dict[str, _Backends], view: View, deltas: Iterable[Delta[Endpoint]]) -> set[str]:
         """Return the unreachable backends of the services that got their first reachable one, or lost their last."""
         tunnel = tunnel_of(view)
         had_reachable: dict[str, bool] = {}
-        for turn in turns:
-            for endpoint, step in zip(turn, (-1, 1), strict=True):
+        for delta in deltas:
+            for endpoint, step in zip(delta, (-1, 1), strict=True):
                 if endpoint is None or not endpoint.is_serving or not endpoint.service_id:
                     continue
                 backends = services.setdefault(endpoint.service_id, _Backends())
                 had_reachable.setdefault(endpoint.service_id, backends.reachable_count > 0)
-                if Way(tunnel, endpoint.node_number) in self._unreachable:
+                if PeerPath(tunnel, endpoint.node_number) in self._unreachable:
                     backends.unreachable ^= {endpoint.address}
                 else:
                     backends.reachable_count += step

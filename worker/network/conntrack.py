@@ -13,7 +13,7 @@ import struct
 from collections.abc import Iterator
 
 from pyswarm.worker.network import netfilter, netlink
-from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.conversation import ConntrackEntry
 from pyswarm.worker.network.netlink import attribute, attributes, nested
 from pyswarm.worker.network.rtnetlink.wire import family_of, read_address
 
@@ -42,27 +42,27 @@ class Conntrack:
         self._socket = netfilter.new_socket()
         self._socket.bind((0, 0))
 
-    def conversations(
+    def entries(
         self, port: int, *, protocol: str = "udp", family: int = socket.AF_INET, only_unanswered: bool = False
-    ) -> list[Conversation]:
+    ) -> list[ConntrackEntry]:
         """Return the entries whose first packet went to `port`, or with 0 to any port."""
         unanswered = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
         # Kernels before 5.8 ignore the filter and return everything; filtering by status needs 5.15.
-        told = self._dumped(family, _wanted(protocol, port) + (unanswered if only_unanswered else b""))
+        dumped = self._dumped(family, _wanted(protocol, port) + (unanswered if only_unanswered else b""))
         return [
-            found
-            for found in told
-            if found.protocol == protocol and port in (0, found.port) and not (only_unanswered and found.is_answered)
+            entry
+            for entry in dumped
+            if entry.protocol == protocol and port in (0, entry.port) and not (only_unanswered and entry.is_answered)
         ]
 
-    def marked(self, mark: int, mask: int) -> list[Conversation]:
+    def marked(self, mark: int, mask: int) -> list[ConntrackEntry]:
         """Return the IPv4 and IPv6 entries whose mark has the bits of `mark` within `mask`."""
         wanted = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MARK_MASK, struct.pack("!I", mask))
         return list(self._dumped(socket.AF_UNSPEC, wanted))
 
-    def forget(self, conversation: Conversation) -> None:
+    def delete(self, entry: ConntrackEntry) -> None:
         """Delete an entry, so that the next packet is treated as a first one. Does nothing if it is gone."""
-        body = _HEAD.pack(family_of(conversation.address), 0, 0) + conversation.key
+        body = _HEAD.pack(family_of(entry.address), 0, 0) + entry.key
         code = netfilter.refusal(self._socket, netlink.message(_DELETE, netlink.REQUEST, 2, body))
         if code not in (0, errno.ENOENT):
             raise OSError(code, f"conntrack: {os.strerror(code)}")
@@ -70,7 +70,7 @@ class Conntrack:
     def close(self) -> None:
         self._socket.close()
 
-    def _dumped(self, family: int, wanted: bytes) -> Iterator[Conversation]:
+    def _dumped(self, family: int, wanted: bytes) -> Iterator[ConntrackEntry]:
         request = netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEAD.pack(family, 0, 0) + wanted)
         for body in netfilter.dumped(self._socket, request, of="conversations"):
             entry = attributes(body[_HEAD.size :])
@@ -87,15 +87,15 @@ def _wanted(protocol: str, port: int) -> bytes:
     return nested(_ORIGINAL, nested(_PROTOCOL, *parts)) + nested(_FILTER, flags)
 
 
-def _decode(entry: dict[int, bytes]) -> Conversation:
+def _decode(entry: dict[int, bytes]) -> ConntrackEntry:
     original, reply = attributes(entry[_ORIGINAL]), attributes(entry[_REPLY])
     ends, back_ends = attributes(original[_ADDRESSES]), attributes(reply[_ADDRESSES])
     first, back = attributes(original[_PROTOCOL]), attributes(reply[_PROTOCOL])
-    return Conversation(
+    return ConntrackEntry(
         address=read_address(ends.get(_DESTINATION) or ends[_DESTINATION6]),
         port=_number(first.get(_DESTINATION_PORT)),
-        partner_address=read_address(back_ends.get(_SOURCE) or back_ends[_SOURCE6]),
-        partner_port=_number(back.get(_SOURCE_PORT)),
+        backend_address=read_address(back_ends.get(_SOURCE) or back_ends[_SOURCE6]),
+        backend_port=_number(back.get(_SOURCE_PORT)),
         key=nested(_ORIGINAL, entry[_ORIGINAL]) + attribute(_ID, entry[_ID]),
         protocol=_NAMES.get(first[_NUMBER][0]) or str(first[_NUMBER][0]),
         source=read_address(ends.get(_SOURCE) or ends[_SOURCE6]),

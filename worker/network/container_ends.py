@@ -16,7 +16,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.link_state import LinkState, Repairs, apply_repairs, find_repairs
 from pyswarm.worker.network.looking import log_restored
-from pyswarm.worker.network.rtnetlink import Door, PeerWatch
+from pyswarm.worker.network.rtnetlink import PeerWatch, RtnetlinkSocket
 
 log = get_logger(__name__)
 
@@ -39,8 +39,8 @@ class ContainerEnds:
     A pair is known by the name of its outer end. Methods block: call them from one thread.
     """
 
-    def __init__(self, door: Door) -> None:
-        self._door = door
+    def __init__(self, rtnl: RtnetlinkSocket) -> None:
+        self._rtnl = rtnl
         self._watch = PeerWatch()
         self._namespace_ids: dict[str, int | None] = {}
         self._pending: dict[str, None] = {}
@@ -75,18 +75,18 @@ class ContainerEnds:
         self._watch.close()
 
     def _restore(self, outer_name: str, end: ContainerEnd) -> None:
-        if (outer := self._door.link(outer_name)) is None:
+        if (outer := self._rtnl.link(outer_name)) is None:
             return  # the caller recreates the pair and adds it again
         self._namespace_ids[outer_name] = outer.peer_namespace_id
         if not namespaces.is_pinned(end.namespace):
             return
-        with namespaces.visit(end.namespace, Door) as door:
-            repairs = namespaces.visit(end.namespace, lambda: _find_repairs(door, end))
+        with namespaces.visit(end.namespace, RtnetlinkSocket) as rtnl:
+            repairs = namespaces.visit(end.namespace, lambda: _find_repairs(rtnl, end))
             if repairs and has_net_admin(end.namespace):
                 # Remembered: when a VPN sidecar crashes, its neighbour must not get a direct route back.
                 self._self_managed.add(outer_name)
             elif repairs:
-                log_restored(apply_repairs(door, repairs), container=end.container_id)
+                log_restored(apply_repairs(rtnl, repairs), container=end.container_id)
 
 
 def has_net_admin(namespace: Path) -> bool:
@@ -110,12 +110,12 @@ def processes_in(namespace_inode: int) -> Iterator[Path]:
             yield process
 
 
-def _find_repairs(door: Door, end: ContainerEnd) -> Repairs:
+def _find_repairs(rtnl: RtnetlinkSocket, end: ContainerEnd) -> Repairs:
     """Runs in the container's namespace."""
-    repairs = find_repairs(door, door.existing_link("lo"), LinkState())
-    if (link := door.link(end.link)) is not None:
+    repairs = find_repairs(rtnl, rtnl.existing_link("lo"), LinkState())
+    if (link := rtnl.link(end.link)) is not None:
         # `--sysctl net.ipv6.conf.all.disable_ipv6=1` needs no capability.
         switch = Path("/proc/sys/net/ipv6/conf", end.link, "disable_ipv6")
         state = end.state if switch.exists() and switch.read_text().strip() == "0" else end.state.without_ipv6()
-        repairs |= find_repairs(door, link, state, accepts_other_routes=True)
+        repairs |= find_repairs(rtnl, link, state, accepts_other_routes=True)
     return repairs

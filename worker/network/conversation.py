@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 
-class Conversation(Struct, frozen=True):
+class ConntrackEntry(Struct, frozen=True):
     """One tracked flow; all its packets take the same path as the first.
 
     The first went from `source` to `address` and `port`; the backend is its destination after DNAT, the same unless a
@@ -13,8 +13,8 @@ class Conversation(Struct, frozen=True):
 
     address: str
     port: int
-    partner_address: str
-    partner_port: int
+    backend_address: str
+    backend_port: int
     key: bytes = b""
     protocol: str = "udp"
     source: str = ""
@@ -23,5 +23,5 @@ class Conversation(Struct, frozen=True):
     mark: int = 0
 
     @property
-    def was_dealt(self) -> bool:
-        return (self.address, self.port) != (self.partner_address, self.partner_port)
+    def is_dnat(self) -> bool:
+        return (self.address, self.port) != (self.backend_address, self.backend_port)

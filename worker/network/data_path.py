@@ -8,12 +8,12 @@ MESH_VNI: Final = 16_000_002
 ENCRYPTED_VNI: Final = 16_000_003
 """At the upper end: Docker on the same machine shares the port, and counts its networks up from 4096."""
 
-_STAND_INS = int(IPv4Address("240.0.0.0"))
+_TUNNEL_ADDRESS_BASE = int(IPv4Address("240.0.0.0"))
 
 
-def stand_in(node_number: int) -> str:
+def tunnel_address(node_number: int) -> str:
     """Return the address that represents a node inside tunnels. Class E is not routed, so it collides with nothing."""
-    return str(IPv4Address(_STAND_INS + node_number))
+    return str(IPv4Address(_TUNNEL_ADDRESS_BASE + node_number))
 
 
 def tunnel_hardware_address(node_number: int) -> str:

@@ -41,7 +41,7 @@ def has_flowtables() -> bool:
     return bool(_of_nftables(GET_FLOWTABLE, ""))
 
 
-class Census:
+class RuleCounts:
     """A snapshot of the number of rules in each chain of these tables, to detect later whether any were removed."""
 
     def __init__(self, tables: Collection[Table] = ()) -> None:
@@ -49,7 +49,7 @@ class Census:
         self._chains = _chains(self._tables)
         self._identities = _identities(self._tables)
 
-    def holds(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether no rule is missing. Chains without a hook may have come and gone: those have one rule at least.
 
         A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
@@ -65,13 +65,13 @@ class Census:
 
 def listening_tcp_ports() -> set[int]:
     """Return them for IPv4 and IPv6. Raises OSError on a kernel without `tcp_diag`."""
-    found: set[int] = set()
-    with netfilter.new_socket(_SOCKETS) as door:
+    ports: set[int] = set()
+    with netfilter.new_socket(_SOCKETS) as sock:
         for family in (socket.AF_INET, socket.AF_INET6):
             wanted = _SOCKETS_WANTED.pack(family, socket.IPPROTO_TCP, _LISTENING)
             request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, wanted)
-            found.update(_SOCKET_PORT.unpack_from(body)[0] for body in netfilter.dumped(door, request, of="sockets"))
-    return found
+            ports.update(_SOCKET_PORT.unpack_from(body)[0] for body in netfilter.dumped(sock, request, of="sockets"))
+    return ports
 
 
 class _Chain(NamedTuple):
@@ -82,19 +82,19 @@ class _Chain(NamedTuple):
 def _identities(tables: Collection[Table]) -> dict[Table, tuple[bytes, bytes]]:
     """Return the handle, which the kernel never reuses, and the flags of each of these tables that exists."""
     listed = _of_nftables(GET_TABLE, "") if tables else ()
-    return {table: (found[_TABLE_HANDLE], found[_TABLE_FLAGS]) for table, found in listed if table in tables}
+    return {table: (attrs[_TABLE_HANDLE], attrs[_TABLE_FLAGS]) for table, attrs in listed if table in tables}
 
 
 def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:
     rules = Counter(
-        (table, found[_CHAIN_OF_RULE])
+        (table, attrs[_CHAIN_OF_RULE])
         for table in tables
-        for _, found in _of_nftables(GET_RULE, table.family, netlink.text(_TABLE_NAME, table.name))
+        for _, attrs in _of_nftables(GET_RULE, table.family, netlink.text(_TABLE_NAME, table.name))
     )
     return {
-        (table, found[_CHAIN_NAME]): _Chain(_CHAIN_HOOK in found, rules[table, found[_CHAIN_NAME]])
+        (table, attrs[_CHAIN_NAME]): _Chain(_CHAIN_HOOK in attrs, rules[table, attrs[_CHAIN_NAME]])
         for family in {table.family for table in tables}
-        for table, found in _of_nftables(GET_CHAIN, family)
+        for table, attrs in _of_nftables(GET_CHAIN, family)
         if table in tables
     }
 
@@ -102,6 +102,6 @@ def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:
 def _of_nftables(kind: int, family: str, wanted: bytes = b"") -> list[tuple[Table, dict[int, bytes]]]:
     """Return the table and the attributes of each table, chain or rule."""
     request = nftnetlink.message(kind, family, wanted, flags=netlink.DUMP)
-    with netfilter.new_socket() as door:
-        told = map(nftnetlink.read, netfilter.dumped(door, request, of="its packet filter"))
-        return [(Table(word, read_text(found[_TABLE_NAME])), found) for word, found in told]
+    with netfilter.new_socket() as sock:
+        responses = map(nftnetlink.read, netfilter.dumped(sock, request, of="its packet filter"))
+        return [(Table(word, read_text(attrs[_TABLE_NAME])), attrs) for word, attrs in responses]

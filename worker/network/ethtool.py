@@ -16,7 +16,7 @@ _REQUEST_BYTES = 40
 
 def ask(door: socket.socket, link: str, command: int, value: int = 0) -> int:
     """Return the feature's value. `sock` is any socket in the link's namespace. Raises OSError."""
-    asked = array("I", (command, value))
-    request = struct.pack("16sP", link.encode(), asked.buffer_info()[0])
+    buffer = array("I", (command, value))
+    request = struct.pack("16sP", link.encode(), buffer.buffer_info()[0])
     fcntl.ioctl(door, _ETHTOOL, request.ljust(_REQUEST_BYTES, b"\0"))
-    return asked[1]
+    return buffer[1]

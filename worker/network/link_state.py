@@ -7,7 +7,16 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.rtnetlink import EXISTS, KERNEL_PROTOCOL, MAIN_TABLE, Door, Link, Neighbour, Request, Route
+from pyswarm.worker.network.rtnetlink import (
+    EXISTS,
+    KERNEL_PROTOCOL,
+    MAIN_TABLE,
+    Link,
+    Neighbour,
+    Request,
+    Route,
+    RtnetlinkSocket,
+)
 
 ETHERNET_MTU = 1500
 
@@ -56,32 +65,32 @@ def setup_requests(state: LinkState, index: int, *, add_route: Callable[[Route],
     ]
 
 
-def restore_link(door: Door, name: str, state: LinkState) -> list[str]:
+def restore_link(rtnl: RtnetlinkSocket, name: str, state: LinkState) -> list[str]:
     """Restore the link `name`, which must exist, and return what was restored."""
-    return apply_repairs(door, find_repairs(door, door.existing_link(name), state))
+    return apply_repairs(rtnl, find_repairs(rtnl, rtnl.existing_link(name), state))
 
 
-def find_repairs(door: Door, link: Link, state: LinkState, *, accepts_other_routes: bool = False) -> Repairs:
+def find_repairs(rtnl: RtnetlinkSocket, link: Link, state: LinkState, *, accepts_other_routes: bool = False) -> Repairs:
     """Read a link's state from the kernel and compare it with `state`.
 
     With `accepts_other_routes`, a route counts as present if its destination is routed in any other way.
     """
     index = link.ifindex
     tables = {route.table for route in state.routes}
-    routes = [route for table in tables for route in door.routes(table, link=0 if accepts_other_routes else index)]
+    routes = [route for table in tables for route in rtnl.routes(table, link=0 if accepts_other_routes else index)]
     key = _destination if accepts_other_routes else _destination_and_gateway
     present = set(map(key, routes))
     return _repairs(
         link,
         state,
-        addresses={each[1:] for each in door.addresses(link=index)} if state.addresses else (),
-        neighbours=door.neighbours(index) if state.neighbours else (),
+        addresses={each[1:] for each in rtnl.addresses(link=index)} if state.addresses else (),
+        neighbours=rtnl.neighbours(index) if state.neighbours else (),
         missing_routes=[route for route in state.routes if key(route) not in present],
     )
 
 
-def apply_repairs(door: Door, repairs: Repairs) -> list[str]:
-    door.ask([request for requests in repairs.values() for request in requests], accept=EXISTS)
+def apply_repairs(rtnl: RtnetlinkSocket, repairs: Repairs) -> list[str]:
+    rtnl.ask([request for requests in repairs.values() for request in requests], accept=EXISTS)
     return list(repairs)
 
 

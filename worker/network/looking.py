@@ -12,8 +12,8 @@ log = get_logger(__name__)
 _NAMED_MAX = 12
 
 
-async def keep_looking(
-    look: Callable[[], Awaitable[None]], *, seconds: float, at: str, failures: RepairFailures | None = None
+async def run_periodically(
+    check: Callable[[], Awaitable[None]], *, seconds: float, at: str, failures: RepairFailures | None = None
 ) -> None:
     """Call `check` every `seconds` until cancelled. No failure ends the loop, since that would end the worker.
 
@@ -24,7 +24,7 @@ async def keep_looking(
     while True:
         await asyncio.sleep(seconds)
         try:
-            await look()
+            await check()
         except (SwarmError, OSError) as error:
             log.warning(f"failed to check or restore {at}", reason=str(error))
             failures.record(at, error)
@@ -49,9 +49,9 @@ def run_all(*steps: Callable[[], None]) -> None:
         raise errors[0]
 
 
-def log_restored(pieces: Sequence[str], **fields: str) -> None:
+def log_restored(items: Sequence[str], **fields: str) -> None:
     """Log the items of kernel state that were restored, if any. `fields` identify where they are."""
-    if pieces:
-        more = f" and {len(pieces) - _NAMED_MAX} more" if len(pieces) > _NAMED_MAX else ""
-        what = ", ".join(pieces[:_NAMED_MAX]) + more
+    if items:
+        more = f" and {len(items) - _NAMED_MAX} more" if len(items) > _NAMED_MAX else ""
+        what = ", ".join(items[:_NAMED_MAX]) + more
         log.warning("restored network state that another program changed", restored=what, **fields)

@@ -23,12 +23,12 @@ _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctype
 _libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
 
 
-def furnish(path: Path, do: Callable[[], T]) -> T:
+def create_and_run(path: Path, do: Callable[[], T]) -> T:
     """Make a network namespace pinned at `path`, unless one is there, and return `do()`, run by a thread in it."""
-    return _in_thread(lambda: furnish_here(path, do))
+    return _in_thread(lambda: create_and_run_here(path, do))
 
 
-def furnish_here(path: Path, do: Callable[[], T]) -> T:
+def create_and_run_here(path: Path, do: Callable[[], T]) -> T:
     """Like `create_and_run`, but the calling thread itself enters and returns, which saves two thread switches.
 
     Not for the process's main thread, whose namespace determines `/proc/net` for all threads.
@@ -36,18 +36,18 @@ def furnish_here(path: Path, do: Callable[[], T]) -> T:
     if is_pinned(path):
         return visit(path, do)
     _make_file(path)
-    with closing(Held()) as home:
+    with closing(NamespaceHandle()) as original:
         _check(_libc.unshare(_CLONE_NEWNET), "unshare")
         try:
             _bind("/proc/thread-self/ns/net", path)
             return do()
         finally:
-            home.enter()
+            original.enter()
 
 
 def visit(path: Path, do: Callable[[], T]) -> T:
     """Return `do()`, for which the calling thread is in the namespace pinned at `path`. Raises OSError."""
-    with closing(Held(path)) as held:
+    with closing(NamespaceHandle(path)) as held:
         return held.run(do)
 
 
@@ -58,7 +58,7 @@ def within(path: Path, do: Callable[[], T]) -> T:
     return _in_thread(lambda: visit(path, do))
 
 
-class Held:
+class NamespaceHandle:
     """A namespace that is kept open: the one pinned at `path`, or else that of the calling thread."""
 
     def __init__(self, path: Path = Path("/proc/thread-self/ns/net")) -> None:
@@ -70,12 +70,12 @@ class Held:
 
     def run(self, do: Callable[[], T]) -> T:
         """Return `do()`, for which the calling thread is in it: cheaper than starting a thread."""
-        with closing(Held()) as home:
+        with closing(NamespaceHandle()) as original:
             self.enter()
             try:
                 return do()
             finally:
-                home.enter()
+                original.enter()
 
     def pin(self, path: Path) -> None:
         """Pin it at `path`, where none is."""

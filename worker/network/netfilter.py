@@ -18,11 +18,11 @@ def new_socket(protocol: int = _NETFILTER) -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol)
 
 
-def dumped(door: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
+def dumped(sock: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
     """Yield the bodies of the answers to a request for a list `of` something. Raises OSError."""
-    door.send(request)
+    sock.send(request)
     while True:
-        for kind, _, body in netlink.messages(door.recv(ANSWER_BYTES)):
+        for kind, _, body in netlink.messages(sock.recv(ANSWER_BYTES)):
             if kind not in (netlink.DONE, netlink.ERROR):
                 yield body
             elif code := netlink.refusal(body):
@@ -31,13 +31,13 @@ def dumped(door: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
                 return
 
 
-def refusal(door: socket.socket, request: bytes) -> int:
+def refusal(sock: socket.socket, request: bytes) -> int:
     """Return the first errno that the kernel responds with, or 0. It has queued all responses when `send` returns."""
-    door.send(request)
+    sock.send(request)
     code = 0
     while True:
         try:
-            answers = door.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
+            answers = sock.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
         except BlockingIOError:
             return code
         for kind, _, body in netlink.messages(answers):

@@ -53,16 +53,16 @@ _read_head = _ATTRIBUTE.unpack_from
 
 def attributes(body: bytes, *, until: int = -1) -> dict[int, bytes]:
     """Return the values in a row of attributes, by kind; none that come after the one of the kind `until`."""
-    found = {}
+    values = {}
     at, last = 0, len(body) - 4
     while at <= last:
         length, kind = _read_head(body, at)
         kind &= _KIND_MASK
-        found[kind] = body[at + 4 : at + length]
+        values[kind] = body[at + 4 : at + length]
         if kind == until:
             break
         at += (length + 3) & ~3 or 4
-    return found
+    return values
 
 
 def refusal(body: bytes) -> int:

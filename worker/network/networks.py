@@ -16,23 +16,23 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import HOST, DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.names import Names
+from pyswarm.worker.names.names import DnsController
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.connected import Connected
+from pyswarm.worker.network.connected import ManualConnections
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
-from pyswarm.worker.network.following import Following
+from pyswarm.worker.network.following import ViewSync
 from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.own.containers import OwnContainers
-from pyswarm.worker.network.own.presence import arrivals, shadowing
-from pyswarm.worker.network.own_name import lead_ports_to
+from pyswarm.worker.network.own.containers import StandaloneSandboxes
+from pyswarm.worker.network.own.presence import join_update, shadowing
+from pyswarm.worker.network.own_name import redirect_ports_to
 from pyswarm.worker.network.path.guard import Guard
-from pyswarm.worker.network.path.lookout import Lookout
-from pyswarm.worker.network.path.rounds import Tunnel, Way
+from pyswarm.worker.network.path.lookout import DataPathProber
+from pyswarm.worker.network.path.rounds import PeerPath, Tunnel
 from pyswarm.worker.network.view_file import ViewFile
-from pyswarm.worker.network.views import News, Views
-from pyswarm.worker.network.wiring import Place, Wish, gateway_link, is_shut_in, link_name
+from pyswarm.worker.network.views import NetworkUpdate, Views
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest, gateway_link, is_internal_only, link_name
 
 LOOPBACK = "127.0.0.1"
 
@@ -67,83 +67,89 @@ class Networks:
     ) -> None:
         self._machine = NodeNetwork.of_node(paths, settings, data_path, has_tasks=is_in_cluster)
         self._overlay = Overlay(paths, data_path)
-        self._names = Names(paths)
+        self._dns = DnsController(paths)
         self._guard = Guard(data_path)
-        self._lookout = Lookout(paths, data_path, on_reached=self._machine.count_reached, on_unreachable=self._avoid)
+        self._prober = DataPathProber(
+            paths, data_path, on_reached=self._machine.count_reached, on_unreachable=self._avoid
+        )
         self._file = ViewFile(paths.network_views_file)
-        self._wishes: dict[str, Wish] = {}
-        self._connected = Connected(self._machine, self._overlay, self._names, self._wishes)
+        self._requests: dict[str, NetworkRequest] = {}
+        self._connected = ManualConnections(self._machine, self._overlay, self._dns, self._requests)
         # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
-        followers = (self._guard, self._overlay, self._machine, self._names, self._connected, self._lookout)
-        self._following = Following(self._file if is_in_cluster else None, followers)
-        self.own = OwnContainers(paths, self._machine, self._overlay, self._names, self._following)
+        followers = (self._guard, self._overlay, self._machine, self._dns, self._connected, self._prober)
+        self._view_sync = ViewSync(self._file if is_in_cluster else None, followers)
+        self.standalone = StandaloneSandboxes(paths, self._machine, self._overlay, self._dns, self._view_sync)
         self.is_usable = is_usable or asyncio.Event()
         """For standalone containers: set from `start` until `remove_everything`."""
-        self.own_turn = asyncio.Lock()
+        self.standalone_lock = asyncio.Lock()
         """Held while calling `standalone`."""
 
-    async def start(self, expected: Mapping[Wish, Ports]) -> None:
+    async def start(self, expected: Mapping[NetworkRequest, Ports]) -> None:
         """Resume where the last worker stopped: keep only what `expected` containers have, with their open ports."""
-        self._wishes.update({wish.id: wish for wish in expected})
-        await self._machine.start({wish.id: ports for wish, ports in expected.items()}, self.own.wired().values())
+        self._requests.update({request.id: request for request in expected})
+        await self._machine.start(
+            {request.id: ports for request, ports in expected.items()}, self.standalone.with_namespace().values()
+        )
         await self._machine.count_reached(frozenset())
-        await self._following.start(arrivals(self.own.present.values(), Views()))
-        await self.own.mend()
+        await self._view_sync.start(join_update(self.standalone.present.values(), Views()))
+        await self.standalone.repair()
         self.is_usable.set()
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Apply the managers' updates, and repair what other programs change, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._following.run(), name="follow-views")
-            group.create_task(repair_on_table_deletion(self._machine.look, self._guard.look), name="monitor-ruleset")
-            for part in (self._guard, self._overlay, self._machine, self._names, self._lookout):
-                group.create_task(part.keep(), name=f"keep-{type(part).__name__}")
+            group.create_task(self._view_sync.run(), name="follow-views")
+            group.create_task(
+                repair_on_table_deletion(self._machine.resync, self._guard.resync), name="monitor-ruleset"
+            )
+            for part in (self._guard, self._overlay, self._machine, self._dns, self._prober):
+                group.create_task(part.run(), name=f"keep-{type(part).__name__}")
 
     # -- updates from the managers, and reports to them
 
-    def take(self, news: News) -> None:
-        self._following.take(news)
+    def take(self, update: NetworkUpdate) -> None:
+        self._view_sync.take(update)
 
     async def in_force(self) -> None:
         """Return once routing and DNS reflect all updates received so far."""
-        await self._following.in_force()
+        await self._view_sync.in_force()
 
     @property
     def views(self) -> Views:
-        return self._following.views
+        return self._view_sync.views
 
-    async def until_told(self, network_id: str, address: str, container_id: str) -> None:
+    async def until_endpoint_applied(self, network_id: str, address: str, container_id: str) -> None:
         """Return once a container's endpoint on a cluster network is applied. Raises FailedPrecondition."""
 
-        def is_told(views: Views) -> bool:
-            if (trouble := self._following.why_held_back(network_id)) is not None:
-                raise FailedPrecondition(trouble.what, remedy=trouble.remedy)
+        def is_applied(views: Views) -> bool:
+            if (problem := self._view_sync.why_held_back(network_id)) is not None:
+                raise FailedPrecondition(problem.what, remedy=problem.remedy)
             view = views.networks.get(network_id)
             endpoint = view.endpoints.get(address) if view is not None else None
             return endpoint is not None and endpoint.container_id == container_id
 
-        await self._following.until(is_told)
+        await self._view_sync.until(is_applied)
 
-    async def until_taken_back(self, network_id: str, container_id: str) -> None:
+    async def until_endpoint_removed(self, network_id: str, container_id: str) -> None:
         """Return once the views have no endpoint for a standalone container on a cluster network."""
-        await self._following.until(lambda _: (container_id, network_id) not in self._connected.of_own)
+        await self._view_sync.until(lambda _: (container_id, network_id) not in self._connected.standalone_endpoints)
 
-    def attached_own(self) -> list[tuple[str, str]]:
+    def standalone_endpoints(self) -> list[tuple[str, str]]:
         """Return (container, network) of the endpoints that the managers hold for this node's standalone containers."""
-        return sorted(self._connected.of_own)
+        return sorted(self._connected.standalone_endpoints)
 
-    def troubles(self) -> tuple[NetworkTrouble, ...]:
-        shadowed = shadowing(self.own.present.values(), self.views.mesh.shares.values())
-        return (*self._following.troubles(), *self._machine.troubles(), *shadowed, *self._lookout.troubles())
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        shadowed = shadowing(self.standalone.present.values(), self.views.mesh.shares.values())
+        return (*self._view_sync.problems(), *self._machine.problems(), *shadowed, *self._prober.problems())
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
 
         Does no I/O. A single failed attempt is enough, so the caller debounces the result.
         """
-        parts = (self._guard, self._overlay, self._machine, self._names)
+        parts = (self._guard, self._overlay, self._machine, self._dns)
         repairs = (failure for part in parts for failure in part.failures.current())
-        return network_conditions([*self._following.failures(), *repairs, *self._lookout.isolation()])
+        return network_conditions([*self._view_sync.failures(), *repairs, *self._prober.isolation()])
 
     # -- containers
 
@@ -152,53 +158,63 @@ class Networks:
         return self._machine
 
     @property
-    def wishes(self) -> Mapping[str, Wish]:
+    def requests(self) -> Mapping[str, NetworkRequest]:
         """Those of the tasks that have joined, by id."""
-        return self._wishes
+        return self._requests
 
     def addresses_of(self, task_id: str) -> dict[str, str]:
         """Return a task's addresses by network id, including networks that it was connected to manually."""
-        return {place.network_id: place.address for place in self._wishes[task_id].places} | self._connected.of(task_id)
+        return {place.network_id: place.address for place in self._requests[task_id].addresses} | self._connected.of(
+            task_id
+        )
 
-    async def join(self, wish: Wish) -> Joined:
+    async def join(self, request: NetworkRequest) -> Joined:
         """Give a container its namespace, links and DNS; idempotent.
 
         Raises Unavailable while the node has not received one of its networks.
         """
-        if wish.built_in == HOST:
+        if request.built_in == HOST:
             return Joined(HOST, gateway=LOOPBACK)
-        self._wishes[wish.id] = wish
-        if wish.places:
-            await self._following.in_force()
-        networks = [self._settings_of(place) for place in wish.places]
+        self._requests[request.id] = request
+        if request.addresses:
+            await self._view_sync.in_force()
+        networks = [self._settings_of(place) for place in request.addresses]
         joining = Joining(
-            link=gateway_link(wish, networks),
+            link=gateway_link(request, networks),
             is_apart=bool(networks),
             has_ipv6=any(network.subnet6 for network in networks),
-            may_call_out=not is_shut_in(networks),
+            may_call_out=not is_internal_only(networks),
         )
-        attached = await self._machine.attach(wish.id, joining)
-        if not wish.places:
+        attached = await self._machine.attach(request.id, joining)
+        if not request.addresses:
             return Joined(str(attached.namespace), attached.address, attached.gateway)
-        for number, place in enumerate(wish.places):
-            await self._overlay.plug(
-                wish.id, attached.namespace, network_id=place.network_id, address=place.address, link=link_name(number)
+        for number, place in enumerate(request.addresses):
+            await self._overlay.attach(
+                request.id,
+                attached.namespace,
+                network_id=place.network_id,
+                address=place.address,
+                link=link_name(number),
             )
-        first = wish.places[0].address
-        if wish.publishes:
+        first = request.addresses[0].address
+        if request.publishes:
             await asyncio.to_thread(
-                lead_ports_to, first, namespace=attached.namespace, link=joining.link, on_link=attached.address
+                redirect_ports_to, first, namespace=attached.namespace, link=joining.link, on_link=attached.address
             )
-        await self._names.admit(
-            wish.id, attached.namespace, address=first, dns_servers=wish.dns_servers, dns_search=wish.dns_search
+        await self._dns.admit(
+            request.id,
+            attached.namespace,
+            address=first,
+            dns_servers=request.dns_servers,
+            dns_search=request.dns_search,
         )
         return Joined(str(attached.namespace), first, attached.gateway, has_names=True)
 
     async def leave(self, container_id: str) -> None:
         """Take all of it away; does nothing for a container that has nothing."""
-        self._wishes.pop(container_id, None)
-        await self._names.dismiss(container_id)
-        await self._overlay.unplug(container_id)
+        self._requests.pop(container_id, None)
+        await self._dns.dismiss(container_id)
+        await self._overlay.detach(container_id)
         await self._machine.detach(container_id)
 
     async def check(self, ports: Ports) -> None:
@@ -215,17 +231,17 @@ class Networks:
     async def unpublish(self, container_id: str) -> None:
         await self._machine.unpublish(container_id)
 
-    async def way_to(self, wish: Wish) -> tuple[str, socket.socket]:
+    async def probe_socket(self, request: NetworkRequest) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it.
 
         That is its address on its first network, which also reaches programs that listen only on their hostname.
         """
-        if wish.built_in == HOST:
+        if request.built_in == HOST:
             return LOOPBACK, socket.socket()
-        if not wish.places and gateway_link(wish, ()):
-            return self._machine.address_of(wish.id), socket.socket()
-        made = await asyncio.to_thread(namespaces.within, self._machine.namespace_of(wish.id), socket.socket)
-        return wish.places[0].address if wish.places else LOOPBACK, made
+        if not request.addresses and gateway_link(request, ()):
+            return self._machine.address_of(request.id), socket.socket()
+        sock = await asyncio.to_thread(namespaces.within, self._machine.namespace_of(request.id), socket.socket)
+        return request.addresses[0].address if request.addresses else LOOPBACK, sock
 
     # -- teardown
 
@@ -235,23 +251,23 @@ class Networks:
 
         Standalone containers keep everything except the cluster's networks.
         """
-        async with self.own_turn:
-            if self.own.present and not self.is_usable.is_set():
+        async with self.standalone_lock:
+            if self.standalone.present and not self.is_usable.is_set():
                 await self.start({})
             self.is_usable.clear()
-            await (self._remove_cluster() if self.own.present else self._remove_all())
+            await (self._remove_cluster() if self.standalone.present else self._remove_all())
 
     async def _remove_cluster(self) -> None:
-        await self.own.leave_cluster()
-        for id in list(self._wishes):
+        await self.standalone.leave_cluster()
+        for id in list(self._requests):
             await self.leave(id)
-        await self._following.forget_cluster()
-        await self._lookout.remove_everything()
+        await self._view_sync.forget_cluster()
+        await self._prober.remove_everything()
         self._file.remove()
         await self._machine.remove_tasks()
 
     async def _remove_all(self) -> None:
-        for part in (self._lookout, self._names, self._overlay):
+        for part in (self._prober, self._dns, self._overlay):
             await part.remove_everything()
         # The mesh's tunnel goes before its guard does.
         await self._machine.converge(Views())
@@ -262,28 +278,28 @@ class Networks:
 
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
-        for part in (self._lookout, self._names, self._overlay, self._guard, self._machine):
+        for part in (self._prober, self._dns, self._overlay, self._guard, self._machine):
             await part.close()
 
-    async def _avoid(self, unreachable: frozenset[Way]) -> None:
+    async def _avoid(self, unreachable: frozenset[PeerPath]) -> None:
         in_mesh = frozenset(way for way in unreachable if way.tunnel is Tunnel.MESH)
-        self._following.set_unreachable(unreachable - in_mesh)
+        self._view_sync.set_unreachable(unreachable - in_mesh)
         await self._machine.set_unreachable(frozenset(way.number for way in in_mesh))
 
     def _refuse_allocated(self, ports: Ports) -> None:
         wanted = {(protocol, number) for protocol, number, _ in ports}
-        for presence in self.own.present.values() if wanted else ():
-            for port in presence.ports:
+        for sandbox in self.standalone.present.values() if wanted else ():
+            for port in sandbox.ports:
                 if (port.protocol, port.host_port) in wanted:
                     raise AlreadyExists(
                         f"port {port.host_port}/{port.protocol} is in use on this node: port is already allocated",
-                        remedy=f"Stop container {presence.name}, or publish another port.",
+                        remedy=f"Stop container {sandbox.name}, or publish another port.",
                     )
 
-    def _settings_of(self, place: Place) -> NetworkSettings:
-        if (trouble := self._following.why_held_back(place.network_id)) is not None:
-            raise Unavailable(trouble.what, remedy=trouble.remedy)
-        view = self._following.views.networks.get(place.network_id)
+    def _settings_of(self, place: NetworkAddress) -> NetworkSettings:
+        if (problem := self._view_sync.why_held_back(place.network_id)) is not None:
+            raise Unavailable(problem.what, remedy=problem.remedy)
+        view = self._view_sync.views.networks.get(place.network_id)
         if view is None:
             raise Unavailable(f"this node has not received network {place.network_name} from the managers yet")
         return view.settings

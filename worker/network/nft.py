@@ -30,11 +30,11 @@ class PacketFilter:
         self._lib.nft_run_cmd_from_buffer.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
         self._context = self._new_context()
         self._socket = netfilter.new_socket()
-        self._looks_since_use: int | None = None
+        self._checks_since_use: int | None = None
 
     def run(self, script: str) -> str:
         """Run an nft script wholly or not at all and return its output. Raises Internal with nft's message."""
-        self._looks_since_use = 0
+        self._checks_since_use = 0
         status = self._lib.nft_run_cmd_from_buffer(self._context, script.encode())
         output: bytes = self._lib.nft_ctx_get_output_buffer(self._context) or b""
         error: bytes = self._lib.nft_ctx_get_error_buffer(self._context) or b""
@@ -59,23 +59,23 @@ class PacketFilter:
             raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")
         return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
 
-    def spare(self) -> None:
+    def release_idle_cache(self) -> None:
         """Drop libnftables' cache unless it was used since the last call. Call it from a thread in its namespace.
 
         It caches half a MiB for each table in the namespace, including foreign ones, until its context is freed.
         """
-        if self._looks_since_use == 0:
-            self._looks_since_use = 1
-        elif self._looks_since_use is not None:
+        if self._checks_since_use == 0:
+            self._checks_since_use = 1
+        elif self._checks_since_use is not None:
             self._lib.nft_ctx_free(self._context)
-            self._context, self._looks_since_use = self._new_context(), None
+            self._context, self._checks_since_use = self._new_context(), None
             trim_heap()
 
     def close(self) -> None:
         self._socket.close()
         if self._context:
             self._lib.nft_ctx_free(self._context)
-            self._context, self._looks_since_use = None, None
+            self._context, self._checks_since_use = None, None
 
     def _new_context(self) -> int | None:
         context: int | None = self._lib.nft_ctx_new(0)

@@ -13,23 +13,23 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallSettings
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import keep_looking
+from pyswarm.worker.network.looking import run_periodically
 from pyswarm.worker.network.machine.addresses import Addresses
 from pyswarm.worker.network.machine.ipam import claim, gateway_of
 from pyswarm.worker.network.machine.joining import PLAIN, Joining
-from pyswarm.worker.network.machine.machine_side import MachineSide, Member, Settings
+from pyswarm.worker.network.machine.machine_side import HostSide, Member, Settings
 from pyswarm.worker.network.machine.ports import Ports, check_ports
-from pyswarm.worker.network.own.entrance_rules import Entrances, entrances_of
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.entrance_rules import ContainerAccess, access_of
+from pyswarm.worker.network.own.presence import Sandbox
 from pyswarm.worker.network.views import Changes, Views
 
 __all__ = ["PLAIN", "Attachment", "Joining", "NodeNetwork", "Ports"]
@@ -38,7 +38,7 @@ log = get_logger(__name__)
 
 T = TypeVar("T")
 
-LOOK_SECONDS = 4.0
+RESYNC_SECONDS = 4.0
 """How often to check whether other programs changed the host's rules; damage must be repaired within five seconds."""
 
 
@@ -64,7 +64,7 @@ class NodeNetwork:
         subnet: str | None = None,
         resolver_file: Path = Path("/etc/resolv.conf"),
         data_path: DataPath | None = None,
-        mark_bit: int = USUAL.mesh_mark_bit,
+        mark_bit: int = DEFAULT_SETTINGS.mesh_mark_bit,
         firewall: FirewallSettings = DEFAULT_FIREWALL,
     ) -> None:
         self.failures = RepairFailures()
@@ -75,7 +75,7 @@ class NodeNetwork:
         self._addresses = Addresses(state_file)
         self._published: dict[str, Ports] = {}
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="network")
-        self._made: MachineSide | None = None
+        self._host_side: HostSide | None = None
         self._is_started = False
         self._views: Views | None = None
         """The latest views, if any: the mesh waits for `start`, which provides the ports that are open here."""
@@ -94,31 +94,31 @@ class NodeNetwork:
             firewall=FirewallSettings(settings.allow_direct_routing, settings.ip_forward_no_drop),
         )
 
-    async def start(self, expected: Mapping[str, Ports], own: Collection[Presence] = ()) -> None:
+    async def start(self, expected: Mapping[str, Ports], own: Collection[Sandbox] = ()) -> None:
         """Create the bridge, keep what belongs to `expected` tasks (their open ports by id) and `own`, remove the rest.
 
         The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
         """
-        for presence in own:
-            self._addresses.give(presence.id, presence.address, presence.joining)
+        for sandbox in own:
+            self._addresses.assign(sandbox.id, sandbox.address, sandbox.joining)
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
         # First, so that the firewall which replaces the previous worker's protects the same addresses.
-        await self._run(lambda: self._side_made().start_entrances({each.id: entrances_of(each) for each in own}))
+        await self._run(lambda: self._recreate_side().start_entrances({each.id: access_of(each) for each in own}))
         await self._run(lambda: self._side.start(members, expected))
         self._is_started = True
         if (views := self._views) is not None:
             await self._unless_it_fails(lambda: self._side.mesh.converge(views))
         await self._detach_all_but({*expected, *(each.id for each in own)})
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Restore the rules and the mesh periodically, until cancelled."""
-        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the host's network", failures=self.failures)
+        await run_periodically(self.resync, seconds=RESYNC_SECONDS, at="the host's network", failures=self.failures)
 
-    async def look(self) -> None:
+    async def resync(self) -> None:
         """Restore now what others have removed. Raises SwarmError or OSError if that fails."""
         if self._is_started:
-            await self._run(self._side.look)
+            await self._run(self._side.resync)
 
     async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
         """Give a task its namespace and address; a repeated call returns the same ones, even with another `joining`."""
@@ -129,9 +129,9 @@ class NodeNetwork:
         if joining.link and (not address or bridge.subnet_of(address) is None):
             address = claim(bridge.subnet, self._addresses.held)
         member = Member(address, joining)
-        member.fenced(task_id)  # validate before storing anything that a later start would reject
+        member.isolation(task_id)  # validate before storing anything that a later start would reject
         if member != had:
-            self._addresses.give(task_id, address, joining)
+            self._addresses.assign(task_id, address, joining)
         is_another = had is not None and _wire_of(had) != _wire_of(member)
         try:
             await self._run(lambda: self._side.attach(task_id, member, is_another=is_another))
@@ -151,7 +151,7 @@ class NodeNetwork:
         """The node's address on the bridge, after `start`."""
         return gateway_of(self._side.bridge.subnet)
 
-    def place_of(self, task_id: str) -> tuple[str, int, Joining] | None:
+    def bridge_address_of(self, task_id: str) -> tuple[str, int, Joining] | None:
         """Return the address on the bridge with the length of its prefix, and the joining, of one that has any."""
         address = self._addresses.held.get(task_id)
         subnet = self._side.bridge.subnet_of(address) if address else None
@@ -187,7 +187,7 @@ class NodeNetwork:
         """Return the open ports of tasks, by their ids."""
         return self._published
 
-    async def let_in(self, container_id: str, entrances: Entrances) -> None:
+    async def set_access(self, container_id: str, entrances: ContainerAccess) -> None:
         """Set the paths from the host and from outside to a standalone container."""
         await self._run(lambda: self._side.put_entrances(container_id, entrances))
 
@@ -195,7 +195,7 @@ class NodeNetwork:
         """Remove a task's namespace, veth pair and address; does nothing if it has none."""
         self._published.pop(task_id, None)
         await self._run(lambda: self._side.detach(task_id))
-        self._addresses.take_back(task_id)
+        self._addresses.release(task_id)
         if len(self._side.bridge.subnets) > 1:
             addresses = list(self._addresses.held.values())
             await self._run(lambda: self._side.leave_subnets_without(addresses))
@@ -222,13 +222,13 @@ class NodeNetwork:
         if self._is_started:
             await self._run(lambda: self._side.mesh.set_unreachable(nodes))
 
-    def troubles(self) -> tuple[NetworkTrouble, ...]:
+    def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return what keeps this node from answering on the published ports of others."""
-        return self._side.mesh.troubles if self._is_started else ()
+        return self._side.mesh.problems if self._is_started else ()
 
     async def remove_tasks(self) -> None:
         """Remove all tasks, for a node that leaves its cluster and has standalone containers."""
-        await self._detach_all_but([id for id in self._addresses.held if is_own_id(id)])
+        await self._detach_all_but([id for id in self._addresses.held if is_standalone_id(id)])
         await self._run(self._side.mesh.remove_everything)
         self._addresses.remove()
 
@@ -244,20 +244,20 @@ class NodeNetwork:
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
         self._is_started = False
-        await self._run(lambda: self._made.close() if self._made is not None else None)
+        await self._run(lambda: self._host_side.close() if self._host_side is not None else None)
         self._thread.shutdown()
         self._addresses.close()
 
     @property
-    def _side(self) -> MachineSide:
-        assert self._made is not None, "start comes first"
-        return self._made
+    def _side(self) -> HostSide:
+        assert self._host_side is not None, "start comes first"
+        return self._host_side
 
-    def _side_made(self) -> MachineSide:
-        if self._made is not None:
-            self._made.close()
-        self._made = MachineSide(self._settings)
-        return self._made
+    def _recreate_side(self) -> HostSide:
+        if self._host_side is not None:
+            self._host_side.close()
+        self._host_side = HostSide(self._settings)
+        return self._host_side
 
     def _member(self, task_id: str) -> Member:
         return Member(self._addresses.held[task_id], self._addresses.joining_of(task_id))

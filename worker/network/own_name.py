@@ -18,7 +18,7 @@ log = get_logger(__name__)
 _TABLE = "ip pyswarm_own_name"
 
 
-def lead_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
+def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
     """Have the container's `link`, whose address is `on_link`, serve `named` too. Blocks; may be repeated."""
     try:
         namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(named), link, IPv4Address(on_link))))

@@ -36,22 +36,22 @@ def default_route_links() -> set[str]:
         return {row[0] for row in rows} - {"*"}  # a blackhole route has no link
 
 
-def foreign_networks(found: Iterable[Route]) -> list[IPv4Network]:
+def foreign_networks(present: Iterable[Route]) -> list[IPv4Network]:
     """Return what other links than ours lead to, joined where they touch; of too many, the widest (pure)."""
-    foreign = (route for route in found if route.link == GATEWAYS_LINK or not route.link.startswith(_OUR_LINKS))
+    foreign = (route for route in present if route.link == GATEWAYS_LINK or not route.link.startswith(_OUR_LINKS))
     joined = collapse_addresses(route.network for route in foreign)
     return sorted(sorted(joined, key=lambda network: network.prefixlen)[:ROUTED_MAX])
 
 
 def parse(table: str) -> list[Route]:
     """Return a table's routes to specific networks (pure)."""
-    found = []
+    parsed = []
     for line in table.splitlines()[1:]:
         link, destination, *_, mask = line.split()[:8]
         network = IPv4Network((_address(destination), _address(mask)))
         if network.prefixlen >= _PREFIX_LENGTH_MIN:
-            found.append(Route(link, network))
-    return found
+            parsed.append(Route(link, network))
+    return parsed
 
 
 def _address(packed: str) -> str:

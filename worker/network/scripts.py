@@ -12,7 +12,7 @@ class Table(NamedTuple):
         return f"{self.family} {self.name}"
 
     @property
-    def double(self) -> "Table":
+    def shadow(self) -> "Table":
         """The table that does this one's work while it is replaced."""
         return Table(self.family, f"{self.name}_double")
 
@@ -28,12 +28,12 @@ def removal(*tables: Table) -> str:
     return "".join(f"add table {table}\ndelete table {table}\n" for table in tables)
 
 
-def removal_for_good(tables: Iterable[Table], listed: Container[Table]) -> str:
+def removal_with_shadows(tables: Iterable[Table], listed: Container[Table]) -> str:
     """Return a script that removes tables, and any shadow tables that an interrupted replacement left.
 
     It names only those that are `listed`, and may be "": a kernel may lack a family that this node never used.
     """
-    return removal(*(each for table in tables for each in (table, table.double) if each in listed))
+    return removal(*(each for table in tables for each in (table, table.shadow) if each in listed))
 
 
 def replacement(table: Table, whole: Callable[[Table], str], listed: Container[Table]) -> list[str]:
@@ -43,5 +43,5 @@ def replacement(table: Table, whole: Callable[[Table], str], listed: Container[T
     comes into force and the old one after that has been emptied, and a connection would be refused.
     """
     if table not in listed:
-        return [removal(table.double) + whole(table)]
-    return [removal(table.double) + whole(table.double), removal(table) + whole(table), removal(table.double)]
+        return [removal(table.shadow) + whole(table)]
+    return [removal(table.shadow) + whole(table.shadow), removal(table) + whole(table), removal(table.shadow)]

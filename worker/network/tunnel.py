@@ -15,16 +15,16 @@ from typing import NamedTuple
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import stand_in, tunnel_hardware_address
-from pyswarm.worker.network.rtnetlink import GONE, Door, FdbEntry, Link, Neighbour, Request, Vxlan
-from pyswarm.worker.network.views import Turn
+from pyswarm.worker.network.data_path import tunnel_address, tunnel_hardware_address
+from pyswarm.worker.network.rtnetlink import GONE, FdbEntry, Link, Neighbour, Request, RtnetlinkSocket, Vxlan
+from pyswarm.worker.network.views import Delta
 
-_STAND_INS6 = int(IPv6Address("fe80::f000:0"))
+_TUNNEL_ADDRESS6_BASE = int(IPv6Address("fe80::f000:0"))
 
 _Entries = set[Neighbour | FdbEntry]
 
 
-class End(NamedTuple):
+class TunnelEnd(NamedTuple):
     """This node's end of a tunnel: its number, its data address, the UDP port, and the inner MTU.
 
     `has_ipv6`: the tunnel also carries IPv6, so each peer is an IPv6 neighbour too, at `tunnel_address6`.
@@ -37,9 +37,9 @@ class End(NamedTuple):
     has_ipv6: bool = False
 
 
-def stand_in6(node_number: int) -> str:
+def tunnel_address6(node_number: int) -> str:
     """Return the gateway of IPv6 routes to a node: the kernel takes none of IPv4 for them."""
-    return str(IPv6Address(_STAND_INS6 + node_number))
+    return str(IPv6Address(_TUNNEL_ADDRESS6_BASE + node_number))
 
 
 def can_reach(own_address: str, peer: Peer) -> bool:
@@ -53,16 +53,18 @@ class Tunnel:
     With `made_at`, a socket in another namespace and the path of the device's own, its UDP socket is in that other one.
     """
 
-    def __init__(self, name: str, vni: int, door: Door, *, made_at: tuple[Door, Path] | None = None) -> None:
+    def __init__(
+        self, name: str, vni: int, rtnl: RtnetlinkSocket, *, made_at: tuple[RtnetlinkSocket, Path] | None = None
+    ) -> None:
         self.name = name
         self.index = 0
         """The device's index since the last `converge`, or 0. Recreating the device drops its routes and addresses."""
         self._vni = vni
-        self._door = door
+        self._rtnl = rtnl
         self._made_at = made_at
-        self._end: End | None = None
+        self._end: TunnelEnd | None = None
 
-    def converge(self, end: End, peers: Collection[Peer]) -> list[str]:
+    def converge(self, end: TunnelEnd, peers: Collection[Peer]) -> list[str]:
         """Ensure that the device is up with these peers. It is recreated only for another port, address or number.
 
         Returns what it changed. Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
@@ -73,7 +75,7 @@ class Tunnel:
             self._put_up(end)
             changed.append(f"link {self.name}")
         # The uplink already did GRO before decapsulation; trying again costs each packet a queue.
-        self._door.merge_no_packets(self.name)
+        self._rtnl.disable_gro(self.name)
         self.index, self._end = link.ifindex, end
         had, wanted = self._present_and_wanted(peers)
         self._change(had, wanted)
@@ -84,34 +86,34 @@ class Tunnel:
         had, wanted = self._present_and_wanted(peers)
         return self._describe(had ^ wanted)
 
-    def follow(self, turns: Iterable[Turn[Peer]]) -> None:
+    def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
         """Take in peers that came, went or have another address, after a `converge`."""
         had: set[Neighbour | FdbEntry] = set()
         wanted: set[Neighbour | FdbEntry] = set()
-        for old, new in turns:
+        for old, new in deltas:
             had.update(self._entries(old))
             wanted.update(self._entries(new))
         self._change(had, wanted)
 
     def remove(self) -> None:
         """Remove the device, and so its UDP socket and the routes through it, if it is there."""
-        self._door.ask([rtnetlink.del_link(self.name)], accept=GONE)
+        self._rtnl.ask([rtnetlink.del_link(self.name)], accept=GONE)
         self.index, self._end = 0, None
 
-    def _device(self, end: End) -> Link:
+    def _device(self, end: TunnelEnd) -> Link:
         vxlan = Vxlan(self._vni, end.port, str(ip_address(end.address)))
         hardware_address = tunnel_hardware_address(end.number)
-        link = self._door.link(self.name)
+        link = self._rtnl.link(self.name)
         if link is not None and (link.vxlan, link.hardware_address, link.master) == (vxlan, hardware_address, 0):
             return link
         self.remove()
         with ExitStack() as stack:
-            door, namespace = self._door, None
+            rtnl, namespace = self._rtnl, None
             if self._made_at is not None:
-                door, namespace = self._made_at[0], os.open(self._made_at[1], os.O_RDONLY | os.O_CLOEXEC)
+                rtnl, namespace = self._made_at[0], os.open(self._made_at[1], os.O_RDONLY | os.O_CLOEXEC)
                 stack.callback(os.close, namespace)
             try:
-                door.ask([rtnetlink.new_vxlan(self.name, hardware_address, vxlan, namespace=namespace)])
+                rtnl.ask([rtnetlink.new_vxlan(self.name, hardware_address, vxlan, namespace=namespace)])
             except OSError as error:
                 if error.errno != errno.EOPNOTSUPP:
                     raise
@@ -119,11 +121,11 @@ class Tunnel:
                     "this node's kernel has no VXLAN, which packets between nodes travel in",
                     remedy="Load it with `modprobe vxlan`, or start the machine with a kernel that has it.",
                 ) from error
-        return self._door.existing_link(self.name)
+        return self._rtnl.existing_link(self.name)
 
-    def _put_up(self, end: End) -> None:
+    def _put_up(self, end: TunnelEnd) -> None:
         try:
-            self._door.ask([rtnetlink.set_link(self.name, up=True, mtu=end.mtu)])
+            self._rtnl.ask([rtnetlink.set_link(self.name, up=True, mtu=end.mtu)])
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
@@ -134,7 +136,7 @@ class Tunnel:
             ) from error
 
     def _present_and_wanted(self, peers: Collection[Peer]) -> tuple[_Entries, _Entries]:
-        present: _Entries = {*self._door.neighbours(self.index), *self._door.fdb_entries(self.index)}
+        present: _Entries = {*self._rtnl.neighbours(self.index), *self._rtnl.fdb_entries(self.index)}
         return present, {entry for peer in peers for entry in self._entries(peer)}
 
     def _describe(self, entries: Iterable[Neighbour | FdbEntry]) -> list[str]:
@@ -146,7 +148,7 @@ class Tunnel:
         if peer is None or peer.number == self._end.number or not can_reach(self._end.address, peer):
             return []
         hardware_address = tunnel_hardware_address(peer.number)
-        gateways = [stand_in(peer.number), *([stand_in6(peer.number)] if self._end.has_ipv6 else [])]
+        gateways = [tunnel_address(peer.number), *([tunnel_address6(peer.number)] if self._end.has_ipv6 else [])]
         return [
             FdbEntry(self.index, hardware_address, str(ip_address(peer.address))),
             *(Neighbour(self.index, gateway, hardware_address) for gateway in gateways),
@@ -156,8 +158,8 @@ class Tunnel:
         """What changes is replaced in one step: the peer is never without its entry."""
         come = wanted - had
         replaced = {entry[:2] for entry in come}
-        self._door.ask([_put(entry) for entry in sorted(come)])
-        self._door.ask([_delete(entry) for entry in sorted(had - wanted) if entry[:2] not in replaced], accept=GONE)
+        self._rtnl.ask([_put(entry) for entry in sorted(come)])
+        self._rtnl.ask([_delete(entry) for entry in sorted(had - wanted) if entry[:2] not in replaced], accept=GONE)
 
 
 def _put(entry: Neighbour | FdbEntry) -> Request:

@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec import json
 
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network.views import News, Views, after, as_news
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates, as_update
 
 log = get_logger(__name__)
 
@@ -21,7 +21,7 @@ GARBAGE_BYTES_MIN = 256 * 1024
 class ViewFile:
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._room_bytes = 0
+        self._bytes_until_compaction = 0
         """What may still be appended; 0 for a file that another process began, or that lacks a line."""
 
     def read(self) -> Views:
@@ -30,42 +30,42 @@ class ViewFile:
             lines = self._path.read_bytes().splitlines()
         except FileNotFoundError:
             return Views()
-        told: list[News] = []
-        decoder = json.Decoder(News)
+        updates: list[NetworkUpdate] = []
+        decoder = json.Decoder(NetworkUpdate)
         for number, line in enumerate(lines, start=1):
             try:
-                told.append(decoder.decode(line))
+                updates.append(decoder.decode(line))
             except ValueError as error:
                 log.warning("the file of networks ends with a damaged line", file=self._path, line=number, error=error)
                 break
-        views, _ = after(Views(), told)
+        views, _ = apply_updates(Views(), updates)
         return views
 
-    def add(self, told: Sequence[News], views: Views) -> None:
+    def add(self, updates: Sequence[NetworkUpdate], views: Views) -> None:
         """Store the updates that led to `views`. A failed write is only logged, and the node keeps serving."""
-        lines = json.Encoder().encode_lines(told)
+        lines = json.Encoder().encode_lines(updates)
         try:
-            if len(lines) > self._room_bytes:
-                self._write_anew(views)
+            if len(lines) > self._bytes_until_compaction:
+                self._compact(views)
             else:
                 with self._path.open("ab") as file:
                     file.write(lines)
-                self._room_bytes -= len(lines)
+                self._bytes_until_compaction -= len(lines)
         except OSError as error:
-            self._room_bytes = 0
+            self._bytes_until_compaction = 0
             log.warning("failed to store the node's network views", file=self._path, reason=error)
 
     def remove(self) -> None:
-        for path in (self._path, self._aside):
+        for path in (self._path, self._temporary):
             path.unlink(missing_ok=True)
 
     @property
-    def _aside(self) -> Path:
+    def _temporary(self) -> Path:
         return self._path.with_suffix(".new")
 
-    def _write_anew(self, views: Views) -> None:
-        whole = json.encode(as_news(views)) + b"\n"
+    def _compact(self, views: Views) -> None:
+        whole = json.encode(as_update(views)) + b"\n"
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        self._aside.write_bytes(whole)
-        self._aside.rename(self._path)
-        self._room_bytes = max(GARBAGE_BYTES_MIN, len(whole))
+        self._temporary.write_bytes(whole)
+        self._temporary.rename(self._path)
+        self._bytes_until_compaction = max(GARBAGE_BYTES_MIN, len(whole))

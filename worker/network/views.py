@@ -16,7 +16,7 @@ from immutables import Map
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.model.network_views import (
     Endpoint,
     MeshNews,
@@ -62,7 +62,7 @@ class Views(Struct, frozen=True):
     """How many of the views have each peer."""
 
 
-class Turn(NamedTuple, Generic[V]):
+class Delta(NamedTuple, Generic[V]):
     """One thing before and after; None where it is not there."""
 
     old: V | None
@@ -76,9 +76,9 @@ class ViewChange(Struct, frozen=True):
     """
 
     id: str
-    settings: Turn[NetworkSettings]
-    endpoints: tuple[Turn[Endpoint], ...] = ()
-    services: tuple[Turn[NetworkService], ...] = ()
+    settings: Delta[NetworkSettings]
+    endpoints: tuple[Delta[Endpoint], ...] = ()
+    services: tuple[Delta[NetworkService], ...] = ()
     unreachable: tuple[str, ...] = ()
 
 
@@ -86,10 +86,10 @@ class Changes(Struct, frozen=True):
     """What differs between two `Views`. Networks that went come first: a new one may have the subnet of one of them."""
 
     networks: tuple[ViewChange, ...] = ()
-    shares: tuple[Turn[Share], ...] = ()
-    peers: tuple[Turn[Peer], ...] = ()
-    place: Turn[OwnPlace] | None = None
-    mesh_peers: tuple[Turn[Peer], ...] = ()
+    shares: tuple[Delta[Share], ...] = ()
+    peers: tuple[Delta[Peer], ...] = ()
+    place: Delta[OwnPlace] | None = None
+    mesh_peers: tuple[Delta[Peer], ...] = ()
 
     def __bool__(self) -> bool:
         return bool(self.networks or self.shares or self.peers or self.place or self.mesh_peers)
@@ -105,7 +105,7 @@ class Follower(Protocol):
         """Apply `changes`, which led to `views`, at a cost that depends only on them."""
 
 
-class News(Struct, frozen=True, omit_defaults=True):
+class NetworkUpdate(Struct, frozen=True, omit_defaults=True):
     """The content of one message from the managers. If it `is_complete`, whatever it does not name is gone."""
 
     is_complete: bool = False
@@ -116,31 +116,31 @@ class News(Struct, frozen=True, omit_defaults=True):
     is_mesh_gone: bool = False
 
     def __bool__(self) -> bool:
-        return self != _NO_NEWS
+        return self != _EMPTY_UPDATE
 
 
-_NO_NEWS = News()
+_EMPTY_UPDATE = NetworkUpdate()
 
 
-def after(views: Views, news: Iterable[News]) -> tuple[Views, Changes]:
+def apply_updates(views: Views, updates: Iterable[NetworkUpdate]) -> tuple[Views, Changes]:
     """Return the views after these updates, and the changes, at a cost that depends only on the updates."""
     draft = _Draft(views)
-    for each in news:
+    for each in updates:
         draft.take(each)
     return draft.finish()
 
 
-def as_news(views: Views) -> News:
+def as_update(views: Views) -> NetworkUpdate:
     """Return an update that turns any views into these, except for the node's local networks."""
     networks = tuple(
         NetworkNews(
             id, view.settings, tuple(view.endpoints.values()), tuple(view.services.values()), tuple(view.peers.values())
         )
         for id, view in sorted(views.networks.items())
-        if not is_own_id(id)
+        if not is_standalone_id(id)
     )
     mesh = MeshNews(True, tuple(views.mesh.shares.values()), tuple(views.mesh.peers.values()))
-    return News(is_complete=True, place=views.place, networks=networks, mesh=(mesh,))
+    return NetworkUpdate(is_complete=True, place=views.place, networks=networks, mesh=(mesh,))
 
 
 class _Table(Generic[K, V]):
@@ -151,7 +151,7 @@ class _Table(Generic[K, V]):
         self._key = key
         self._touched: dict[K, None] = {}
 
-    def change(self, told: Iterable[V], gone: Iterable[K], *, is_whole: bool) -> None:
+    def change(self, values: Iterable[V], gone: Iterable[K], *, is_whole: bool) -> None:
         if is_whole:
             self._touched |= dict.fromkeys(self.now)
             self.now = Map()
@@ -159,15 +159,15 @@ class _Table(Generic[K, V]):
             for key in gone:
                 changed.pop(key, None)
                 self._touched[key] = None
-            for value in told:
+            for value in values:
                 key = self._key(value)
                 changed[key] = value
                 self._touched[key] = None
             self.now = changed.finish()
 
-    def turns(self) -> tuple[Turn[V], ...]:
-        found = (Turn(self._before.get(key), self.now.get(key)) for key in self._touched)
-        return tuple([turn for turn in found if turn.old != turn.new])
+    def deltas(self) -> tuple[Delta[V], ...]:
+        candidates = (Delta(self._before.get(key), self.now.get(key)) for key in self._touched)
+        return tuple([delta for delta in candidates if delta.old != delta.new])
 
 
 _NUMBER = attrgetter("number")
@@ -182,22 +182,22 @@ class _NetworkDraft:
         self.services = _Table(view.services, attrgetter("id"))
         self.peers = _Table(view.peers, _NUMBER)
 
-    def take(self, news: NetworkNews, own_number: int) -> None:
-        is_whole = news.settings is not None
-        self.settings = news.settings or self.settings
+    def take(self, update: NetworkNews, own_number: int) -> None:
+        is_whole = update.settings is not None
+        self.settings = update.settings or self.settings
         if self.settings is None:
             return  # the rest of one that is gone, in a file whose beginning was damaged
-        endpoints, gone, peers = news.endpoints, news.gone_endpoints, news.peers
-        if self.settings.is_local and not is_own_id(news.id):
+        endpoints, gone, peers = update.endpoints, update.gone_endpoints, update.peers
+        if self.settings.is_local and not is_standalone_id(update.id):
             gone += tuple(each.address for each in endpoints if each.node_number != own_number)
             endpoints, peers = tuple(each for each in endpoints if each.node_number == own_number), ()
         self.endpoints.change(endpoints, gone, is_whole=is_whole)
-        for addresses, is_serving in ((news.serving, True), (news.leaving, False)):
+        for addresses, is_serving in ((update.serving, True), (update.leaving, False)):
             # Of a local network, most are on other nodes.
             if known := [each for each in map(self.endpoints.now.get, addresses) if each is not None]:
                 self.endpoints.change([replace(each, is_serving=is_serving) for each in known], (), is_whole=False)
-        self.services.change(news.services, news.gone_services, is_whole=is_whole)
-        self.peers.change(peers, news.gone_peers, is_whole=is_whole)
+        self.services.change(update.services, update.gone_services, is_whole=is_whole)
+        self.peers.change(peers, update.gone_peers, is_whole=is_whole)
 
     def drop(self) -> None:
         self.settings = None
@@ -213,20 +213,20 @@ class _Draft:
         self._shares = _Table(before.mesh.shares, _SHARE_KEY)
         self._mesh_peers = _Table(before.mesh.peers, _NUMBER)
 
-    def take(self, news: News) -> None:
-        self._place = news.place or self._place
-        if news.is_complete:
+    def take(self, update: NetworkUpdate) -> None:
+        self._place = update.place or self._place
+        if update.is_complete:
             for id in sorted({*self._before.networks, *self._networks}):
-                if not is_own_id(id):
+                if not is_standalone_id(id):
                     self._network(id).drop()
             self._take_mesh(MeshNews(is_whole=True))
-        for told in news.networks:
-            self._network(told.id).take(told, self._place.number)
-        for mesh in news.mesh:
+        for network in update.networks:
+            self._network(network.id).take(network, self._place.number)
+        for mesh in update.mesh:
             self._take_mesh(mesh)
-        for id in news.gone_networks:
+        for id in update.gone_networks:
             self._network(id).drop()
-        if news.is_mesh_gone:
+        if update.is_mesh_gone:
             self._take_mesh(MeshNews(is_whole=True))
 
     def _network(self, id: str) -> _NetworkDraft:
@@ -234,10 +234,10 @@ class _Draft:
             self._networks[id] = _NetworkDraft(self._before.networks.get(id))
         return self._networks[id]
 
-    def _take_mesh(self, news: MeshNews) -> None:
-        gone = [_SHARE_KEY(share) for share in news.shares if not share.tasks]
-        self._shares.change([share for share in news.shares if share.tasks], gone, is_whole=news.is_whole)
-        self._mesh_peers.change(news.peers, news.gone_peers, is_whole=news.is_whole)
+    def _take_mesh(self, update: MeshNews) -> None:
+        gone = [_SHARE_KEY(share) for share in update.shares if not share.tasks]
+        self._shares.change([share for share in update.shares if share.tasks], gone, is_whole=update.is_whole)
+        self._mesh_peers.change(update.peers, update.gone_peers, is_whole=update.is_whole)
 
     def finish(self) -> tuple[Views, Changes]:
         networks = self._before.networks
@@ -248,19 +248,21 @@ class _Draft:
                 networks = networks.set(id, view)
             elif id in networks:
                 networks = networks.delete(id)
-            change = ViewChange(id, Turn(draft.before, draft.settings), draft.endpoints.turns(), draft.services.turns())
+            change = ViewChange(
+                id, Delta(draft.before, draft.settings), draft.endpoints.deltas(), draft.services.deltas()
+            )
             if change.endpoints or change.services or draft.before != draft.settings:
                 changed.append(change)
         changed.sort(key=lambda change: (change.settings.new is not None, change.id))
         peers, named_by = self._all_peers([self._mesh_peers, *(draft.peers for draft in self._networks.values())])
         mesh = MeshView(self._shares.now, self._mesh_peers.now)
         views = Views(self._place, networks, mesh, peers.now, named_by)
-        place = Turn(self._before.place, self._place) if self._place != self._before.place else None
-        return views, Changes(tuple(changed), self._shares.turns(), peers.turns(), place, self._mesh_peers.turns())
+        place = Delta(self._before.place, self._place) if self._place != self._before.place else None
+        return views, Changes(tuple(changed), self._shares.deltas(), peers.deltas(), place, self._mesh_peers.deltas())
 
     def _all_peers(self, tables: Iterable[_Table[int, Peer]]) -> tuple[_Table[int, Peer], Map[int, int]]:
         peers, named_by = _Table(self._before.peers, _NUMBER), self._before.named_by
-        for old, new in (turn for table in tables for turn in table.turns()):
+        for old, new in (delta for table in tables for delta in table.deltas()):
             peer = new or old
             assert peer is not None, "a delta has an old or a new value"
             count = named_by.get(peer.number, 0) + (new is not None) - (old is not None)

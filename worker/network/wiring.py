@@ -13,7 +13,7 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NONE
 
 
-class Place(Struct, frozen=True):
+class NetworkAddress(Struct, frozen=True):
     """A container's address on a network."""
 
     network_id: str
@@ -21,11 +21,11 @@ class Place(Struct, frozen=True):
     address: str
 
 
-class Wish(Struct, frozen=True):
+class NetworkRequest(Struct, frozen=True):
     """What a container requests of the node's network: `addresses` on stored networks, or else a `built_in` one."""
 
     id: str
-    places: tuple[Place, ...] = ()
+    addresses: tuple[NetworkAddress, ...] = ()
     built_in: str = ""
     publishes: bool = False
     dns_servers: tuple[str, ...] = ()
@@ -36,14 +36,14 @@ def link_name(number: int) -> str:
     return f"eth{number}"
 
 
-def gateway_link(wish: Wish, networks: Sequence[NetworkSettings]) -> str:
+def gateway_link(request: NetworkRequest, networks: Sequence[NetworkSettings]) -> str:
     """Return the name of the link to the node's gateway, "" for none. `networks` are those of its addresses."""
-    if wish.built_in == NONE or (is_shut_in(networks) and not wish.publishes):
+    if request.built_in == NONE or (is_internal_only(networks) and not request.publishes):
         return ""
     return link_name(len(networks))
 
 
-def is_shut_in(networks: Sequence[NetworkSettings]) -> bool:
+def is_internal_only(networks: Sequence[NetworkSettings]) -> bool:
     """Whether a container on these networks may not connect to anything outside them."""
     return bool(networks) and all(network.is_internal for network in networks)
 

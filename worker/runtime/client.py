@@ -59,15 +59,15 @@ class RuntimeClient:
 
     async def execute(self, container_id: str, args: Sequence[str], *, timeout_seconds: float) -> Executed:
         config = pb.ExecConfig(container=container_id, args=args, timeout_seconds=timeout_seconds)
-        kept = b""
-        async for said in self.stub.ExecContainer(
+        captured = b""
+        async for message in self.stub.ExecContainer(
             iter([pb.ExecInput(start=config)]), timeout=timeout_seconds + EXEC_MARGIN_SECONDS
         ):
-            if said.HasField("end"):
+            if message.HasField("end"):
                 # Why it could not be executed is not among what it wrote.
-                output = kept or said.end.error.encode()[:OUTPUT_BYTES]
-                return Executed(said.end.exit_code, output, said.end.timed_out)
-            kept += (said.stdout or said.stderr)[: OUTPUT_BYTES - len(kept)]
+                output = captured or message.end.error.encode()[:OUTPUT_BYTES]
+                return Executed(message.end.exit_code, output, message.end.timed_out)
+            captured += (message.stdout or message.stderr)[: OUTPUT_BYTES - len(captured)]
         raise Unavailable("the runtime ended the call without an answer", remedy="Try again.")
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:

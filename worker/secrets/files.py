@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.proto.codec.payload_template import filled_payload
+from pyswarm.proto.codec.payload_template import render_payload
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, Mount, SecretReference, payload_id, replaced_files
@@ -127,7 +127,7 @@ class SecretFiles:
                 continue
             path = self._directory / task_id / shared[within] / name
             if path.exists() and path.read_bytes() != content:
-                _write_aside(path, content, reference)
+                _write_atomically(path, content, reference)
                 signals |= {reference.file.signal: None} if reference.file.signal else {}
         return tuple(signals)
 
@@ -145,7 +145,7 @@ class SecretFiles:
     def _file(self, path: Path, reference: Reference, content_of: Callable[[Reference], bytes]) -> Mount:
         # An existing file is whole: it was renamed into its place.
         if not path.exists():
-            _write_aside(path, content_of(reference), reference)
+            _write_atomically(path, content_of(reference), reference)
         return _mounted(path, reference.path)
 
     def _for_task(self, spec: ContainerSpec, values: Mapping[str, str], reference: Reference) -> bytes:
@@ -154,7 +154,7 @@ class SecretFiles:
         if not isinstance(content, Template):
             return content
         variables = dict(variable.partition("=")[::2] for variable in spec.env)
-        return filled_payload(
+        return render_payload(
             content,
             values,
             env=lambda name: variables.get(name, ""),
@@ -201,29 +201,29 @@ class SecretFiles:
 
 def _shared_directories(spec: ContainerSpec) -> Mapping[str, str]:
     """Return the directories of the container in which files are replaced, and what they are called here."""
-    found = sorted({posixpath.dirname(r.path) for r in replaced_files(spec)})
-    return {within: f"in-place-{number}" for number, within in enumerate(found)}
+    directories = sorted({posixpath.dirname(r.path) for r in replaced_files(spec)})
+    return {within: f"in-place-{number}" for number, within in enumerate(directories)}
 
 
 def _mounted(source: Path, target: str) -> Mount:
     return Mount(type=MountType.BIND, source=str(source), target=target, read_only=True)
 
 
-def _write_aside(path: Path, content: bytes, reference: Reference) -> None:
-    aside = path.with_name(f".{path.name}.new")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+def _write_atomically(path: Path, content: bytes, reference: Reference) -> None:
+    temporary = path.with_name(f".{path.name}.new")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         # The owner first: changing it takes set-id bits away.
         os.fchown(file.fileno(), int(reference.file.uid), int(reference.file.gid))
         os.fchmod(file.fileno(), reference.file.mode)
-    aside.rename(path)
+    temporary.rename(path)
 
 
 async def _run(*command: str) -> None:
     """Run a command. Raises OSError with its error output."""
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     async with asyncio.timeout(MOUNT_SECONDS_MAX):
-        _, said = await process.communicate()
+        _, stderr = await process.communicate()
     if process.returncode:
-        raise OSError(f"{' '.join(command[:1])} failed: {said.decode(errors='replace').strip()}")
+        raise OSError(f"{' '.join(command[:1])} failed: {stderr.decode(errors='replace').strip()}")

@@ -29,7 +29,7 @@ PAUSE_MAX_SECONDS = 5.0
 STEADY_SECONDS = 10.0
 """A daemon that ran for this long has its restart backoff reset."""
 
-ENDS_AT_ONCE = 3
+CRASH_LOOP_EXITS = 3
 """A daemon that has exited this many times, each within `STEADY_SECONDS`, is in a crash loop."""
 
 STOP_SECONDS = 10.0
@@ -40,7 +40,7 @@ KILL_SECONDS = 5.0
 _IS_LOGGED = re.compile(r"\d{4}-\d\d-\d\dT").match
 """Matches a timestamped log line, as opposed to a line of the daemon's exit message."""
 
-KEYS_FOLLOW = "--unlock-keys-on-stdin"
+UNLOCK_KEYS_FLAG = "--unlock-keys-on-stdin"
 
 MODULES = {
     "pyswarm-runtime": "pyswarm.agent_runtime.main",
@@ -55,12 +55,12 @@ _MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str
 kernel, and faulting it in again takes thirty times as long as writing the message.
 """
 
-_SPARING = {"MALLOC_ARENA_MAX": "1", "PYTHONNODEBUGRANGES": "1"}
+_LOW_MEMORY = {"MALLOC_ARENA_MAX": "1", "PYTHONNODEBUGRANGES": "1"}
 """One malloc arena, as the GIL serializes threads anyway, and no columns in tracebacks: saves 8 MiB per node."""
 
 
 def daemon_environment() -> dict[str, str]:
-    return {**_MEMORY, **_SPARING, **os.environ, "PYTHONUNBUFFERED": "1"}
+    return {**_MEMORY, **_LOW_MEMORY, **os.environ, "PYTHONUNBUFFERED": "1"}
 
 
 class Daemon:
@@ -86,11 +86,11 @@ class Daemon:
         self._exit_wait: asyncio.Timeout | None = None
         self._spawn_error = ""
         self._paths = paths
-        self._keeper: asyncio.Task[None] | None = None
+        self._supervisor_task: asyncio.Task[None] | None = None
 
     @property
-    def is_kept(self) -> bool:
-        return self._keeper is not None
+    def is_supervised(self) -> bool:
+        return self._supervisor_task is not None
 
     @property
     def unkillable(self) -> Process | None:
@@ -111,16 +111,16 @@ class Daemon:
 
     def start(self) -> None:
         """Start supervising the daemon. Idempotent."""
-        if self._keeper is None:
+        if self._supervisor_task is None:
             self.locked.clear()
             self.fails.clear()
-            self._keeper = asyncio.create_task(self._keep(), name=f"keep-{self.name}")
+            self._supervisor_task = asyncio.create_task(self._supervise(), name=f"keep-{self.name}")
 
     async def stop(self, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
         """Stop supervising and end the process: `number` first, then SIGKILL after `seconds`."""
-        await self.let_go()
+        await self.stop_supervising()
         self.locked.clear()
-        process = self.process or self._found()
+        process = self.process or self._find_process()
         if process is None:
             return
         await self.terminate(process, number, seconds=seconds)
@@ -154,17 +154,17 @@ class Daemon:
             if self._exit_wait is not None and self.process == process:
                 self._exit_wait.reschedule(0)
 
-    def tell(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         """Send its process a signal, also one that is about to be adopted."""
         if (process := self.process or Process.read(self.pid_file)) is not None:
             process.signal(number)
 
-    async def let_go(self) -> None:
+    async def stop_supervising(self) -> None:
         """Stop supervising, but leave the process running."""
-        keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
-            await asyncio.wait({keeper})
+        task, self._supervisor_task = self._supervisor_task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait({task})
 
     def log_tail(self, lines: int = 5) -> str:
         """Return the last lines of the daemon's log, for an error message."""
@@ -175,27 +175,27 @@ class Daemon:
         except FileNotFoundError:
             return ""
 
-    def last_words(self) -> str:
+    def exit_message(self) -> str:
         """Return the message that the daemon printed when it last exited: the reason and the remedy."""
-        said: list[str] = []
+        trailing: list[str] = []
         for line in reversed(self.log_tail(50).splitlines()):
             if line.startswith(f"{self.name}: "):
-                return "\n".join([line.removeprefix(f"{self.name}: "), *said])
-            said = [] if _IS_LOGGED(line) else [line, *said]
+                return "\n".join([line.removeprefix(f"{self.name}: "), *trailing])
+            trailing = [] if _IS_LOGGED(line) else [line, *trailing]
         return ""
 
     def last_error(self) -> str:
         """Return, on one line, why the daemon could not start: its own message, or else the end of its log."""
-        return " ".join((self._spawn_error or self.last_words() or self.log_tail(1) or "it logged no error").split())
+        return " ".join((self._spawn_error or self.exit_message() or self.log_tail(1) or "it logged no error").split())
 
-    async def _keep(self) -> None:
+    async def _supervise(self) -> None:
         pause = PAUSE_FIRST_SECONDS
-        ended_at_once = 0
+        quick_exits = 0
         loop = asyncio.get_running_loop()
         while True:
             started = loop.time()
             try:
-                status = await self._live()
+                status = await self._run_once()
                 self._spawn_error = ""
             except OSError as error:
                 log.error("daemon cannot be started", daemon=self.name, reason=error)
@@ -204,32 +204,32 @@ class Daemon:
             self.has_ended.set()
             if status == LOCKED_EXIT_STATUS:
                 log.warning("daemon is locked", daemon=self.name, keys_tried=len(self.unlock_keys))
-                self._keeper = None
+                self._supervisor_task = None
                 self.locked.set()
                 return
             self.restarts += 1
-            ended_at_once += 1
-            if loop.time() - started >= STEADY_SECONDS or self._is_hurried(status):
+            quick_exits += 1
+            if loop.time() - started >= STEADY_SECONDS or self._skips_backoff(status):
                 pause = PAUSE_FIRST_SECONDS
-                ended_at_once = 0
+                quick_exits = 0
                 self.fails.clear()
-            elif ended_at_once == ENDS_AT_ONCE:
+            elif quick_exits == CRASH_LOOP_EXITS:
                 self.fails.set()
             log.warning("daemon ended", daemon=self.name, status=status, restart_in_seconds=pause)
             await asyncio.sleep(pause)
             pause = min(pause * 2, PAUSE_MAX_SECONDS)
 
-    def _is_hurried(self, status: int | None) -> bool:  # noqa: ARG002
+    def _skips_backoff(self, status: int | None) -> bool:  # noqa: ARG002
         """Whether an exit with this status resets the restart backoff."""
         return False
 
     def _standard_input(self) -> AbstractContextManager[int]:
         return _readable_once("\n".join(self.unlock_keys).encode())
 
-    async def _live(self) -> int | None:
+    async def _run_once(self) -> int | None:
         """Adopt the daemon's process, else start one, and return its status when it has ended."""
         self.has_ended.clear()
-        self.process = self._found()
+        self.process = self._find_process()
         self.is_adopted = self.process is not None
         if self.process is not None:
             log.info("daemon adopted", daemon=self.name, pid=self.process.pid)
@@ -248,12 +248,12 @@ class Daemon:
         finally:
             self._exit_wait = None
 
-    def _found(self) -> Process | None:
+    def _find_process(self) -> Process | None:
         """Return the daemon's process if it is running. A killed pyswarmd may not have written the last pid file."""
         named = Process.read(self.pid_file)
         if named is not None:
             return named
-        unnamed = Process.with_arguments(self._arguments, [*self._arguments, KEYS_FOLLOW], besides=self.unkillable)
+        unnamed = Process.with_arguments(self._arguments, [*self._arguments, UNLOCK_KEYS_FLAG], besides=self.unkillable)
         if unnamed is not None:
             unnamed.write(self.pid_file)
         return unnamed
@@ -267,11 +267,11 @@ class Daemon:
         self._paths.logs.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, *self._arguments]
         if self.unlock_keys:
-            command.append(KEYS_FOLLOW)
-        with self.log_file.open("ab") as output, self._standard_input() as given:
+            command.append(UNLOCK_KEYS_FLAG)
+        with self.log_file.open("ab") as output, self._standard_input() as stdin:
             child = subprocess.Popen(
                 command,
-                stdin=given,
+                stdin=stdin,
                 stdout=output,
                 stderr=output,
                 cwd="/",
@@ -280,9 +280,9 @@ class Daemon:
             )
         # Reaped through the pidfd; Popen must not try it too.
         child.returncode = 0
-        return self._noted(child.pid)
+        return self._record_child(child.pid)
 
-    def _noted(self, pid: int) -> Process:
+    def _record_child(self, pid: int) -> Process:
         """Write the pid file of a newly started child. If that fails, kill the child and raise OSError."""
         process = Process.of(pid) or Process(pid, 0)
         try:

@@ -17,7 +17,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from pyswarm.proto import engine_sockets
-from pyswarm.proto.engine_sockets import DOOR, TCP, UNIX, EngineSettings
+from pyswarm.proto.engine_sockets import HANDOVER, TCP, UNIX, EngineSettings
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
@@ -31,64 +31,64 @@ log = get_logger(__name__)
 HAND_OVER_SECONDS = 10.0
 STOP_SECONDS = 2.0
 
-_USUAL_SOCKET = Path("/run/docker.sock")
+_DEFAULT_SOCKET = Path("/run/docker.sock")
 
 
 class EngineDaemon(Daemon):
     def __init__(self, paths: NodePaths) -> None:
         super().__init__("pyswarm-engine", paths)
-        self.troubles: list[str] = []
+        self.problems: list[str] = []
         """Settings that could not be applied."""
         self._sockets: dict[str, socket.socket] = {}
         self._settings: EngineSettings | None = None
-        self._is_wanted = False
+        self._starts_eagerly = False
         """Whether the next one is started without waiting for a client."""
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def addresses(self) -> list[str]:
         """The listen addresses, in `DOCKER_HOST` form."""
-        found = [f"unix://{self._paths.docker_socket}"] if UNIX in self._sockets else []
-        return [*found, f"tcp://{self._settings.listen}"] if TCP in self._sockets and self._settings else found
+        addresses = [f"unix://{self._paths.docker_socket}"] if UNIX in self._sockets else []
+        return [*addresses, f"tcp://{self._settings.listen}"] if TCP in self._sockets and self._settings else addresses
 
-    async def look(self) -> None:
+    async def reload(self) -> None:
         """Listen as `config.toml` now specifies. Failures are recorded in `problems`, and the node continues."""
-        async with self._one_at_a_time:
+        async with self._lock:
             try:
-                wanted = await self._wanted()
-                if not self.is_kept or wanted != self._settings:
-                    self.troubles = []
+                wanted = await self._read_settings()
+                if not self.is_supervised or wanted != self._settings:
+                    self.problems = []
                     await self._listen(wanted)
             except (SwarmError, OSError) as error:
-                self._trouble(error)
+                self._record_problem(error)
 
     async def restore_sockets(self) -> None:
         """Listen again, with a new engine, if a socket file was deleted."""
-        if self._one_at_a_time.locked() or not self.is_kept or self._settings is None:
+        if self._lock.locked() or not self.is_supervised or self._settings is None:
             return
         if not (self._paths.docker_socket.is_socket() and self._paths.engine_door.is_socket()):
             log.warning("a socket file of Docker's API was deleted; listening again", socket=self._paths.docker_socket)
-            async with self._one_at_a_time:
+            async with self._lock:
                 await self.stop(seconds=STOP_SECONDS)
-                self.troubles = []
+                self.problems = []
                 try:
                     await self._listen(self._settings)
                 except (SwarmError, OSError) as error:
-                    self._trouble(error)
+                    self._record_problem(error)
 
     async def leave_running(self) -> None:
         """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
         the engine.
         """
-        async with self._one_at_a_time:
-            await self.let_go()
+        async with self._lock:
+            await self.stop_supervising()
             if not self._sockets:
                 return
             if not engine_sockets.is_mounted(self._paths.docker_socket):
                 await self._end()
                 return
             try:
-                if self._found() is None:
+                if self._find_process() is None:
                     self._spawn()  # no other process would hold the sockets
             except OSError as error:
                 log.error("containers lose the socket of Docker's API", reason=error)
@@ -97,10 +97,10 @@ class EngineDaemon(Daemon):
 
     async def end(self) -> None:
         """Stop the engine and remove its sockets and pid file."""
-        async with self._one_at_a_time:
+        async with self._lock:
             await self._end()
 
-    async def _wanted(self) -> EngineSettings:
+    async def _read_settings(self) -> EngineSettings:
         if not self._paths.config_file.exists():
             return EngineSettings()
         return EngineSettings.of(await one_shots_of(self._paths)("pyswarm.worker.supervisor.engine_settings", {}))
@@ -110,33 +110,33 @@ class EngineDaemon(Daemon):
             await self._end()
             return
         if not self._sockets:
-            await self._call_for_sockets()
+            await self._take_over_sockets()
         if wanted != self._settings or Process.read(self.pid_file) is None or not self._sockets:
-            self._is_wanted = await self._stop_if_it_runs() and bool(self._sockets)
+            self._starts_eagerly = await self._stop_if_it_runs() and bool(self._sockets)
         if self._settings is None or wanted.listen != self._settings.listen:
             self._close(TCP)
         self._settings = wanted
         path = self._paths.docker_socket
-        for name, place in ((DOOR, self._paths.engine_door), (UNIX, path)):
-            if name not in self._sockets or not place.is_socket():
+        for name, socket_path in ((HANDOVER, self._paths.engine_door), (UNIX, path)):
+            if name not in self._sockets or not socket_path.is_socket():
                 await self._stop_if_it_runs()
                 self._close(name)
-                self._sockets[name] = listeners.unix_listener(place)
+                self._sockets[name] = listeners.unix_listener(socket_path)
         try:
             listeners.give_to_group(path, wanted.group)
         except SwarmError as error:
-            self._trouble(error)
+            self._record_problem(error)
         try:
             if wanted.listen and TCP not in self._sockets:
                 self._sockets[TCP] = listeners.tcp_listener(wanted.listen)
                 await self._stop_if_it_runs()
         except SwarmError as error:
-            self._trouble(error)
+            self._record_problem(error)
         self.start()
         if self._paths.root == Path("/"):
-            listeners.link(_USUAL_SOCKET, path)
+            listeners.link(_DEFAULT_SOCKET, path)
 
-    async def _call_for_sockets(self) -> None:
+    async def _take_over_sockets(self) -> None:
         """Take over the sockets of an engine started by an earlier pyswarmd, if one is running and responds."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.setblocking(False)
@@ -149,9 +149,9 @@ class EngineDaemon(Daemon):
                 log.debug("no engine hands over its sockets", reason=repr(error))
 
     async def _stop_if_it_runs(self) -> bool:
-        await self.let_go()
+        await self.stop_supervising()
         # A running engine always has a handover socket, so most nodes skip the scan of all processes.
-        runs = self._paths.engine_door.exists() and self._found() is not None
+        runs = self._paths.engine_door.exists() and self._find_process() is not None
         if runs:
             await self.stop(seconds=STOP_SECONDS)
         return runs
@@ -162,43 +162,43 @@ class EngineDaemon(Daemon):
         for file in (self.pid_file, self._paths.engine_door, self._paths.docker_socket):
             file.unlink(missing_ok=True)
         if self._paths.root == Path("/"):
-            listeners.unlink(_USUAL_SOCKET, self._paths.docker_socket)
+            listeners.unlink(_DEFAULT_SOCKET, self._paths.docker_socket)
 
     def _close(self, *names: str) -> None:
         for name in names:
             if name in self._sockets:
                 self._sockets.pop(name).close()
 
-    def _trouble(self, error: Exception) -> None:
+    def _record_problem(self, error: Exception) -> None:
         log.error("Docker's API is not served as it should be", reason=str(error))
-        self.troubles.append(str(error).replace("\n", ". "))
+        self.problems.append(str(error).replace("\n", ". "))
 
-    def _is_hurried(self, status: int | None) -> bool:
+    def _skips_backoff(self, status: int | None) -> bool:
         """Restart at once after SIGKILL: clients are waiting, and being killed does not indicate a fault."""
         return status == -signal.SIGKILL
 
-    async def _live(self) -> int | None:
+    async def _run_once(self) -> int | None:
         """An idle exit does not count as an exit. After any other, restart eagerly so that it holds the sockets too."""
         self.process = Process.read(self.pid_file)
         while True:
             self.has_ended.clear()
             self.is_adopted = self.process is not None
             if self.process is None:
-                if not self._is_wanted:
-                    await self._until_visited()
+                if not self._starts_eagerly:
+                    await self._wait_for_connection()
                 self.process = self._spawn()
             status = await self._exit_status(self.process)
-            self.process, self._is_wanted = None, status not in (0, None)
-            if self._is_wanted:
+            self.process, self._starts_eagerly = None, status not in (0, None)
+            if self._starts_eagerly:
                 return status
 
-    async def _until_visited(self) -> None:
-        visited, loop = asyncio.Event(), asyncio.get_running_loop()
+    async def _wait_for_connection(self) -> None:
+        has_client, loop = asyncio.Event(), asyncio.get_running_loop()
         with ExitStack() as stack:
-            for name in self._sockets.keys() - {DOOR}:
-                loop.add_reader(self._sockets[name], visited.set)
+            for name in self._sockets.keys() - {HANDOVER}:
+                loop.add_reader(self._sockets[name], has_client.set)
                 stack.callback(loop.remove_reader, self._sockets[name])
-            await visited.wait()
+            await has_client.wait()
 
     def _spawn(self) -> Process:
         """Uses posix_spawn, because `subprocess` cannot renumber file descriptors."""
@@ -209,7 +209,7 @@ class EngineDaemon(Daemon):
             (os.POSIX_SPAWN_OPEN, 1, str(self.log_file), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ]
-        told = {
+        variables = {
             "LISTEN_FDS": str(len(self._sockets)),
             "LISTEN_FDNAMES": ":".join(self._sockets),
             "PYTHONSAFEPATH": "1",  # it starts in pyswarmd's working directory, whatever that is
@@ -218,7 +218,7 @@ class EngineDaemon(Daemon):
             "MALLOC_TRIM_THRESHOLD_": str(1 << 20),
             engine_sockets.SETTINGS_VARIABLE: json.dumps(asdict(self._settings)),
         }
-        environment = {name: value for name, value in daemon_environment().items() if name != "LISTEN_PID"} | told
+        environment = {name: value for name, value in daemon_environment().items() if name != "LISTEN_PID"} | variables
         with ExitStack() as stack:
             for number, each in enumerate(self._sockets.values(), engine_sockets.FIRST_DESCRIPTOR):
                 # Duplicate above the target range, so that no dup2 overwrites another source.
@@ -227,4 +227,4 @@ class EngineDaemon(Daemon):
                 actions.append((os.POSIX_SPAWN_DUP2, copy, number))
             command = [sys.executable, *self._arguments]
             pid = os.posix_spawn(sys.executable, command, environment, file_actions=actions, setsid=True)
-        return self._noted(pid)
+        return self._record_child(pid)

@@ -10,7 +10,7 @@ from typing import Final
 from pyswarm.proto.errors import Unavailable
 
 BACKLOG: Final = 4096
-USUAL_GROUP: Final = "docker"
+DEFAULT_GROUP: Final = "docker"
 
 
 def unix_listener(path: Path) -> socket.socket:
@@ -54,7 +54,7 @@ def give_to_group(path: Path, group: str) -> None:
     """
     path.chmod(0o600)
     try:
-        os.chown(path, -1, grp.getgrnam(group or USUAL_GROUP).gr_gid)
+        os.chown(path, -1, grp.getgrnam(group or DEFAULT_GROUP).gr_gid)
     except (KeyError, OSError) as error:
         if group:
             raise Unavailable(
@@ -65,12 +65,12 @@ def give_to_group(path: Path, group: str) -> None:
         path.chmod(0o660)
 
 
-def link(usual: Path, path: Path) -> None:
+def link(default_path: Path, path: Path) -> None:
     """Symlink the clients' default path to the socket, unless that path exists: it may belong to a dockerd."""
     with suppress(FileExistsError):
-        usual.symlink_to(path)
+        default_path.symlink_to(path)
 
 
-def unlink(usual: Path, path: Path) -> None:
-    if usual.is_symlink() and usual.readlink() == path:
-        usual.unlink()
+def unlink(default_path: Path, path: Path) -> None:
+    if default_path.is_symlink() and default_path.readlink() == path:
+        default_path.unlink()

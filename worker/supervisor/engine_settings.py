@@ -6,14 +6,14 @@ from typing import Any
 from pyswarm.proto import one_shot
 from pyswarm.proto.engine_sockets import EngineSettings
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import settings_to_begin_with
+from pyswarm.proto.settings_file import peek_startup_settings
 
 
-def told(paths: NodePaths, _: dict[str, Any]) -> dict[str, Any]:
-    settings = settings_to_begin_with(paths)
+def read_engine_settings(paths: NodePaths, _: dict[str, Any]) -> dict[str, Any]:
+    settings = peek_startup_settings(paths)
     section = (each.name for each in fields(EngineSettings) if each.name != "log_level")
     return {"log_level": settings.log_level, **{name: getattr(settings, f"docker_api_{name}") for name in section}}
 
 
 if __name__ == "__main__":
-    one_shot.run(told, description="the settings of Docker's API")
+    one_shot.run(read_engine_settings, description="the settings of Docker's API")

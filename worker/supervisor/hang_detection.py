@@ -155,7 +155,7 @@ def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
     return replace(evidence, last=replace(sample, at=evidence.last.at, heartbeat=evidence.last.heartbeat))
 
 
-def judge(evidence: Evidence, *, patience: float = 1.0) -> Verdict:
+def evaluate(evidence: Evidence, *, patience: float = 1.0) -> Verdict:
     """`limit_factor` multiplies the limits that slow but useful work can reach: CPU time and the time to start."""
     sample = evidence.last
     if (hang := _hang(evidence, patience)) is not None:

@@ -15,30 +15,30 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 BYTES_MAX = 10 * 1024 * 1024
-LOOK_SECONDS = 10.0
+CHECK_SECONDS = 10.0
 
 
-async def keep_logs_small(folder: Path) -> None:
+async def rotate_logs(folder: Path) -> None:
     """Check every log in the folder periodically. Runs until cancelled."""
     while True:
         for file in folder.glob("*.log"):
             try:
-                cut_if_large(file)
+                rotate_if_large(file)
             except OSError as error:
                 log.warning("failed to rotate a log", file=file, reason=error)
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(CHECK_SECONDS)
 
 
-def cut_if_large(file: Path, *, bytes_max: int = BYTES_MAX) -> None:
+def rotate_if_large(file: Path, *, bytes_max: int = BYTES_MAX) -> None:
     """If the log exceeds `bytes_max`, copy it to a file with the suffix `.1` and truncate it."""
-    before = file.with_name(f"{file.name}.1")
+    rotated = file.with_name(f"{file.name}.1")
     if file.stat().st_size <= bytes_max:
         return
-    before.unlink(missing_ok=True)
+    rotated.unlink(missing_ok=True)
     try:
-        shutil.copy(file, before)
+        shutil.copy(file, rotated)
     except OSError as error:
         # Truncate anyway: a full disk is worse than a lost log.
         log.warning("failed to copy a large log; its content is discarded", file=file, reason=error)
-        before.unlink(missing_ok=True)
+        rotated.unlink(missing_ok=True)
     os.truncate(file, 0)

@@ -16,16 +16,16 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.node_record import NodeRecord, managers_from_json, read_node_record, to_json
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import node_file, requests, transitions
-from pyswarm.worker.supervisor.node_daemons import NodeDaemons, Say
+from pyswarm.worker.supervisor.node_daemons import NodeDaemons, ReportProgress
 from pyswarm.worker.supervisor.one_shots import OneShots, one_shots_of
-from pyswarm.worker.supervisor.own_address import check_reached
-from pyswarm.worker.supervisor.transitions import Made
+from pyswarm.worker.supervisor.own_address import check_reachable
+from pyswarm.worker.supervisor.transitions import NewNodeIdentity
 
 log = get_logger(__name__)
 
-Answer = dict[str, Any]
+Response = dict[str, Any]
 
-FAREWELL_SECONDS = 45.0
+LEAVE_SECONDS = 45.0
 """How long leaving may take: notifying the managers and stopping every container within its grace period."""
 
 NOT_PART = 'This node is not part of a cluster. Use "pyswarm init" or "pyswarm join" to make it one.'
@@ -39,7 +39,7 @@ class Membership:
         self._paths = paths
         self._run = run or one_shots_of(paths)
         self.daemons = NodeDaemons(paths)
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def record(self) -> NodeRecord | None:
         """Return this node's record, or None. Raises FailedPrecondition if the record is damaged."""
@@ -48,7 +48,7 @@ class Membership:
     async def resume(self) -> None:
         """Start what this node should run: after a boot, or after pyswarmd itself was restarted."""
         self._recover_certificates()
-        await self._look_at_names()
+        await self._sync_dns_daemon()
         try:
             record = self.record()
         except FailedPrecondition as error:
@@ -61,13 +61,13 @@ class Membership:
             await self.daemons.end_manager()
         self.daemons.start(record)
 
-    async def end_tasks(self, asked: requests.EndTasks) -> Answer:
+    async def end_tasks(self, request: requests.EndTasks) -> Response:
         """On machine shutdown: have the worker stop its containers gracefully, then stop all daemons.
 
         Does not wait for other operations, because the shutdown proceeds regardless.
         """
         # SIGUSR2 makes the worker stop its tasks and notify the managers before it exits.
-        await self.daemons.worker.stop(signal.SIGUSR2, seconds=asked.seconds)
+        await self.daemons.worker.stop(signal.SIGUSR2, seconds=request.seconds)
         await self.daemons.names.end()
         await self.daemons.engine.end()
         await self.daemons.stop()
@@ -75,7 +75,7 @@ class Membership:
 
     # -- user operations
 
-    async def status(self) -> Answer:
+    async def status(self) -> Response:
         record = self.record()
         daemons = [
             {
@@ -83,12 +83,12 @@ class Membership:
                 "pid": d.process.pid if d.process is not None else 0,
                 "running": d.process is not None,
                 "restarts": d.restarts,
-                "says": d.last_words() if d.fails.is_set() else "",
+                "says": d.exit_message() if d.fails.is_set() else "",
                 "responding": not (reason := self.daemons.watchdog.problem_of(d)),
                 "reason": reason,
             }
             for d in self.daemons.all
-            if d.is_kept
+            if d.is_supervised
         ]
         known = to_json(record) if record is not None else {}
         return {
@@ -96,42 +96,44 @@ class Membership:
             "managers": known.get("managers", []),
             "labels": known.get("labels", {}),
             "daemons": daemons,
-            "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.troubles},
+            "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.problems},
             "locked": self.daemons.manager.locked.is_set(),
-            "trouble": dict(zip(("message", "remedy"), self.daemons.trouble, strict=True)),
+            "trouble": dict(zip(("message", "remedy"), self.daemons.problem, strict=True)),
         }
 
-    async def init(self, asked: requests.Init, say: Say) -> Answer:
+    async def init(self, request: requests.Init, report: ReportProgress) -> Response:
         async with self._becoming_a_node():
-            await check_reached(asked.advertise_addr, port=asked.port)
-            await say("making the cluster's root certificate")
-            made = self._made(await self._run("pyswarm.manager.member.bootstrap", asked.options))
-            await self._begin(self._first_manager(made, asked, _new_raft_id(), is_new=True), say)
-            return {"node_id": made.node_id, "cluster_id": made.cluster_id}
+            await check_reachable(request.advertise_addr, port=request.port)
+            await report("making the cluster's root certificate")
+            identity = self._record_identity(await self._run("pyswarm.manager.member.bootstrap", request.options))
+            await self._begin(self._first_manager(identity, request, _new_raft_id(), is_new=True), report)
+            return {"node_id": identity.node_id, "cluster_id": identity.cluster_id}
 
-    async def restore(self, asked: requests.Restore, say: Say) -> Answer:
+    async def restore(self, request: requests.Restore, report: ReportProgress) -> Response:
         async with self._becoming_a_node():
-            await check_reached(asked.advertise_addr)
-            await say("reading the backup")
-            answer = await self._run("pyswarm.manager.member.restore", {**asked.options, "raft_id": _new_raft_id()})
-            made = self._made(answer)
-            await self._begin(self._first_manager(made, asked, answer["raft_id"], is_new=False), say)
-            told = {key: answer[key] for key in ("node_id", "cluster_id", "services", "nodes", "removed", "stranded")}
-            return {**told, "autolock": bool(made.unlock_key)}
+            await check_reachable(request.advertise_addr)
+            await report("reading the backup")
+            result = await self._run("pyswarm.manager.member.restore", {**request.options, "raft_id": _new_raft_id()})
+            identity = self._record_identity(result)
+            await self._begin(self._first_manager(identity, request, result["raft_id"], is_new=False), report)
+            summary = {
+                key: result[key] for key in ("node_id", "cluster_id", "services", "nodes", "removed", "stranded")
+            }
+            return {**summary, "autolock": bool(identity.unlock_key)}
 
-    async def join(self, asked: requests.Join, say: Say) -> Answer:
+    async def join(self, request: requests.Join, report: ReportProgress) -> Response:
         async with self._becoming_a_node():
-            await say(f"asking {asked.remote} for a certificate")
-            options = {**asked.options, "addr": asked.advertise_addr, "for_a_session": True}
-            answer = await self._run("pyswarm.worker.agent.enroll", options)
+            await report(f"asking {request.remote} for a certificate")
+            options = {**request.options, "addr": request.advertise_addr, "for_a_session": True}
+            result = await self._run("pyswarm.worker.agent.enroll", options)
             self._paths.certificates.with_name("certificates.new").rename(self._paths.certificates)
             record = transitions.joined(
-                Made.of(answer),
-                answer["role"],
-                managers_from_json(answer["managers"]),
-                advertise_addr=asked.advertise_addr,
-                listen_addr=asked.listen_addr,
-                remote=asked.remote,
+                NewNodeIdentity.of(result),
+                result["role"],
+                managers_from_json(result["managers"]),
+                advertise_addr=request.advertise_addr,
+                listen_addr=request.listen_addr,
+                remote=request.remote,
                 raft_id=_new_raft_id(),
             )
             # The managers have noted it with its certificate, and no node can remove itself.
@@ -139,135 +141,137 @@ class Membership:
                 "Nothing of this attempt was kept on this machine. The managers still list its node: "
                 f"run `pyswarm node rm --force {record.node_id}` on one of them."
             )
-            await self._begin(_as_asked(record, asked), say, remedy=remedy)
+            await self._begin(_with_request_options(record, request), report, remedy=remedy)
             return {"node_id": record.node_id, "role": record.role}
 
-    async def force_new_cluster(self, asked: requests.ForceNewCluster, say: Say) -> Answer:
+    async def force_new_cluster(self, request: requests.ForceNewCluster, report: ReportProgress) -> Response:
         """Make this manager the only one of its cluster, from what it has on its disk. Containers run on."""
-        async with self._one_at_a_time:
-            record = self._member()
+        async with self._lock:
+            record = self._require_member()
             if not record.is_manager:
                 raise FailedPrecondition("This node is not a manager.", remedy="Run it on a manager that is left.")
             manager = self.daemons.manager
-            self.daemons.must_not_be_locked()
-            await say("stopping this manager")
+            self.daemons.require_unlocked()
+            await report("stopping this manager")
             await manager.stop()
-            await say("making this manager the only one")
+            await report("making this manager the only one")
             try:
                 options = {"raft_id": _new_raft_id(), "unlock_keys": manager.unlock_keys}
-                made = await self._run("pyswarm.manager.member.recover", {**asked.options, **options})
+                result = await self._run("pyswarm.manager.member.recover", {**request.options, **options})
             except BaseException:
                 manager.start()
                 raise
             # The worker still knows the lost managers; restart it with only this one.
             await self.daemons.worker.stop()
-            record = transitions.alone(record, advertise_addr=made["advertise_addr"], raft_id=made["raft_id"])
+            record = transitions.sole_manager(
+                record, advertise_addr=result["advertise_addr"], raft_id=result["raft_id"]
+            )
             await self._begin(
-                transitions.with_data_path(record, asked.data_path_addr),
-                say,
+                transitions.with_data_path(record, request.data_path_addr),
+                report,
                 remedy=f"This manager is the only one from now on. What it was before is in {self._paths.manager}"
                 "/raft.replaced.",
             )
-            return {"node_id": made["node_id"], "removed": made["removed"], "stranded": made["stranded"]}
+            return {"node_id": result["node_id"], "removed": result["removed"], "stranded": result["stranded"]}
 
-    async def readdress(self, asked: requests.Readdress, say: Say) -> Answer:
+    async def readdress(self, request: requests.Readdress, report: ReportProgress) -> Response:
         """Change this node's advertise address. Containers keep running.
 
         The new address is kept even if the cluster is unreachable from it, because the machine has moved regardless.
         """
-        async with self._one_at_a_time:
-            record = self._member()
-            if asked.address != record.advertise_addr:
-                self.daemons.must_not_be_locked()
-                await say(f"restarting this node's daemons at {asked.address}")
+        async with self._lock:
+            record = self._require_member()
+            if request.address != record.advertise_addr:
+                self.daemons.require_unlocked()
+                await report(f"restarting this node's daemons at {request.address}")
                 await self.daemons.leave_cluster()
                 await self._begin(
-                    transitions.readdressed(record, asked.address),
-                    say,
+                    transitions.readdressed(record, request.address),
+                    report,
                     remedy="The new address is kept. See that the managers can reach this machine, and it them.",
                 )
             return {"node_id": record.node_id}
 
-    async def unlock(self, asked: requests.Unlock, say: Say) -> Answer:
+    async def unlock(self, request: requests.Unlock, report: ReportProgress) -> Response:
         """Start the locked manager with an unlock key, which is kept for its next starts if it is the right one."""
-        async with self._one_at_a_time:
-            self._member()
+        async with self._lock:
+            self._require_member()
             await self.daemons.until_known_to_be_locked()
-            await self.daemons.unlock(asked.key, say)
+            await self.daemons.unlock(request.key, report)
             return {}
 
-    async def leave(self, asked: requests.Leave, say: Say) -> Answer:
-        async with self._one_at_a_time:
+    async def leave(self, request: requests.Leave, report: ReportProgress) -> Response:
+        async with self._lock:
             try:
-                record: NodeRecord | None = self._member()
+                record: NodeRecord | None = self._require_member()
             except FailedPrecondition:
-                if not (asked.force and self._paths.node_file.exists()):
+                if not (request.force and self._paths.node_file.exists()):
                     raise
                 record = None  # it is damaged: there is no other way out
-            if record is not None and record.is_manager and not asked.force:
+            if record is not None and record.is_manager and not request.force:
                 raise FailedPrecondition(
                     "You are attempting to leave the cluster on a node that is participating as a manager.",
                     remedy="Demote it first (`pyswarm node demote`), or use --force and accept that the others may "
                     "lose their quorum.",
                 )
-            await say("stopping this node's containers")
-            has_left = await self.daemons.have_worker_leave(FAREWELL_SECONDS)
+            await report("stopping this node's containers")
+            has_left = await self.daemons.have_worker_leave(LEAVE_SECONDS)
             if not has_left:
-                await self._remove_remains(say)
-            await self._forget(with_worker=not has_left)
+                await self._remove_leftover_tasks(report)
+            await self._reset_node(with_worker=not has_left)
             return {"node_id": record.node_id if record is not None else ""}
 
     # -- notifications from the daemons
 
-    async def joined(self) -> Answer:
+    async def joined(self) -> Response:
         record = self.record()
         if record is not None and record.bootstrap is not None:
             self._write(transitions.became_member(record))
         self.daemons.has_joined.set()
         return {}
 
-    async def session(self) -> Answer:
+    async def session(self) -> Response:
         self.daemons.has_session.set()
         return {}
 
-    async def left(self) -> Answer:
+    async def left(self) -> Response:
         self.daemons.has_left.set()
         return {}
 
-    async def names(self) -> Answer:
+    async def names(self) -> Response:
         """Does not take the lock: `leave` holds it while waiting for the worker, which calls this meanwhile."""
-        await self.daemons.names.look()
+        await self.daemons.names.sync()
         return {}
 
-    async def trouble(self, asked: requests.Trouble) -> Answer:
-        self.daemons.trouble = (asked.message, asked.remedy)
+    async def set_problem(self, request: requests.Problem) -> Response:
+        self.daemons.problem = (request.message, request.remedy)
         return {}
 
-    async def unlock_keys(self, asked: requests.UnlockKeys) -> Answer:
-        self.daemons.manager.unlock_keys = asked.keys
+    async def unlock_keys(self, request: requests.UnlockKeys) -> Response:
+        self.daemons.manager.unlock_keys = request.keys
         return {}
 
-    async def managers(self, asked: requests.Managers) -> Answer:
+    async def managers(self, request: requests.Managers) -> Response:
         record = self.record()
-        if record is not None and (told := transitions.with_managers(record, asked.managers)) != record:
-            self._write(told)
+        if record is not None and (updated := transitions.with_managers(record, request.managers)) != record:
+            self._write(updated)
         return {}
 
-    async def role(self, asked: requests.SetRole) -> Answer:
+    async def role(self, request: requests.SetRole) -> Response:
         """Apply the role that the managers assigned: start the manager, or stop it and delete its state.
 
         If the promotion count has changed, a running manager is replaced by one that joins again.
         """
-        async with self._one_at_a_time:
-            record = self._member()
-            if (record.role, record.promotions) == (asked.role, asked.promotions):
+        async with self._lock:
+            record = self._require_member()
+            if (record.role, record.promotions) == (request.role, request.promotions):
                 return {}
-            log.info("role changes", role=asked.role, promotions=asked.promotions)
-            self._write(transitions.demoted(record, asked.promotions))
+            log.info("role changes", role=request.role, promotions=request.promotions)
+            self._write(transitions.demoted(record, request.promotions))
             await self.daemons.end_manager()
-            if asked.role == "manager":
+            if request.role == "manager":
                 # Read the record again: the worker may have reported other managers meanwhile.
-                self._write(transitions.promoted(self._member(), raft_id=_new_raft_id()))
+                self._write(transitions.promoted(self._require_member(), raft_id=_new_raft_id()))
                 self.daemons.manager.start()
             return {}
 
@@ -276,7 +280,7 @@ class Membership:
     @asynccontextmanager
     async def _becoming_a_node(self) -> AsyncIterator[None]:
         """Context in which a machine outside any cluster becomes a node. On failure, the attempt is rolled back."""
-        async with self._one_at_a_time:
+        async with self._lock:
             if self.record() is not None:
                 raise FailedPrecondition(
                     "This node is already part of a cluster.",
@@ -287,10 +291,10 @@ class Membership:
                 yield
             except BaseException:
                 # Without a record, the worker knows nothing of this attempt and need not restart.
-                await self._forget(with_worker=self._paths.node_file.exists())
+                await self._reset_node(with_worker=self._paths.node_file.exists())
                 raise
 
-    def _member(self) -> NodeRecord:
+    def _require_member(self) -> NodeRecord:
         """Return this node's record. Raises FailedPrecondition if it is not in a cluster."""
         record = self.record()
         if record is None:
@@ -300,24 +304,24 @@ class Membership:
     def _write(self, record: NodeRecord) -> None:
         node_file.write(self._paths.node_file, record)
 
-    def _made(self, answer: Mapping[str, Any]) -> Made:
+    def _record_identity(self, result: Mapping[str, Any]) -> NewNodeIdentity:
         """Return the new node's identity. If it includes an unlock key, set that for the manager."""
-        made = Made.of(answer)
-        self.daemons.manager.unlock_keys = (made.unlock_key,) if made.unlock_key else ()
-        return made
+        identity = NewNodeIdentity.of(result)
+        self.daemons.manager.unlock_keys = (identity.unlock_key,) if identity.unlock_key else ()
+        return identity
 
     @staticmethod
-    def _first_manager(made: Made, asked: requests.Begin, raft_id: str, *, is_new: bool) -> NodeRecord:
-        where = {"advertise_addr": asked.advertise_addr, "listen_addr": asked.listen_addr}
-        record = transitions.first_manager(made, **where, raft_id=raft_id, is_new=is_new)
-        return _as_asked(record, asked)
+    def _first_manager(identity: NewNodeIdentity, request: requests.Begin, raft_id: str, *, is_new: bool) -> NodeRecord:
+        addresses = {"advertise_addr": request.advertise_addr, "listen_addr": request.listen_addr}
+        record = transitions.first_manager(identity, **addresses, raft_id=raft_id, is_new=is_new)
+        return _with_request_options(record, request)
 
-    async def _begin(self, record: NodeRecord, say: Say, *, remedy: str = NOTHING_KEPT) -> None:
+    async def _begin(self, record: NodeRecord, report: ReportProgress, *, remedy: str = NOTHING_KEPT) -> None:
         """Write the record, and return once the daemons have joined the cluster with it."""
         self._write(record)
-        await self.daemons.take_part(record, say, remedy=remedy)
+        await self.daemons.start_and_join(record, report, remedy=remedy)
 
-    async def _remove_remains(self, say: Say) -> None:
+    async def _remove_leftover_tasks(self, report: ReportProgress) -> None:
         """Remove tasks that the worker left behind, because it was not running or a container was slow to stop."""
         # Nothing may start it again meanwhile.
         await self.daemons.worker.stop(signal.SIGKILL)
@@ -327,9 +331,9 @@ class Membership:
             await self._run("pyswarm.worker.remains", {})
         except SwarmError as error:
             log.error("containers may have been left behind", reason=error.message)
-            await say(f"containers may have been left behind: {error.message}")
+            await report(f"containers may have been left behind: {error.message}")
 
-    async def _forget(self, *, with_worker: bool) -> None:
+    async def _reset_node(self, *, with_worker: bool) -> None:
         """Leave the cluster locally: stop the manager and remove this node's state. Images and standalone containers,
         with their DNS names, remain. `with_worker`: restart the worker, which may still consider itself a member.
         """
@@ -338,13 +342,13 @@ class Membership:
         # The record goes first: a crash from here on leaves a machine that belongs to no cluster.
         self._paths.node_file.unlink(missing_ok=True)
         self._remove_state()
-        if self.daemons.runtime.is_kept:  # otherwise the machine is shutting down
+        if self.daemons.runtime.is_supervised:  # otherwise the machine is shutting down
             self.daemons.worker.start()
-        await self._look_at_names()
+        await self._sync_dns_daemon()
 
-    async def _look_at_names(self) -> None:
+    async def _sync_dns_daemon(self) -> None:
         try:
-            await self.daemons.names.look()
+            await self.daemons.names.sync()
         except (SwarmError, OSError) as error:
             log.error("containers have no DNS server", reason=str(error))
 
@@ -366,6 +370,6 @@ def _new_raft_id() -> str:
     return os.urandom(8).hex()
 
 
-def _as_asked(record: NodeRecord, asked: requests.Begin) -> NodeRecord:
-    record = transitions.with_data_path(transitions.with_port(record, asked.port), asked.data_path_addr)
-    return transitions.with_labels(record, asked.labels)
+def _with_request_options(record: NodeRecord, request: requests.Begin) -> NodeRecord:
+    record = transitions.with_data_path(transitions.with_port(record, request.port), request.data_path_addr)
+    return transitions.with_labels(record, request.labels)

@@ -16,7 +16,7 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.daemons import Daemon
-from pyswarm.worker.supervisor.names_sockets import NamesSockets
+from pyswarm.worker.supervisor.names_sockets import DnsSockets
 from pyswarm.worker.supervisor.processes import Process, readable
 
 log = get_logger(__name__)
@@ -26,39 +26,39 @@ LISTEN_SECONDS = 10.0
 STOP_SECONDS = 2.0
 
 
-class NamesDaemon(Daemon):
+class DnsDaemon(Daemon):
     def __init__(self, paths: NodePaths) -> None:
         super().__init__("pyswarm-names", paths)
-        self._sockets: NamesSockets | None = None
-        self._one_at_a_time = asyncio.Lock()
+        self._sockets: DnsSockets | None = None
+        self._lock = asyncio.Lock()
 
-    async def look(self) -> None:
+    async def sync(self) -> None:
         """Run the server if the worker has written DNS records and created the namespace; otherwise stop it.
 
         Raises Unavailable if its sockets cannot be created.
         """
-        async with self._one_at_a_time:
+        async with self._lock:
             namespace = self._namespace_to_serve()
             if namespace is None:
                 await self._end()
                 return
             if self._sockets is None:
-                self._sockets = await self._called_for()
+                self._sockets = await self._take_over_sockets()
                 if self._sockets is not None and Process.read(self.pid_file) is None:
                     await self.stop(seconds=STOP_SECONDS)  # `leave_running` has left it
             if self._sockets is None or self._sockets.namespace() != namespace:
                 await self._end()
-                self._sockets = await self._made()
+                self._sockets = await self._create_sockets()
             self.start()
 
     async def leave_running(self) -> None:
         """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
         the server.
         """
-        async with self._one_at_a_time:
-            await self.let_go()
+        async with self._lock:
+            await self.stop_supervising()
             try:
-                if self._sockets is not None and self._found() is None:
+                if self._sockets is not None and self._find_process() is None:
                     self._spawn()  # it has just exited, and no other process would hold the sockets
             except OSError as error:
                 log.error("containers have no DNS server", reason=error)
@@ -67,34 +67,34 @@ class NamesDaemon(Daemon):
 
     async def end(self) -> None:
         """Stop the server and remove its files, because the node has no containers any more."""
-        async with self._one_at_a_time:
+        async with self._lock:
             self._paths.names_file.unlink(missing_ok=True)
             await self._end()
 
-    def _is_hurried(self, status: int | None) -> bool:
+    def _skips_backoff(self, status: int | None) -> bool:
         """Restart at once after SIGKILL: queries are waiting, and being killed does not indicate a fault."""
         return status == -signal.SIGKILL
 
     @contextmanager
     def _standard_input(self) -> Iterator[int]:
         assert self._sockets is not None, "it is started only with them"
-        own, theirs = socket.socketpair()
-        with own, theirs:
-            self._sockets.send(own)
-            yield theirs.fileno()
+        parent_end, child_end = socket.socketpair()
+        with parent_end, child_end:
+            self._sockets.send(parent_end)
+            yield child_end.fileno()
 
     def _namespace_to_serve(self) -> int | None:
         """Return the inode of the overlay namespace. A boot leaves a plain file in its place, or nothing."""
         try:
-            found = self._paths.overlay_namespace.stat()
+            status = self._paths.overlay_namespace.stat()
         except FileNotFoundError:
             return None
-        is_pinned = found.st_dev != self._paths.run.stat().st_dev
-        return found.st_ino if is_pinned and self._paths.names_file.exists() else None
+        is_pinned = status.st_dev != self._paths.run.stat().st_dev
+        return status.st_ino if is_pinned and self._paths.names_file.exists() else None
 
     async def _end(self) -> None:
         # A running server always has a handover socket, so most nodes skip the scan of all processes.
-        if self.is_kept or self._paths.names_socket.exists() or self.pid_file.exists():
+        if self.is_supervised or self._paths.names_socket.exists() or self.pid_file.exists():
             await self.stop(seconds=STOP_SECONDS)
         self._close()
         self.pid_file.unlink(missing_ok=True)
@@ -105,7 +105,7 @@ class NamesDaemon(Daemon):
         if sockets is not None:
             sockets.close()
 
-    async def _called_for(self) -> NamesSockets | None:
+    async def _take_over_sockets(self) -> DnsSockets | None:
         """Return the sockets of a server started by an earlier pyswarmd, or None if none responds."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.setblocking(False)
@@ -113,24 +113,24 @@ class NamesDaemon(Daemon):
                 caller.connect(str(self._paths.names_socket))
                 async with asyncio.timeout(HAND_OVER_SECONDS):
                     await readable(caller.fileno())
-                return NamesSockets.receive(caller)
+                return DnsSockets.receive(caller)
             except OSError as error:
                 log.debug("no DNS server hands over its sockets", reason=repr(error))
                 return None
 
-    async def _made(self) -> NamesSockets:
+    async def _create_sockets(self) -> DnsSockets:
         command = [sys.executable, "-m", "pyswarm.worker.names.listen", str(self._paths.root)]
-        own, theirs = socket.socketpair()
-        with own, theirs:
-            own.setblocking(False)
+        parent_end, child_end = socket.socketpair()
+        with parent_end, child_end:
+            parent_end.setblocking(False)
             try:
                 done = await asyncio.to_thread(
                     lambda: subprocess.run(
-                        command, stdin=theirs.fileno(), capture_output=True, cwd="/", timeout=LISTEN_SECONDS
+                        command, stdin=child_end.fileno(), capture_output=True, cwd="/", timeout=LISTEN_SECONDS
                     )
                 )
                 if done.returncode == 0:
-                    return NamesSockets.receive(own)
+                    return DnsSockets.receive(parent_end)
                 reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
             except (OSError, subprocess.TimeoutExpired) as error:
                 reason = str(error)

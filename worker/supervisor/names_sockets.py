@@ -13,17 +13,17 @@ _SIOCGSKNS = 0x894C
 """Opens the network namespace of a socket (linux/sockios.h)."""
 
 
-class NamesSockets(NamedTuple):
+class DnsSockets(NamedTuple):
     """UDP and TCP in the overlay namespace, and the unix socket at `paths.names_socket`."""
 
     datagrams: socket.socket
     listener: socket.socket
-    door: socket.socket
+    handover: socket.socket
 
     @classmethod
-    def receive(cls, giver: socket.socket) -> "NamesSockets":
+    def receive(cls, connection: socket.socket) -> "DnsSockets":
         """Raises OSError."""
-        _, descriptors, _, _ = socket.recv_fds(giver, 1, len(cls._fields))
+        _, descriptors, _, _ = socket.recv_fds(connection, 1, len(cls._fields))
         sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
         for each in sockets:
             each.set_inheritable(False)
@@ -33,8 +33,8 @@ class NamesSockets(NamedTuple):
             raise ConnectionError(f"{len(sockets)} of {len(cls._fields)} sockets came")
         return cls(*sockets)
 
-    def send(self, taker: socket.socket) -> None:
-        socket.send_fds(taker, [b"\n"], [each.fileno() for each in self])
+    def send(self, connection: socket.socket) -> None:
+        socket.send_fds(connection, [b"\n"], [each.fileno() for each in self])
 
     def namespace(self) -> int:
         """Return the inode of the network namespace in which queries are received."""

@@ -13,11 +13,11 @@ from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.daemons import Daemon
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
-from pyswarm.worker.supervisor.names_daemon import NamesDaemon
-from pyswarm.worker.supervisor.patience import LOOK_SECONDS, until_in_vain
+from pyswarm.worker.supervisor.names_daemon import DnsDaemon
+from pyswarm.worker.supervisor.patience import LOOK_SECONDS, until_idle_timeout
 from pyswarm.worker.supervisor.watchdog import Watchdog
 
-Say = Callable[[str], Awaitable[None]]
+ReportProgress = Callable[[str], Awaitable[None]]
 
 SETTLE_SECONDS = 10.0
 """How long a manager that was just started may take to find out whether it is locked."""
@@ -38,7 +38,7 @@ class NodeDaemons:
         self.runtime = Daemon("pyswarm-runtime", paths)
         self.worker = Daemon("pyswarm-worker", paths)
         self.manager = Daemon("pyswarm-manager", paths)
-        self.names = NamesDaemon(paths)
+        self.names = DnsDaemon(paths)
         self.engine = EngineDaemon(paths)
         self.watchdog = Watchdog(
             paths, runtime=self.runtime, worker=self.worker, manager=self.manager, others=(self.names, self.engine)
@@ -46,15 +46,15 @@ class NodeDaemons:
         self.has_joined = asyncio.Event()
         self.has_session = asyncio.Event()
         self.has_left = asyncio.Event()
-        self.trouble = ("", "")
+        self.problem = ("", "")
         """Why the worker cannot reach the managers, and the remedy."""
 
     @property
     def all(self) -> tuple[Daemon, ...]:
         # An engine that waits for its first client is not missing.
         is_expected = self.engine.process is not None or self.watchdog.problem_of(self.engine)
-        visited = (self.engine,) if is_expected else ()
-        return (self.runtime, self.worker, self.manager, self.names, *visited)
+        engines = (self.engine,) if is_expected else ()
+        return (self.runtime, self.worker, self.manager, self.names, *engines)
 
     def are_busy(self) -> bool:
         return any(d.process is not None and d.process.is_busy for d in (self.runtime, self.worker, self.manager))
@@ -65,7 +65,7 @@ class NodeDaemons:
         self.worker.start()
         if record is not None:
             # A worker that runs reads the record now. One that does not listen yet ignores this, and reads it later.
-            self.worker.tell(signal.SIGWINCH)
+            self.worker.send_signal(signal.SIGWINCH)
             if record.is_manager:
                 self.manager.start()
 
@@ -83,45 +83,45 @@ class NodeDaemons:
                 await _first_of(self.has_left, self.worker.has_ended)
         return self.has_left.is_set()
 
-    async def take_part(self, record: NodeRecord, say: Say, *, remedy: str) -> None:
+    async def start_and_join(self, record: NodeRecord, report: ReportProgress, *, remedy: str) -> None:
         """Start the daemons and wait until they are part of the cluster; `remedy` is for when they are not."""
         self.has_joined.clear()
         self.has_session.clear()
-        self.trouble = ("", "")
-        is_restarted = await self._take_up_settings()
+        self.problem = ("", "")
+        is_restarted = await self._apply_new_settings()
         self.start(record)
         if record.is_manager:
-            await self.until_member(say, remedy=remedy)
-        await say("waiting for the agent's first session")
+            await self.until_member(report, remedy=remedy)
+        await report("waiting for the agent's first session")
         await self._until_up(self.worker, self.has_session, what="the agent's first session", remedy=remedy)
         if is_restarted:
-            await _until_listened_to(self._paths.runtime_socket)
+            await _until_listening(self._paths.runtime_socket)
 
-    async def until_member(self, say: Say, *, remedy: str = "") -> None:
+    async def until_member(self, report: ReportProgress, *, remedy: str = "") -> None:
         """Wait until the manager is a member. Raises Locked when it turns out to be locked."""
-        await say("waiting for the manager")
+        await report("waiting for the manager")
         await self._until_up(self.manager, self.has_joined, what="the manager", remedy=remedy)
 
-    async def unlock(self, key: str, say: Say) -> None:
+    async def unlock(self, key: str, report: ReportProgress) -> None:
         """Start the locked manager with a key, which is kept for its next starts if it is the right one."""
         self.has_joined.clear()
         self.manager.unlock_keys = (key,)
         self.manager.start()
-        await self.until_member(say)
+        await self.until_member(report)
 
     async def until_known_to_be_locked(self) -> None:
         """Wait until the manager has reported that it is locked; after a boot, the unlock request may arrive first.
 
         Raises FailedPrecondition if it is a member, or reports nothing: an adopted manager does not report again.
         """
-        if self.manager.is_kept and not self.has_joined.is_set():
+        if self.manager.is_supervised and not self.has_joined.is_set():
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_SECONDS):
                     await _first_of(self.has_joined, self.manager.locked)
         if not self.manager.locked.is_set():
             raise FailedPrecondition("swarm is not locked", remedy="Nothing needs to be done.")
 
-    def must_not_be_locked(self) -> None:
+    def require_unlocked(self) -> None:
         if self.manager.locked.is_set():
             raise Locked(LOCKED)
 
@@ -134,7 +134,7 @@ class NodeDaemons:
     async def leave_cluster(self, *, with_worker: bool = True) -> None:
         """Stop the daemons that hold cluster state. Containers keep running."""
         await asyncio.gather(self.manager.stop(), *([self.worker.stop()] if with_worker else []))
-        self.trouble = ("", "")
+        self.problem = ("", "")
 
     async def end_manager(self) -> None:
         """Stop this node's manager, if it runs one, and remove its state."""
@@ -145,25 +145,25 @@ class NodeDaemons:
     async def _until_up(self, daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str) -> None:
         """Like `_until_ready`, but report a full disk instead of the daemon's log, which would be truncated."""
         try:
-            await _until_ready(daemon, event, what=what, remedy=remedy, among=self)
+            await _until_ready(daemon, event, what=what, remedy=remedy, daemons=self)
         except Unavailable as error:
             if (full := full_disk(self._paths)) is None:
                 raise
             raise Unavailable(f"{what} did not come up: {full.message}", remedy=full.remedy) from error
 
-    async def _take_up_settings(self) -> bool:
+    async def _apply_new_settings(self) -> bool:
         """Stop the runtime if `config.toml` has changed since it started; return whether it had."""
         try:
             is_old = self._paths.config_file.stat().st_mtime_ns > self._paths.settings_in_force.stat().st_mtime_ns
         except FileNotFoundError:
             return False  # there are no settings, or it is just reading them
         if is_old:
-            await self.engine.look()
+            await self.engine.reload()
             await self.runtime.stop()
         return is_old
 
 
-async def _until_listened_to(socket: Path) -> None:
+async def _until_listening(socket: Path) -> None:
     """Wait for a restarting runtime, for the command that follows `init` or `join`. A timeout is not an error."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_RESTART_SECONDS):
@@ -174,23 +174,23 @@ async def _until_listened_to(socket: Path) -> None:
                 await asyncio.sleep(LOOK_SECONDS)  # the runtime does not notify pyswarmd
 
 
-async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str, among: NodeDaemons) -> None:
+async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str, daemons: NodeDaemons) -> None:
     """Wait for `event`. Raises Locked if the daemon is locked, and Unavailable on a timeout or crash loop."""
     async with asyncio.TaskGroup() as group:
-        news = group.create_task(_first_of(event, daemon.locked, daemon.fails))
-        patience = group.create_task(until_in_vain(among.are_busy))
-        ended, waiting = await asyncio.wait({news, patience}, return_when=asyncio.FIRST_COMPLETED)
+        outcome = group.create_task(_first_of(event, daemon.locked, daemon.fails))
+        timeout = group.create_task(until_idle_timeout(daemons.are_busy))
+        ended, waiting = await asyncio.wait({outcome, timeout}, return_when=asyncio.FIRST_COMPLETED)
         for each in waiting:
             each.cancel()
-    if news not in ended:
-        trouble, way_out = among.trouble if daemon is among.worker else ("", "")
-        said = daemon.log_tail().strip()
-        reason = trouble or (f"{daemon.name} says:\n{said}" if said else f"{daemon.name} has logged nothing")
-        if not trouble and among.are_busy():
+    if outcome not in ended:
+        problem, problem_remedy = daemons.problem if daemon is daemons.worker else ("", "")
+        log_tail = daemon.log_tail().strip()
+        reason = problem or (f"{daemon.name} says:\n{log_tail}" if log_tail else f"{daemon.name} has logged nothing")
+        if not problem and daemons.are_busy():
             reason = f"this machine is still busy starting it, and {reason}"
         raise Unavailable(
-            f"{what} did not come up within {patience.result():.0f} s; {reason}",
-            remedy=f"{way_out} See {daemon.log_file}. {remedy}".strip(),
+            f"{what} did not come up within {timeout.result():.0f} s; {reason}",
+            remedy=f"{problem_remedy} See {daemon.log_file}. {remedy}".strip(),
         )
     if daemon.fails.is_set() and not event.is_set():
         raise Unavailable(

@@ -32,13 +32,13 @@ def one_shots_of(paths: NodePaths) -> OneShots:
         )
         output, errors_text = await process.communicate(json.dumps(dict(options)).encode())
         try:
-            answer: dict[str, Any] = json.loads(output)
+            result: dict[str, Any] = json.loads(output)
         except ValueError as error:
             text = errors_text.decode(errors="replace").strip().splitlines()
             raise errors.Internal(f"{module} failed: {text[-1] if text else 'no output'}") from error
-        if not answer.get("ok"):
-            cls = _ERRORS.get(answer.get("code", ""), errors.Internal)
-            raise cls(answer.get("message", "failed"), remedy=answer.get("remedy"))
-        return answer
+        if not result.get("ok"):
+            cls = _ERRORS.get(result.get("code", ""), errors.Internal)
+            raise cls(result.get("message", "failed"), remedy=result.get("remedy"))
+        return result
 
     return run

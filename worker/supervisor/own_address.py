@@ -17,14 +17,14 @@ REACH_SECONDS = 3.0
 """Allows for TCP's SYN retransmission after one second."""
 
 
-async def check_reached(address: str, *, port: int = API_PORT) -> None:
+async def check_reachable(address: str, *, port: int = API_PORT) -> None:
     """Raise FailedPrecondition if a connection to `address` does not reach this machine."""
-    if not address or _has(address):
+    if not address or _is_local(address):
         return
-    word = os.urandom(16)
+    nonce = os.urandom(16)
 
     async def answer(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(word)
+        writer.write(nonce)
         with suppress(ConnectionError):
             await writer.drain()
         writer.close()
@@ -34,14 +34,14 @@ async def check_reached(address: str, *, port: int = API_PORT) -> None:
     except OSError:
         return  # the manager cannot bind the port either, and will report that
     async with server:
-        if await _heard_at(address, port) != word:
+        if await _read_from(address, port) != nonce:
             raise FailedPrecondition(
                 f"this machine has no address {address}, and is not reached at it",
                 remedy="`ip address` shows those it has: give one of them with --advertise-addr.",
             )
 
 
-def _has(address: str) -> bool:
+def _is_local(address: str) -> bool:
     """Whether a local interface has the address."""
     family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -52,7 +52,7 @@ def _has(address: str) -> bool:
     return True
 
 
-async def _heard_at(address: str, port: int) -> bytes:
+async def _read_from(address: str, port: int) -> bytes:
     try:
         async with asyncio.timeout(REACH_SECONDS):
             reader, writer = await asyncio.open_connection(address, port)

@@ -7,7 +7,7 @@ which all daemons are idle, which means that they are waiting for something such
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from pyswarm.proto.silence import COMING_UP_SECONDS_MAX, FIRST_SESSION_SECONDS
+from pyswarm.proto.silence import FIRST_SESSION_SECONDS, STARTUP_SECONDS_MAX
 
 LOOK_SECONDS = 0.25
 
@@ -15,11 +15,11 @@ REMINDER_SECONDS = 15.0
 """CLI commands give up on a pyswarmd that sends nothing for several times as long."""
 
 
-async def until_in_vain(is_busy: Callable[[], bool]) -> float:
+async def until_idle_timeout(is_busy: Callable[[], bool]) -> float:
     """Return the elapsed seconds once the idle timeout or the overall limit is reached."""
     now = asyncio.get_running_loop().time
     began, idle_seconds = now(), 0.0
-    while idle_seconds < FIRST_SESSION_SECONDS and now() - began < COMING_UP_SECONDS_MAX:
+    while idle_seconds < FIRST_SESSION_SECONDS and now() - began < STARTUP_SECONDS_MAX:
         await asyncio.sleep(LOOK_SECONDS)
         # Count polls, not clock time: if this process is starved of CPU, so are the daemons.
         idle_seconds += 0.0 if is_busy() else LOOK_SECONDS
@@ -29,11 +29,11 @@ async def until_in_vain(is_busy: Callable[[], bool]) -> float:
 class Progress:
     """Forwards an operation's progress messages, and repeats the last one periodically."""
 
-    def __init__(self, send: Callable[[str], Awaitable[None]], trouble: Callable[[], str]) -> None:
-        self._send, self._trouble = send, trouble
+    def __init__(self, send: Callable[[str], Awaitable[None]], problem: Callable[[], str]) -> None:
+        self._send, self._problem = send, problem
         self._step = "waiting for this node's other operations"
 
-    async def say(self, step: str) -> None:
+    async def report(self, step: str) -> None:
         self._step = step
         await self._send(step)
 
@@ -43,5 +43,5 @@ class Progress:
         began = now()
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
-            trouble = self._trouble()
-            await self._send(f"still {self._step} ({now() - began:.0f} s){': ' if trouble else ''}{trouble}")
+            problem = self._problem()
+            await self._send(f"still {self._step} ({now() - began:.0f} s){': ' if problem else ''}{problem}")

@@ -44,7 +44,7 @@ class Process:
 
         Containers' processes are in other namespaces, whatever they call themselves.
         """
-        own = os.stat("/proc/self/ns/pid").st_ino
+        own_namespace = os.stat("/proc/self/ns/pid").st_ino
         for entry in Path("/proc").glob("[0-9]*"):
             if besides is not None and entry.name == str(besides.pid):
                 continue
@@ -53,7 +53,7 @@ class Process:
                 if (
                     accepts(arguments)
                     and entry.stat().st_uid == os.geteuid()
-                    and (entry / "ns/pid").stat().st_ino == own
+                    and (entry / "ns/pid").stat().st_ino == own_namespace
                     and (process := cls.of(int(entry.name))) is not None
                 ):
                     yield process
@@ -62,9 +62,9 @@ class Process:
 
     def write(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
-        aside = path.with_suffix(".pid.new")
-        aside.write_text(json.dumps({"pid": self.pid, "start_ticks": self.start_ticks}))
-        aside.rename(path)
+        temporary_path = path.with_suffix(".pid.new")
+        temporary_path.write_text(json.dumps({"pid": self.pid, "start_ticks": self.start_ticks}))
+        temporary_path.rename(path)
 
     @property
     def is_running(self) -> bool:

@@ -12,7 +12,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.node_record import ROLES, ManagerAddress, Role, labels_from_json, managers_from_json
 from pyswarm.proto.paths import API_PORT, RAFT_PORT
 
-Said = Mapping[str, Any]
+RawRequest = Mapping[str, Any]
 
 LABEL_BYTES_MAX = 8 * 1024
 """Well within the managers' limit for a node; otherwise the node would be admitted and then refused sessions."""
@@ -31,7 +31,7 @@ class Begin:
 
     advertise_addr: str
     listen_addr: str
-    options: Said
+    options: RawRequest
     data_path_addr: str = field(default="", kw_only=True)
     port: int = field(default=API_PORT, kw_only=True)
     labels: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
@@ -56,7 +56,7 @@ class Join(Begin):
 class ForceNewCluster:
     """Make this manager the only one of its cluster. Without a `data_path_addr` it keeps the one it has."""
 
-    options: Said
+    options: RawRequest
     data_path_addr: str = ""
 
 
@@ -109,7 +109,7 @@ class Names:
 
 
 @dataclass(frozen=True)
-class Trouble:
+class Problem:
     """Why the worker cannot reach the managers. An empty message clears the problem."""
 
     message: str
@@ -140,29 +140,29 @@ class SetRole:
 
 Request = (
     Status | Init | Restore | Join | ForceNewCluster | Readdress | Leave | Unlock | EndTasks | Joined | Session
-    | Left | Names | Trouble | UnlockKeys | Managers | SetRole
+    | Left | Names | Problem | UnlockKeys | Managers | SetRole
 )  # fmt: skip
 
 
-def read(said: Said) -> Request:
+def read(said: RawRequest) -> Request:
     """Return the request in a line from the socket. Raises InvalidArgument naming what is missing or wrong."""
     match said.get("op"):
         case "status":
             return Status()
         case "init":
-            return Init(*_where(said), said, **_of_a_new_node(said))
+            return Init(*_addresses(said), said, **_new_node_fields(said))
         case "restore":
-            return Restore(*_where(said), said, data_path_addr=_data_path(said))
+            return Restore(*_addresses(said), said, data_path_addr=_data_path(said))
         case "join":
-            return Join(*_where(said), said, _text(said, "remote"), **_of_a_new_node(said))
+            return Join(*_addresses(said), said, _text(said, "remote"), **_new_node_fields(said))
         case "force-new-cluster":
             return ForceNewCluster(said, _data_path(said))
         case "readdress":
-            return Readdress(_needed(said, "advertise_addr"))
+            return Readdress(_required_text(said, "advertise_addr"))
         case "leave":
             return Leave(bool(said.get("force")))
         case "unlock":
-            return Unlock(_needed(said, "key"))
+            return Unlock(_required_text(said, "key"))
         case "end-tasks":
             return EndTasks(float(_number(said, "seconds")))
         case "joined":
@@ -174,7 +174,7 @@ def read(said: Said) -> Request:
         case "names":
             return Names()
         case "trouble":
-            return Trouble(str(said.get("message") or ""), str(said.get("remedy") or ""))
+            return Problem(str(said.get("message") or ""), str(said.get("remedy") or ""))
         case "unlock-keys":
             return UnlockKeys(tuple(str(key) for key in said.get("keys") or ()))
         case "managers":
@@ -185,18 +185,18 @@ def read(said: Said) -> Request:
             raise InvalidArgument(f"pyswarmd knows no operation {other!r}", remedy="Are both of one version?")
 
 
-def _where(said: Said) -> tuple[str, str]:
+def _addresses(raw: RawRequest) -> tuple[str, str]:
     """Return the address at which others find this node, and the one it listens on."""
-    return _text(said, "advertise_addr"), _text(said, "listen_addr") or "0.0.0.0"
+    return _text(raw, "advertise_addr"), _text(raw, "listen_addr") or "0.0.0.0"
 
 
-def _of_a_new_node(said: Said) -> dict[str, Any]:
-    return {"data_path_addr": _data_path(said), "port": _port(said), "labels": _labels(said)}
+def _new_node_fields(raw: RawRequest) -> dict[str, Any]:
+    return {"data_path_addr": _data_path(raw), "port": _port(raw), "labels": _labels(raw)}
 
 
-def _labels(said: Said) -> tuple[tuple[str, str], ...]:
+def _labels(raw: RawRequest) -> tuple[tuple[str, str], ...]:
     try:
-        labels = labels_from_json(said.get("node_labels") or {})
+        labels = labels_from_json(raw.get("node_labels") or {})
     except ValueError as error:
         raise InvalidArgument(str(error)) from error
     if sum(len(f"{name}={value}".encode()) for name, value in labels) > LABEL_BYTES_MAX:
@@ -206,8 +206,8 @@ def _labels(said: Said) -> tuple[tuple[str, str], ...]:
     return labels
 
 
-def _port(said: Said) -> int:
-    port = int(_number(said, "port", API_PORT))
+def _port(raw: RawRequest) -> int:
+    port = int(_number(raw, "port", API_PORT))
     if not 0 < port < 65535 or RAFT_PORT in (port, port + 1):
         raise InvalidArgument(
             f"port {port} cannot be the cluster's",
@@ -216,42 +216,42 @@ def _port(said: Said) -> int:
     return port
 
 
-def _data_path(said: Said) -> str:
-    address = _text(said, "data_path_addr")
+def _data_path(raw: RawRequest) -> str:
+    address = _text(raw, "data_path_addr")
     try:
         return address and str(ip_address(address))
     except ValueError as error:
         raise InvalidArgument(f"data_path_addr is no address: {address!r}") from error
 
 
-def _text(said: Said, name: str) -> str:
-    value = said.get(name) or ""
+def _text(raw: RawRequest, name: str) -> str:
+    value = raw.get(name) or ""
     if not isinstance(value, str):
         raise InvalidArgument(f"{name} is no text")
     return value
 
 
-def _needed(said: Said, name: str) -> str:
-    if not (value := _text(said, name)):
+def _required_text(raw: RawRequest, name: str) -> str:
+    if not (value := _text(raw, name)):
         raise InvalidArgument(f"{name} is not given")
     return value
 
 
-def _number(said: Said, name: str, usual: float | None = None) -> float:
-    value = said.get(name, usual)
+def _number(raw: RawRequest, name: str, default: float | None = None) -> float:
+    value = raw.get(name, default)
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise InvalidArgument(f"{name} is no number")
     return value
 
 
-def _managers(said: Said) -> tuple[ManagerAddress, ...]:
+def _managers(raw: RawRequest) -> tuple[ManagerAddress, ...]:
     try:
-        return managers_from_json(said.get("managers") or ())
+        return managers_from_json(raw.get("managers") or ())
     except ValueError as error:
         raise InvalidArgument(str(error)) from error
 
 
-def _role(said: Said) -> Role:
-    if (role := said.get("role")) not in ROLES:
+def _role(raw: RawRequest) -> Role:
+    if (role := raw.get("role")) not in ROLES:
         raise InvalidArgument(f"no such role: {role}")
     return cast(Role, role)

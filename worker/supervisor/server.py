@@ -10,8 +10,8 @@ from pathlib import Path
 from pyswarm.proto.errors import Internal, InvalidArgument, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.supervisor import requests
-from pyswarm.worker.supervisor.membership import Answer, Membership
-from pyswarm.worker.supervisor.node_daemons import Say
+from pyswarm.worker.supervisor.membership import Membership, Response
+from pyswarm.worker.supervisor.node_daemons import ReportProgress
 from pyswarm.worker.supervisor.patience import Progress
 
 log = get_logger(__name__)
@@ -32,15 +32,15 @@ class SupervisorServer:
         self._path.unlink(missing_ok=True)
         listener = socket.socket(socket.AF_UNIX)
         # Do not await here: a daemon started by another task would inherit this umask.
-        before = os.umask(0o177)
+        previous_umask = os.umask(0o177)
         try:
             listener.bind(str(self._path))
         except OSError:
             listener.close()
             raise
         finally:
-            os.umask(before)
-        self._server = await asyncio.start_unix_server(self._converse, sock=listener)
+            os.umask(previous_umask)
+        self._server = await asyncio.start_unix_server(self._handle_connection, sock=listener)
 
     async def restore_socket(self) -> None:
         """Listen again if the socket file was deleted. Open connections go on. Raises OSError."""
@@ -54,8 +54,8 @@ class SupervisorServer:
             self._server.close()
             self._path.unlink(missing_ok=True)
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async def send(message: Answer) -> None:
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def send(message: Response) -> None:
             writer.write(json.dumps(message).encode() + b"\n")
             await writer.drain()
 
@@ -63,63 +63,63 @@ class SupervisorServer:
             async with asyncio.timeout(REQUEST_SECONDS):
                 line = await reader.readline()
             if line:
-                await send(await self._answer(line, send))
+                await send(await self._respond(line, send))
         except (ConnectionError, TimeoutError):
             log.debug("a client of pyswarmd went away")
         finally:
             writer.close()
 
-    async def _answer(self, line: bytes, send: Callable[[Answer], Awaitable[None]]) -> Answer:
-        async def say(text: str) -> None:
+    async def _respond(self, line: bytes, send: Callable[[Response], Awaitable[None]]) -> Response:
+        async def send_progress(text: str) -> None:
             # The operation continues even if its client has disconnected.
             try:
                 await send({"progress": text})
             except ConnectionError:
                 log.debug("failed to send progress: the client has disconnected")
 
-        progress = Progress(say, lambda: self._membership.daemons.trouble[0])
+        progress = Progress(send_progress, lambda: self._membership.daemons.problem[0])
         async with asyncio.TaskGroup() as group:
             reminding = group.create_task(progress.remind(), name="progress")
-            answer = await self._outcome(line, progress.say)
+            response = await self._outcome(line, progress.report)
             reminding.cancel()
-        return answer
+        return response
 
-    async def _outcome(self, line: bytes, say: Say) -> Answer:
+    async def _outcome(self, line: bytes, report: ReportProgress) -> Response:
         op = None
         try:
-            said = json.loads(line)
-            if not isinstance(said, dict):
+            raw = json.loads(line)
+            if not isinstance(raw, dict):
                 raise ValueError("not an object")
-            op = said.get("op")
-            return {"ok": True, **await self._do(requests.read(said), say)}
+            op = raw.get("op")
+            return {"ok": True, **await self._dispatch(requests.read(raw), report)}
         except SwarmError as error:
-            return _refusal(error)
+            return _error_response(error)
         except ValueError as error:
-            return _refusal(InvalidArgument(f"not a request: {error}"))
+            return _error_response(InvalidArgument(f"not a request: {error}"))
         except Exception as error:
             # Log only the operation's name: its arguments include keys and tokens.
             log.exception("a request failed", op=op)
-            return _refusal(Internal(f"{type(error).__name__}: {error}"))
+            return _error_response(Internal(f"{type(error).__name__}: {error}"))
 
-    async def _do(self, request: requests.Request, say: Say) -> Answer:
+    async def _dispatch(self, request: requests.Request, report: ReportProgress) -> Response:
         membership = self._membership
         match request:
             case requests.Status():
                 return await membership.status()
             case requests.Init():
-                return await membership.init(request, say)
+                return await membership.init(request, report)
             case requests.Restore():
-                return await membership.restore(request, say)
+                return await membership.restore(request, report)
             case requests.Join():
-                return await membership.join(request, say)
+                return await membership.join(request, report)
             case requests.ForceNewCluster():
-                return await membership.force_new_cluster(request, say)
+                return await membership.force_new_cluster(request, report)
             case requests.Readdress():
-                return await membership.readdress(request, say)
+                return await membership.readdress(request, report)
             case requests.Leave():
-                return await membership.leave(request, say)
+                return await membership.leave(request, report)
             case requests.Unlock():
-                return await membership.unlock(request, say)
+                return await membership.unlock(request, report)
             case requests.EndTasks():
                 return await membership.end_tasks(request)
             case requests.Joined():
@@ -130,8 +130,8 @@ class SupervisorServer:
                 return await membership.left()
             case requests.Names():
                 return await membership.names()
-            case requests.Trouble():
-                return await membership.trouble(request)
+            case requests.Problem():
+                return await membership.set_problem(request)
             case requests.UnlockKeys():
                 return await membership.unlock_keys(request)
             case requests.Managers():
@@ -140,5 +140,5 @@ class SupervisorServer:
                 return await membership.role(request)
 
 
-def _refusal(error: SwarmError) -> Answer:
+def _error_response(error: SwarmError) -> Response:
     return {"ok": False, "code": error.code, "message": error.message, "remedy": error.remedy}

@@ -19,17 +19,17 @@ class Systemd:
         is_watched = microseconds.isdecimal() and watched == str(os.getpid())
         self._watchdog_seconds = int(microseconds) / 1e6 if is_watched else 0.0
 
-    def tell(self, state: str) -> None:
+    def notify(self, state: str) -> None:
         if not self._address:
             return
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as line:
-                line.sendto(state.encode(), self._address)
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as notify_socket:
+                notify_socket.sendto(state.encode(), self._address)
         except OSError as error:
             log.warning("failed to notify systemd", state=state, reason=str(error))
 
     async def keep_alive(self) -> None:
         """Send watchdog keepalives until cancelled, if there is a watchdog. Losing two in a row is tolerated."""
         while self._watchdog_seconds:
-            self.tell("WATCHDOG=1")
+            self.notify("WATCHDOG=1")
             await asyncio.sleep(self._watchdog_seconds / 4)

@@ -9,7 +9,7 @@ from pyswarm.proto.paths import API_PORT
 
 
 @dataclass(frozen=True)
-class Made:
+class NewNodeIdentity:
     """The result of the one-shot command that creates a node: its ids, and its manager's unlock key."""
 
     node_id: str
@@ -17,26 +17,28 @@ class Made:
     unlock_key: str = ""
 
     @classmethod
-    def of(cls, answer: Mapping[str, Any]) -> "Made":
+    def of(cls, answer: Mapping[str, Any]) -> "NewNodeIdentity":
         return cls(answer["node_id"], answer["cluster_id"], answer.get("unlock_key") or "")
 
 
-def first_manager(made: Made, *, advertise_addr: str, listen_addr: str, raft_id: str, is_new: bool) -> NodeRecord:
+def first_manager(
+    identity: NewNodeIdentity, *, advertise_addr: str, listen_addr: str, raft_id: str, is_new: bool
+) -> NodeRecord:
     """The record of a cluster's first manager: of a new cluster, which it must bootstrap, or of a restored one."""
     return NodeRecord(
-        node_id=made.node_id,
-        cluster_id=made.cluster_id,
+        node_id=identity.node_id,
+        cluster_id=identity.cluster_id,
         role="manager",
         advertise_addr=advertise_addr,
         listen_addr=listen_addr,
         raft_id=raft_id,
-        managers=(_itself(made.node_id, advertise_addr, API_PORT),),
+        managers=(_local_manager(identity.node_id, advertise_addr, API_PORT),),
         bootstrap=Bootstrap("init") if is_new else None,
     )
 
 
 def joined(
-    made: Made,
+    identity: NewNodeIdentity,
     role: Role,
     managers: tuple[ManagerAddress, ...],
     *,
@@ -47,8 +49,8 @@ def joined(
 ) -> NodeRecord:
     """The record of a node that has joined the cluster at `remote`."""
     return NodeRecord(
-        node_id=made.node_id,
-        cluster_id=made.cluster_id,
+        node_id=identity.node_id,
+        cluster_id=identity.cluster_id,
         role=role,
         advertise_addr=advertise_addr,
         listen_addr=listen_addr,
@@ -58,15 +60,15 @@ def joined(
     )
 
 
-def alone(record: NodeRecord, *, advertise_addr: str, raft_id: str) -> NodeRecord:
+def sole_manager(record: NodeRecord, *, advertise_addr: str, raft_id: str) -> NodeRecord:
     """The node's manager has become the only one of its cluster."""
-    managers = (_itself(record.node_id, advertise_addr, record.port),)
+    managers = (_local_manager(record.node_id, advertise_addr, record.port),)
     return replace(record, advertise_addr=advertise_addr, raft_id=raft_id, managers=managers, bootstrap=None)
 
 
 def readdressed(record: NodeRecord, address: str) -> NodeRecord:
     """The node has a new advertise address."""
-    own = _itself(record.node_id, address, record.port)
+    own = _local_manager(record.node_id, address, record.port)
     managers = tuple(own if manager.node_id == own.node_id else manager for manager in record.managers)
     # A data path address that equalled the old advertise address follows it.
     data_path_addr = address if record.data_path_addr == record.advertise_addr != "" else record.data_path_addr
@@ -109,5 +111,5 @@ def with_managers(record: NodeRecord, managers: tuple[ManagerAddress, ...]) -> N
     return replace(record, managers=managers or record.managers)
 
 
-def _itself(node_id: str, address: str, port: int) -> ManagerAddress:
+def _local_manager(node_id: str, address: str, port: int) -> ManagerAddress:
     return ManagerAddress(node_id, f"{address}:{port}")

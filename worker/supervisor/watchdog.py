@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.loop_heartbeat import DUMP_STACKS_SIGNAL
-from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import hang_detection
 from pyswarm.worker.supervisor.daemons import STEADY_SECONDS, Daemon
@@ -22,8 +22,8 @@ from pyswarm.worker.supervisor.processes import Process
 
 log = get_logger(__name__)
 
-PATIENCE_MAX = 32.0
-PATIENCE_RESET_SECONDS = 600.0
+LIMIT_FACTOR_MAX = 32.0
+LIMIT_FACTOR_RESET_SECONDS = 600.0
 """Each replacement for too much CPU time or too slow a start doubles those limits, so that a daemon with a lot of real
 work gets through it in the end. A process that runs for this long resets them."""
 
@@ -81,7 +81,7 @@ class DaemonMonitor:
         self._observer: ProcessObserver | None = None
         self._problem = ""
         self._failed_starts = 0
-        self._patience = 1.0
+        self._limit_factor = 1.0
         self._replacing: Process | None = None
 
     @property
@@ -109,7 +109,7 @@ class DaemonMonitor:
             ended, self._observer = self._observer, None
             if ended.evidence is not None and not ended.evidence.has_started and ended.process != self._replacing:
                 self._failed_starts += 1
-        if not daemon.is_kept or (process is None and not daemon.has_ended.is_set()):
+        if not daemon.is_supervised or (process is None and not daemon.has_ended.is_set()):
             # It was stopped on purpose, or it waits for its first client.
             self._problem, self._failed_starts = "", 0
             return
@@ -123,7 +123,7 @@ class DaemonMonitor:
             return
         if self._resumes and hang_detection.is_suspended(evidence):
             resume(daemon.name, process)
-        verdict = hang_detection.judge(evidence, patience=self._patience)
+        verdict = hang_detection.evaluate(evidence, patience=self._limit_factor)
         self._record(verdict, evidence, age_seconds=now - observer.since)
         if verdict.hang is not None:
             self._replacing = process
@@ -141,8 +141,8 @@ class DaemonMonitor:
             self._problem, self._failed_starts = "", 0
             if age_seconds >= STEADY_SECONDS:
                 self.daemon.fails.clear()
-            if age_seconds >= PATIENCE_RESET_SECONDS:
-                self._patience = 1.0
+            if age_seconds >= LIMIT_FACTOR_RESET_SECONDS:
+                self._limit_factor = 1.0
 
     async def _replace(self, observer: ProcessObserver, hang: Hang) -> None:
         process = observer.process
@@ -154,7 +154,7 @@ class DaemonMonitor:
             wait_channel=wait_channel(process.pid),
         )
         if hang in (Hang.SPINNING, Hang.NOT_STARTED):
-            self._patience = min(2 * self._patience, PATIENCE_MAX)
+            self._limit_factor = min(2 * self._limit_factor, LIMIT_FACTOR_MAX)
         try:
             if hang is Hang.SOCKET_LOST:
                 # Its loop runs, so it can shut down in order: a leader hands over, a worker announces its restart.
@@ -201,7 +201,7 @@ class SpawnerMonitor:
             # The spawner blocks when it sends to a runtime that does not read. Replacing the runtime frees it.
             observer.evidence = None
             return
-        verdict = hang_detection.judge(evidence)
+        verdict = hang_detection.evaluate(evidence)
         if verdict.hang is not None and observer.process != self._killed:
             log.error("killing a hung spawner", pid=observer.process.pid, reason=verdict.problem)
             self._killed = observer.process
@@ -220,7 +220,7 @@ class SpawnerMonitor:
         # In a thread: reading the command line of a process that is stuck in the kernel can block.
         with suppress(TimeoutError):
             async with asyncio.timeout(_SPAWNER_SEARCH_SECONDS):
-                process = await in_own_thread(self._search, name="find-spawner")
+                process = await run_in_dedicated_thread(self._search, name="find-spawner")
             if process is not None:
                 self._observer, self._searches_left = ProcessObserver(process, Probe.SPAWNER, now()), 0
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.builder.files.copying import is_archive
-from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor, give_to_root
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, chown_to_root, closing_descriptor
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.extract import extract
 from pyswarm.agent_runtime.image.layers import decompressed
@@ -22,28 +22,28 @@ def sha256_of(file: Path) -> str:
         return f"sha256:{hashlib.file_digest(reading, 'sha256').hexdigest()}"
 
 
-def unpack_once(file: Path, kept: Path, aside: Path, lone: str) -> str:
+def unpack_once(file: Path, cache: Path, staging: Path, fallback_name: str) -> str:
     """Like `unpack`, into `cache/files`, unless that is up to date. Return the context's identity. `staging` is an
     empty directory.
     """
-    identity, mark = f"{sha256_of(file)} {lone}", kept / "unpacked"
+    identity, marker = f"{sha256_of(file)} {fallback_name}", cache / "unpacked"
     # Nothing here is synced.
     marked = os.fsencode(f"{machine_identity()} {identity}")
-    if not mark.exists() or mark.read_bytes() != marked:
-        unpack(file, aside, lone)
-        mark.unlink(missing_ok=True)
+    if not marker.exists() or marker.read_bytes() != marked:
+        unpack(file, staging, fallback_name)
+        marker.unlink(missing_ok=True)
         with suppress(FileNotFoundError):
-            (kept / "files").rename(f"{aside}.old")
-        aside.rename(kept / "files")
-        mark.write_bytes(marked)
+            (cache / "files").rename(f"{staging}.old")
+        staging.rename(cache / "files")
+        marker.write_bytes(marked)
     return identity
 
 
-def unpack(file: Path, folder: Path, lone: str) -> None:
+def unpack(file: Path, folder: Path, fallback_name: str) -> None:
     """A file that is not an archive is placed in the folder as `fallback_name`. Raises InvalidArgument, OSError."""
     with file.open("rb") as archive, closing_descriptor(os.open(folder, DIRECTORY)) as root:
         if not is_archive(archive):
-            os.link(file, folder / lone)
+            os.link(file, folder / fallback_name)
             return
         try:
             with decompressed(archive) as source:
@@ -53,4 +53,4 @@ def unpack(file: Path, folder: Path, lone: str) -> None:
                 f"the context cannot be unpacked: {error.message}", remedy="Recreate the archive."
             ) from error
     file.unlink()
-    give_to_root(folder)
+    chown_to_root(folder)

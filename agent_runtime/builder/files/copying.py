@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import IO
 
-from pyswarm.agent_runtime.builder.files.choosing import Chosen, Item
+from pyswarm.agent_runtime.builder.files.choosing import Item, Selection
 from pyswarm.agent_runtime.builder.files.trees import IN_ROOT, closing_descriptor
 from pyswarm.agent_runtime.bundle import users
-from pyswarm.agent_runtime.image.beneath import BadLayer, Folders, Place, parts_of
+from pyswarm.agent_runtime.image.beneath import BadLayer, DirectoryCursor, EntryLocation, parts_of
 from pyswarm.agent_runtime.image.in_directory import change_mode, clear, exists, is_directory, make_directory
 from pyswarm.agent_runtime.image.layers import decompressed
 from pyswarm.agent_runtime.image.packing import is_kept_attribute
@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.codec.dockerfile.flags import changed_mode
 from pyswarm.proto.errors import FailedPrecondition
 
-_PIECE_BYTES = 1 << 26
+_CHUNK_BYTES = 1 << 26
 _REMEDY = "Name another destination, or remove what is in the way first."
 
 Owner = tuple[int, int]
@@ -43,10 +43,10 @@ def owner_of(root: int, text: str) -> Owner | None:
 def make_folder(root: int, path: str, owner: Owner | None) -> None:
     """Create a directory and its missing parents. Raises FailedPrecondition."""
     with _folders(root, owner) as folders:
-        folders.place([*parts_of(follow_links(root, path)), ""])
+        folders.locate([*parts_of(follow_links(root, path)), ""])
 
 
-def copy(chosen: Sequence[Chosen], root: int, destination: str, owner: Owner | None, mode: str) -> None:
+def copy(chosen: Sequence[Selection], root: int, destination: str, owner: Owner | None, mode: str) -> None:
     """Raises FailedPrecondition, OSError."""
     parts = parts_of(follow_links(root, destination))
     is_folder = destination.endswith("/") or _is_folder(root, destination)
@@ -60,7 +60,7 @@ def copy(chosen: Sequence[Chosen], root: int, destination: str, owner: Owner | N
             if each.is_file and not is_folder:
                 writer.write(each.root, each.items[0], parts)
                 continue
-            folders.place([*parts, ""])
+            folders.locate([*parts, ""])
             for item in each.items:
                 writer.write(each.root, item, [*parts, *item.name.split("/")])
         writer.finish()
@@ -75,10 +75,10 @@ def _is_folder(root: int, path: str) -> bool:
 
 
 @contextmanager
-def _folders(root: int, owner: Owner | None) -> Iterator[Folders]:
+def _folders(root: int, owner: Owner | None) -> Iterator[DirectoryCursor]:
     """Yield a helper that creates parent directories, and change their owner on exit."""
     try:
-        with Folders(root) as folders:
+        with DirectoryCursor(root) as folders:
             yield folders
     except BadLayer as error:
         raise FailedPrecondition(error.message.replace(" in the layer", ""), remedy=_REMEDY) from error
@@ -87,7 +87,7 @@ def _folders(root: int, owner: Owner | None) -> Iterator[Folders]:
 
 
 class _Writer:
-    def __init__(self, root: int, folders: Folders, owner: Owner | None, mode: str) -> None:
+    def __init__(self, root: int, folders: DirectoryCursor, owner: Owner | None, mode: str) -> None:
         self._root = root
         self._folders = folders
         self._owner = owner
@@ -98,15 +98,15 @@ class _Writer:
         self._linked: dict[str, tuple[int, int]] = {}
 
     def write(self, source: int, item: Item, parts: list[str]) -> None:
-        place, found = self._folders.place(parts), item.found
+        place, status = self._folders.locate(parts), item.status
         parent, name, path = place.parent, place.name, "/".join(place.path)
-        if stat.S_ISDIR(found.st_mode):
+        if stat.S_ISDIR(status.st_mode):
             if exists(parent, name) and not is_directory(parent, name):
-                self._folders.place([*parts, ""])  # a link to a directory stays, and is followed
+                self._folders.locate([*parts, ""])  # a link to a directory stays, and is followed
                 return
             make_directory(parent, name)
             self._folders.implied.discard(place.path)
-            self._times[path] = found.st_mtime_ns
+            self._times[path] = status.st_mtime_ns
         elif is_directory(parent, name):
             raise FailedPrecondition(f"cannot replace the directory /{path} with a file", remedy=_REMEDY)
         else:
@@ -114,16 +114,16 @@ class _Writer:
                 del self._first_names[self._linked.pop(path)]
             if not self._make(source, item, place):
                 return
-        self._dress(source, item, place)
+        self._set_metadata(source, item, place)
 
-    def _make(self, source: int, item: Item, place: Place) -> bool:
+    def _make(self, source: int, item: Item, place: EntryLocation) -> bool:
         """Return whether a new file was created, rather than a hard link to an earlier one."""
-        found, parent, name = item.found, place.parent, place.name
-        if stat.S_ISLNK(found.st_mode):
+        status, parent, name = item.status, place.parent, place.name
+        if stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink(item.path, dir_fd=source), name, dir_fd=parent)
-        elif not stat.S_ISREG(found.st_mode):
-            os.mknod(name, stat.S_IFMT(found.st_mode) | 0o600, found.st_rdev, dir_fd=parent)
-        elif first := self._first_names.get((found.st_dev, found.st_ino)):
+        elif not stat.S_ISREG(status.st_mode):
+            os.mknod(name, stat.S_IFMT(status.st_mode) | 0o600, status.st_rdev, dir_fd=parent)
+        elif first := self._first_names.get((status.st_dev, status.st_ino)):
             os.link(first, name, src_dir_fd=self._root, dst_dir_fd=parent, follow_symlinks=False)
             return False
         else:
@@ -132,29 +132,29 @@ class _Writer:
                 closing_descriptor(os.open(item.path, os.O_RDONLY | flags, dir_fd=source)) as old,
                 closing_descriptor(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | flags, dir_fd=parent)) as new,
             ):
-                while os.sendfile(new, old, None, _PIECE_BYTES):
+                while os.sendfile(new, old, None, _CHUNK_BYTES):
                     pass
-            if found.st_nlink > 1:
-                self._first_names[found.st_dev, found.st_ino] = "/".join(place.path)
-                self._linked["/".join(place.path)] = found.st_dev, found.st_ino
+            if status.st_nlink > 1:
+                self._first_names[status.st_dev, status.st_ino] = "/".join(place.path)
+                self._linked["/".join(place.path)] = status.st_dev, status.st_ino
         return True
 
-    def _dress(self, source: int, item: Item, place: Place) -> None:
+    def _set_metadata(self, source: int, item: Item, place: EntryLocation) -> None:
         """Set owner, mode and extended attributes, in this order: each would undo part of the next."""
-        found, parent, name = item.found, place.parent, place.name
-        os.chown(name, *(self._owner or (found.st_uid, found.st_gid)), dir_fd=parent, follow_symlinks=False)
-        if not stat.S_ISLNK(found.st_mode):
-            mode = stat.S_IMODE(found.st_mode)
-            wanted = changed_mode(self._mode, mode, is_directory=stat.S_ISDIR(found.st_mode)) if self._mode else None
+        status, parent, name = item.status, place.parent, place.name
+        os.chown(name, *(self._owner or (status.st_uid, status.st_gid)), dir_fd=parent, follow_symlinks=False)
+        if not stat.S_ISLNK(status.st_mode):
+            mode = stat.S_IMODE(status.st_mode)
+            wanted = changed_mode(self._mode, mode, is_directory=stat.S_ISDIR(status.st_mode)) if self._mode else None
             change_mode(parent, name, mode if wanted is None else wanted)
             old, new = f"/proc/self/fd/{source}/{item.path}", f"/proc/self/fd/{parent}/{name}"
             for attribute in filter(is_kept_attribute, os.listxattr(old)):
                 os.setxattr(new, attribute, os.getxattr(old, attribute))
-        os.utime(name, ns=(found.st_mtime_ns,) * 2, dir_fd=parent, follow_symlinks=False)
+        os.utime(name, ns=(status.st_mtime_ns,) * 2, dir_fd=parent, follow_symlinks=False)
 
     def finish(self) -> None:
-        for path, moment in self._times.items():
-            os.utime(path, ns=(moment, moment), dir_fd=self._root, follow_symlinks=False)
+        for path, mtime_ns in self._times.items():
+            os.utime(path, ns=(mtime_ns, mtime_ns), dir_fd=self._root, follow_symlinks=False)
 
 
 def is_archive(file: IO[bytes]) -> bool:

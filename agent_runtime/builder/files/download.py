@@ -14,65 +14,67 @@ import aiohttp
 from yarl import URL
 
 from pyswarm.agent_runtime.image.entries import STREAM_BYTES_MAX
-from pyswarm.agent_runtime.image.web import SILENCE_SECONDS, Web
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.image.web import STALL_SECONDS, HttpTransport
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.addresses import without_login
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
-async def download(web: Web, address: str, file: Path, tag: Path) -> None:
+async def download(web: HttpTransport, address: str, file: Path, tag: Path) -> None:
     """Download a URL to `file`, with mode 0600. `tag` stores its ETag. Raises NotFound, Unavailable, OSError."""
     shown, headers = without_login(address), {"Accept-Encoding": "identity"}
     if file.exists() and tag.exists():
         headers["If-None-Match"] = tag.read_text()
     try:
-        async with web.session() as session, web.ask(session, "GET", str(URL(address)), headers=headers) as answer:
-            if answer.status == 304 and "If-None-Match" in headers:
+        async with web.session() as session, web.ask(session, "GET", str(URL(address)), headers=headers) as response:
+            if response.status == 304 and "If-None-Match" in headers:
                 return
-            if answer.status != 200:
-                kind = Unavailable if answer.status >= 500 else NotFound
-                raise kind(f"{shown} answers {answer.status} {answer.reason}", remedy="Try the address with curl.")
+            if response.status != 200:
+                kind = Unavailable if response.status >= 500 else NotFound
+                raise kind(f"{shown} answers {response.status} {response.reason}", remedy="Try the address with curl.")
             tag.unlink(missing_ok=True)
             file.unlink(missing_ok=True)
             try:
-                await spool(_pieces(answer), file, syncs=True)
+                await spool(_chunks(response), file, syncs=True)
             except BaseException:
                 file.unlink(missing_ok=True)
                 raise
-            moment = 0.0
+            mtime = 0.0
             with suppress(ValueError, OverflowError):
-                moment = parsedate_to_datetime(answer.headers.get("Last-Modified", "")).timestamp()
-            os.utime(file, (moment, moment))
-            if (said := answer.headers.get("ETag", "")).isascii() and said:
-                tag.write_text(said)
+                mtime = parsedate_to_datetime(response.headers.get("Last-Modified", "")).timestamp()
+            os.utime(file, (mtime, mtime))
+            if (etag := response.headers.get("ETag", "")).isascii() and etag:
+                tag.write_text(etag)
     except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-        why = str(error).replace(address, shown) or "it does not answer"
-        raise Unavailable(f"cannot fetch {shown}: {why}", remedy="Try the address with curl on this node.") from error
+        reason = str(error).replace(address, shown) or "it does not answer"
+        raise Unavailable(
+            f"cannot fetch {shown}: {reason}", remedy="Try the address with curl on this node."
+        ) from error
 
 
-async def _pieces(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+async def _chunks(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
     while True:
-        async with asyncio.timeout(SILENCE_SECONDS):
-            piece = await answer.content.read(_PIECE_BYTES)
-        if not piece:
+        async with asyncio.timeout(STALL_SECONDS):
+            chunk = await answer.content.read(_CHUNK_BYTES)
+        if not chunk:
             return
-        yield piece
+        yield chunk
 
 
-async def spool(pieces: AsyncIterator[bytes], file: Path, *, syncs: bool = False) -> int:
+async def spool(chunks: AsyncIterator[bytes], file: Path, *, syncs: bool = False) -> int:
     """Write a stream to a new file with mode 0600 and return its size. Raises OSError, InvalidArgument."""
     size = 0
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as out:
-        async for piece in pieces:
-            size += len(piece)
+        async for chunk in chunks:
+            size += len(chunk)
             if size > STREAM_BYTES_MAX:
                 raise InvalidArgument(
                     f"the input is larger than {STREAM_BYTES_MAX >> 30} GiB", remedy="No layer holds that."
                 )
-            await to_its_end(partial(out.write, piece), takes_long=True)
+            await run_to_completion(partial(out.write, chunk), takes_long=True)
         out.flush()
         if syncs:
-            await to_its_end(partial(os.fsync, out.fileno()), takes_long=True)
+            await run_to_completion(partial(os.fsync, out.fileno()), takes_long=True)
     return size

@@ -12,21 +12,21 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.files.trees import give_to_root, with_own_mounts
+from pyswarm.agent_runtime.builder.files.trees import chown_to_root, in_private_mount_namespace
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.kernel.trees import remove_tree
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.addresses import Repository
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 
 NOBODY = 65534
 AGENT = "agent"
 """The name of an ssh agent's socket in git's home."""
-_SECONDS = 3600.0
+_TIMEOUT_SECONDS = 3600.0
 _HOME = "/tmp"
 _COMMIT = re.compile(r"[0-9a-f]{40}")
-_POWERLESS = ("setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", "--no-new-privs", "--")
+_DROP_PRIVILEGES = ("setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", "--no-new-privs", "--")
 _ENVIRONMENT = {
     "HOME": _HOME, "LC_ALL": "C", "GIT_TERMINAL_PROMPT": "0", "GIT_CONFIG_NOSYSTEM": "1",
     "GIT_ALLOW_PROTOCOL": "http:https:git:ssh", "GIT_HTTP_LOW_SPEED_LIMIT": "1", "GIT_HTTP_LOW_SPEED_TIME": "120",
@@ -80,34 +80,34 @@ class Git:
         await self._run(*inside, "checkout", "-q", "--detach", commit)
         if os.path.lexists(files / ".gitmodules"):
             await self._run(*inside, "submodule", "update", "-q", "--init", "--recursive")
-        await to_its_end(partial(_settle, files, keeps_git), takes_long=True)
+        await run_to_completion(partial(_clean_checkout, files, keeps_git), takes_long=True)
         return files
 
     async def _run(self, *words: str) -> str:
-        said, complained = (os.memfd_create(name, os.MFD_CLOEXEC) for name in ("said", "complained"))
+        stdout, stderr = (os.memfd_create(name, os.MFD_CLOEXEC) for name in ("said", "complained"))
         try:
             try:
-                status = await _ended(with_own_mounts(partial(self._spawn, words, said, complained)))
+                status = await _wait_for_exit(in_private_mount_namespace(partial(self._spawn, words, stdout, stderr)))
             except TimeoutError:
-                raise Unavailable(f"git has not ended within {_SECONDS:.0f} s", remedy="Try again.") from None
+                raise Unavailable(f"git has not ended within {_TIMEOUT_SECONDS:.0f} s", remedy="Try again.") from None
             if status:
-                why = os.pread(complained, 1000, 0).decode(errors="replace").strip()
-                raise Unavailable(f"git has failed: {why}", remedy=_REMEDY)
-            return os.pread(said, 1 << 20, 0).decode(errors="replace")
+                reason = os.pread(stderr, 1000, 0).decode(errors="replace").strip()
+                raise Unavailable(f"git has failed: {reason}", remedy=_REMEDY)
+            return os.pread(stdout, 1 << 20, 0).decode(errors="replace")
         finally:
-            os.close(said)
-            os.close(complained)
+            os.close(stdout)
+            os.close(stderr)
 
-    def _spawn(self, words: Sequence[str], said: int, complained: int) -> int:
+    def _spawn(self, words: Sequence[str], stdout: int, stderr: int) -> int:
         mount(str(self._home), _HOME, "", n.MS_BIND)
         os.chdir(_HOME)  # affects this thread only, like the mount
         inherited = {
             name: text for name, text in os.environ.items() if name == "PATH" or name.lower().endswith("proxy")
         }
-        streams = [(os.POSIX_SPAWN_DUP2, said, 1), (os.POSIX_SPAWN_DUP2, complained, 2)]
+        streams = [(os.POSIX_SPAWN_DUP2, stdout, 1), (os.POSIX_SPAWN_DUP2, stderr, 2)]
         return os.posix_spawnp(
-            _POWERLESS[0],
-            [*_POWERLESS, "git", *words],
+            _DROP_PRIVILEGES[0],
+            [*_DROP_PRIVILEGES, "git", *words],
             {**inherited, **_ENVIRONMENT, **self._login},
             file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0), *streams],
             setsid=True,
@@ -116,25 +116,25 @@ class Git:
         )
 
 
-async def _ended(pid: int) -> int:
+async def _wait_for_exit(pid: int) -> int:
     """Return a child's wait status. Its whole process group is killed, also on cancellation."""
     loop, has_ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), os.pidfd_open(pid)
     loop.add_reader(pidfd, has_ended.set)
     try:
-        async with asyncio.timeout(_SECONDS):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
             await has_ended.wait()
     finally:
         loop.remove_reader(pidfd)
         os.close(pidfd)
         os.killpg(pid, signal.SIGKILL)  # the pid cannot be reused before the child is reaped
-        status = (await to_its_end(partial(os.waitpid, pid, 0)))[1]
+        status = (await run_to_completion(partial(os.waitpid, pid, 0)))[1]
     return status
 
 
-def _settle(files: Path, keeps_git: bool) -> None:
+def _clean_checkout(files: Path, keeps_git: bool) -> None:
     if not keeps_git:
         remove_tree(str(files / ".git"))
         for folder, _, names in os.walk(files):
             if ".git" in names:
                 os.unlink(f"{folder}/.git")  # a submodule's
-    give_to_root(files, evens_modes=True)
+    chown_to_root(files, evens_modes=True)

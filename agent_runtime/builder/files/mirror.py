@@ -12,19 +12,19 @@ from pathlib import Path
 
 import msgspec
 
-from pyswarm.agent_runtime.builder.conversation import Conversation, Question
+from pyswarm.agent_runtime.builder.conversation import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
 from pyswarm.agent_runtime.image.beneath import DEPTH_MAX
 from pyswarm.agent_runtime.image.entries import ENTRIES_MAX
 from pyswarm.agent_runtime.kernel.process import machine_identity
 from pyswarm.agent_runtime.kernel.trees import remove_tree
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.patterns import is_reached
 from pyswarm.proto.codec.dockerfile.settings import clean_path
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 
-_BATCH_BYTES, _BATCH_PIECES = 1 << 21, 512
+_BATCH_BYTES, _BATCH_CHUNKS = 1 << 21, 512
 _KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO)
 _REMEDY = "This is a fault of the program that sends the context."
 
@@ -38,38 +38,38 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: int
 
 
-async def bring_up_to_date(folder: Path, talk: Conversation, context: str, only: Sequence[str]) -> int:
+async def sync_context(folder: Path, session: BuildSession, context: str, only: Sequence[str]) -> int:
     """Sync `folder/files` with the client's directory and return the bytes transferred. Raises OSError, SwarmError."""
-    async with talk.asking(files=pb.FilesQuestion(context=context, only=only)) as question:
-        entries = await _listed(question)
+    async with session.open_request(files=pb.FilesQuestion(context=context, only=only)) as request:
+        entries = await _receive_listing(request)
         links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
         if (
             not only
             or "/" in map(clean_path, only)
-            or not await to_its_end(partial(is_reached, links, only), takes_long=True)
+            or not await run_to_completion(partial(is_reached, links, only), takes_long=True)
         ):
-            return await _follow(folder, entries, question)
-        await _received(question, [], entries, -1)
+            return await _sync(folder, entries, request)
+        await _receive_contents(request, [], entries, -1)
     # A source that passes through a symlink may need any file, so fetch the whole context.
-    return await bring_up_to_date(folder, talk, context, ())
+    return await sync_context(folder, session, context, ())
 
 
-async def _listed(question: Question) -> list[_Entry]:
+async def _receive_listing(request: ClientRequest) -> list[_Entry]:
     entries: list[_Entry] = []
-    async for answer in question.answers():
+    async for answer in request.answers():
         entries += (_Entry(e.path, e.mode, e.size, e.modified_ns, e.link, e.stamp) for e in answer.entries)
         if len(entries) > ENTRIES_MAX:
             raise InvalidArgument(f"the context has more than {ENTRIES_MAX} files", remedy="Write a .dockerignore.")
     return entries
 
 
-async def _follow(folder: Path, entries: list[_Entry], question: Question) -> int:
+async def _sync(folder: Path, entries: list[_Entry], request: ClientRequest) -> int:
     index, files = folder / "index", folder / "files"
-    wanted = await to_its_end(partial(_rearrange, index, files, entries), takes_long=True)
+    wanted = await run_to_completion(partial(_rearrange, index, files, entries), takes_long=True)
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
-        size = await _received(question, wanted or [], entries, root)
+        size = await _receive_contents(request, wanted or [], entries, root)
         if wanted is not None:
-            await to_its_end(partial(_finish, root, entries, wanted, index), takes_long=True)
+            await run_to_completion(partial(_finish, root, entries, wanted, index), takes_long=True)
     return size
 
 
@@ -77,26 +77,30 @@ def _rearrange(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int]
     """Remove outdated entries and create missing ones, with files still empty. Return their indexes, or None if nothing
     changed.
     """
-    former = _read_index(index)
-    if former == entries:
+    previous = _read_index(index)
+    if previous == entries:
         return None
     _check(entries)
     index.unlink(missing_ok=True)
-    if former is None:
+    if previous is None:
         if files.exists():
             remove_tree(str(files))
         files.mkdir()
         files.chmod(0o755)
-    new, kept = {entry.path: entry for entry in entries}, set()
+    new, unchanged = {entry.path: entry for entry in entries}, set()
     with closing_descriptor(os.open(files, DIRECTORY)) as root:
-        for old in reversed(former or ()):
+        for old in reversed(previous or ()):
             now = new.get(old.path)
             if now == old or (now and stat.S_ISDIR(old.mode) and stat.S_ISDIR(now.mode)):
-                kept.add(old.path)
+                unchanged.add(old.path)
             elif stat.S_IFMT(old.mode) in _KINDS:
                 (os.rmdir if stat.S_ISDIR(old.mode) else os.unlink)(old.path, dir_fd=root)
-        missing = [at for at, each in enumerate(entries) if each.path not in kept and stat.S_IFMT(each.mode) in _KINDS]
-        for entry in (entries[at] for at in missing):
+        missing = [
+            position
+            for position, each in enumerate(entries)
+            if each.path not in unchanged and stat.S_IFMT(each.mode) in _KINDS
+        ]
+        for entry in (entries[position] for position in missing):
             if stat.S_ISDIR(entry.mode):
                 os.mkdir(entry.path, dir_fd=root)
             elif stat.S_ISLNK(entry.mode):
@@ -117,44 +121,50 @@ def _read_index(index: Path) -> list[_Entry] | None:
 
 def _check(entries: Iterable[_Entry]) -> None:
     """Each entry must be in a directory listed before it, so that no path passes through a symlink or escapes."""
-    folders, seen = {b""}, set()
+    folders, paths = {b""}, set()
     for entry in entries:
         folder, slash, name = entry.path.rpartition(b"/")
         is_plain = (
             name not in (b"", b".", b"..") and b"\0" not in entry.path + entry.link and bool(folder) == bool(slash)
         )
-        if folder not in folders or not is_plain or entry.path in seen or entry.path.count(b"/") >= DEPTH_MAX:
+        if folder not in folders or not is_plain or entry.path in paths or entry.path.count(b"/") >= DEPTH_MAX:
             raise InvalidArgument(f"the context cannot have {os.fsdecode(entry.path)!r} at this place", remedy=_REMEDY)
-        seen.add(entry.path)
+        paths.add(entry.path)
         if stat.S_ISDIR(entry.mode):
             folders.add(entry.path)
 
 
-async def _received(question: Question, missing: Sequence[int], entries: Sequence[_Entry], root: int) -> int:
-    wanted = {at: entries[at].path for at in missing if stat.S_ISREG(entries[at].mode) and entries[at].size}
-    await question.ask(contents=pb.ContentsQuestion(entries=wanted))
+async def _receive_contents(
+    request: ClientRequest, missing: Sequence[int], entries: Sequence[_Entry], root: int
+) -> int:
+    wanted = {
+        position: entries[position].path
+        for position in missing
+        if stat.S_ISREG(entries[position].mode) and entries[position].size
+    }
+    await request.send(contents=pb.ContentsQuestion(entries=wanted))
     batch: list[tuple[bytes, bytes]] = []
     size = written = 0
-    async for answer in question.answers():
+    async for answer in request.answers():
         if answer.data:
             if answer.entry not in wanted:
                 raise InvalidArgument("the client sent a context file that was not requested", remedy=_REMEDY)
             batch.append((wanted[answer.entry], answer.data))
             size += len(answer.data)
-        if batch and (answer.is_last or size - written >= _BATCH_BYTES or len(batch) >= _BATCH_PIECES):
-            await to_its_end(partial(_append, root, batch), takes_long=True)
+        if batch and (answer.is_last or size - written >= _BATCH_BYTES or len(batch) >= _BATCH_CHUNKS):
+            await run_to_completion(partial(_append, root, batch), takes_long=True)
             batch, written = [], size
     return size
 
 
-def _append(root: int, pieces: Sequence[tuple[bytes, bytes]]) -> None:
-    for path, data in pieces:
+def _append(root: int, chunks: Sequence[tuple[bytes, bytes]]) -> None:
+    for path, data in chunks:
         with open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=root), "wb") as file:
             file.write(data)
 
 
 def _finish(root: int, entries: Sequence[_Entry], made: Sequence[int], index: Path) -> None:
-    for entry in (*(entries[at] for at in made), *(each for each in entries if stat.S_ISDIR(each.mode))):
+    for entry in (*(entries[position] for position in made), *(each for each in entries if stat.S_ISDIR(each.mode))):
         if stat.S_ISREG(entry.mode) and os.lstat(entry.path, dir_fd=root).st_size != entry.size:
             raise InvalidArgument(f"{os.fsdecode(entry.path)!r} has changed while it was sent", remedy="Build again.")
         if not stat.S_ISLNK(entry.mode):

@@ -10,11 +10,11 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.agent import forwarded_agent
-from pyswarm.agent_runtime.builder.conversation import Conversation, Question
+from pyswarm.agent_runtime.builder.conversation import BuildSession, ClientRequest
 from pyswarm.agent_runtime.builder.files.archives import sha256_of, unpack, unpack_once
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.git import AGENT, NOBODY, Git
-from pyswarm.agent_runtime.builder.files.mirror import bring_up_to_date
+from pyswarm.agent_runtime.builder.files.mirror import sync_context
 from pyswarm.agent_runtime.builder.files.trees import (
     DIRECTORY,
     IN_ROOT,
@@ -22,13 +22,13 @@ from pyswarm.agent_runtime.builder.files.trees import (
     closing_descriptor,
     link_tree,
 )
-from pyswarm.agent_runtime.builder.folders import Folders, fill
+from pyswarm.agent_runtime.builder.folders import BuildDirectories, fill
 from pyswarm.agent_runtime.builder.plan import git_login
 from pyswarm.agent_runtime.image.pull import KeyedLocks
-from pyswarm.agent_runtime.image.web import Web
+from pyswarm.agent_runtime.image.web import HttpTransport
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.codec.dockerfile.addresses import file_name_of, is_web_address, repository_of, without_login
 from pyswarm.proto.codec.dockerfile.lines import BYTES_MAX
 from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns
@@ -43,27 +43,27 @@ class Sources:
     def __init__(
         self,
         request: pb.BuildRequest,
-        talk: Conversation,
-        web: Web,
-        folders: Folders,
-        kept: AsyncExitStack,
+        session: BuildSession,
+        web: HttpTransport,
+        folders: BuildDirectories,
+        cleanup: AsyncExitStack,
         scratch: Path,
     ) -> None:
         self._request = request
-        self._talk = talk
+        self._session = session
         self._web = web
         self._folders = folders
-        self._kept = kept
+        self._cleanup = cleanup
         self._scratch = scratch
-        self._turns = KeyedLocks()
+        self._locks = KeyedLocks()
         self._contexts: dict[str, Tree] = {}
-        self._whole: dict[str, Path] = {}
+        self._unfiltered: dict[str, Path] = {}
         self._identities: dict[str, str] = {}
         self._count = 0
         self.needed: Mapping[str, Sequence[str]] = {}
         """The patterns that the build reads from each context."""
 
-    def new(self) -> Path:
+    def new_path(self) -> Path:
         """Return an unused path in the scratch directory."""
         self._count += 1
         return self._scratch / str(self._count)
@@ -84,62 +84,64 @@ class Sources:
         return text
 
     async def context(self, name: str) -> Tree:
-        async with self._turns[name]:
+        async with self._locks[name]:
             if name not in self._contexts:
-                is_mirrored = self._wanted(name).WhichOneof("kind") == "directory"
-                self._contexts[name] = await (self._mirrored(name) if is_mirrored else self._sifted(name))
+                is_mirrored = self._context_spec(name).WhichOneof("kind") == "directory"
+                self._contexts[name] = await (self._mirrored(name) if is_mirrored else self._filtered(name))
             return self._contexts[name]
 
-    def _wanted(self, name: str) -> pb.BuildContext:
+    def _context_spec(self, name: str) -> pb.BuildContext:
         return self._request.named_contexts[name] if name else self._request.context
 
     async def _mirrored(self, name: str) -> Tree:
-        directory = self._wanted(name).directory
-        taken = self._folders.taken("source.local", directory, f"local source {directory}", sharing="private")
-        folder = await self._kept.enter_async_context(taken)
-        async with self._talk.step(
+        directory = self._context_spec(name).directory
+        taken = self._folders.acquire("source.local", directory, f"local source {directory}", sharing="private")
+        folder = await self._cleanup.enter_async_context(taken)
+        async with self._session.step(
             f"[context {name}] load from client" if name else "[internal] load build context"
         ) as step:
-            sent = await bring_up_to_date(folder, self._talk, name, self.needed.get(name, ()))
+            sent = await sync_context(folder, self._session, name, self.needed.get(name, ()))
             step.status(f"transferring context: {size(sent)} done")
         return Tree([str(folder / "files")], remembers=True)
 
-    async def _sifted(self, name: str) -> Tree:
+    async def _filtered(self, name: str) -> Tree:
         folder = await self._fetched(name)
         own = None if name else _read(folder, f"{self._request.dockerfile or 'Dockerfile'}.dockerignore")
         patterns = ignore_patterns(os.fsdecode((_read(folder, ".dockerignore") or b"") if own is None else own))
         if patterns:
-            whole, folder = folder, self.new()
-            await to_its_end(partial(link_tree, str(whole), folder, without=patterns), takes_long=True)
+            whole, folder = folder, self.new_path()
+            await run_to_completion(partial(link_tree, str(whole), folder, without=patterns), takes_long=True)
         identity = self._identities.get(name)
         return Tree([str(folder)], ascii((identity, patterns)) if identity else "")
 
     async def _fetched(self, name: str) -> Path:
         """Return a directory with the unfiltered contents of a context that is not a client directory."""
-        if name not in self._whole:
-            wanted = self._wanted(name)
+        if name not in self._unfiltered:
+            wanted = self._context_spec(name)
             shown = without_login(wanted.address) or "build context"
-            async with self._talk.step(f"[internal] load {shown}" if wanted.WhichOneof("kind") else ""):
-                self._whole[name] = await self._fetch(name, wanted)
-        return self._whole[name]
+            async with self._session.step(f"[internal] load {shown}" if wanted.WhichOneof("kind") else ""):
+                self._unfiltered[name] = await self._fetch(name, wanted)
+        return self._unfiltered[name]
 
     async def _fetch(self, name: str, wanted: pb.BuildContext) -> Path:
         if repository_of(wanted.address):
             keeps_git = self._request.arguments.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR", "").lower() in ("1", "t", "true")
             return await self.git(wanted.address, keeps_git=keeps_git and not name)
-        file, folder = self.new(), self.new()
+        file, folder = self.new_path(), self.new_path()
         folder.mkdir()
         folder.chmod(0o755)
         # A file that is not an archive is the Dockerfile itself.
-        lone = file_name_of(wanted.address) if name else "Dockerfile"
+        fallback_name = file_name_of(wanted.address) if name else "Dockerfile"
         if wanted.archive:
-            async with self._talk.asking(archive=name) as question:
-                await spool(_data(question), file)
+            async with self._session.open_request(archive=name) as request:
+                await spool(_data(request), file)
             about = " ".join(("archive", *self._request.tags[:1], name)).strip()
-            taken = self._folders.taken("source.local", about, about, sharing="private")
-            kept = await self._kept.enter_async_context(taken)
-            self._identities[name] = await to_its_end(partial(unpack_once, file, kept, folder, lone), takes_long=True)
-            return kept / "files"
+            taken = self._folders.acquire("source.local", about, about, sharing="private")
+            cache = await self._cleanup.enter_async_context(taken)
+            self._identities[name] = await run_to_completion(
+                partial(unpack_once, file, cache, folder, fallback_name), takes_long=True
+            )
+            return cache / "files"
         if is_web_address(wanted.address):
             file = await self.web(wanted.address) / file_name_of(wanted.address)
         elif wanted.address:
@@ -147,48 +149,55 @@ class Sources:
             raise InvalidArgument(f"unsupported context {without_login(wanted.address)}", remedy=remedy)
         else:
             return folder
-        await to_its_end(partial(unpack, file, folder, lone), takes_long=True)
+        await run_to_completion(partial(unpack, file, folder, fallback_name), takes_long=True)
         return folder
 
     async def web(self, address: str, checksum: str = "") -> Path:
         """Download a URL and return a directory that contains only that file."""
-        name, folder = file_name_of(address), self.new()
+        name, folder = file_name_of(address), self.new_path()
         folder.mkdir()
-        async with self._folders.taken("source.http", address, without_login(address), sharing="locked") as kept:
-            file = kept / "file"
+        async with self._folders.acquire("source.http", address, without_login(address), sharing="locked") as cache:
+            file = cache / "file"
             if not (
-                checksum and file.exists() and await to_its_end(partial(sha256_of, file), takes_long=True) == checksum
+                checksum
+                and file.exists()
+                and await run_to_completion(partial(sha256_of, file), takes_long=True) == checksum
             ):
-                await download(self._web, address, file, kept / "tag")
-                if checksum and (found := await to_its_end(partial(sha256_of, file), takes_long=True)) != checksum:
+                await download(self._web, address, file, cache / "tag")
+                if (
+                    checksum
+                    and (actual := await run_to_completion(partial(sha256_of, file), takes_long=True)) != checksum
+                ):
                     remedy = "If the file was meant to change, change --checksum."
-                    raise InvalidArgument(f"digest mismatch: got {found}, expected {checksum}", remedy=remedy)
+                    raise InvalidArgument(f"digest mismatch: got {actual}, expected {checksum}", remedy=remedy)
             os.link(file, folder / name)
         return folder
 
     async def git(self, address: str, checksum: str = "", *, keeps_git: bool = False) -> Path:
         """Check out a git URL and return the directory that it refers to."""
-        repository, home = repository_of(address), self.new()
+        repository, home = repository_of(address), self.new_path()
         assert repository is not None, "the caller has checked that this is a git URL"
         home.mkdir()
-        remote, login = git_login.apart(repository.remote)
+        remote, login = git_login.split_login(repository.remote)
         git = Git(replace(repository, remote=remote), home, login or await self._git_login(remote))
-        async with forwarded_agent(self._talk, "default", home / AGENT, (NOBODY, NOBODY), 0o600):
+        async with forwarded_agent(self._session, "default", home / AGENT, (NOBODY, NOBODY), 0o600):
             commit = await git.commit()
             if not commit.startswith(checksum):
                 raise InvalidArgument(
                     f"expected checksum {checksum}, got {commit}", remedy="Name the commit after `#`."
                 )
             key, shown = f"{remote} {commit} {keeps_git and (git.tag,)}", f"{remote}#{commit}"
-            kept = await self._kept.enter_async_context(self._folders.taken("source.git.checkout", key, shown))
-            if not (kept / "files").exists():
-                await to_its_end(partial(fill, kept, await git.check_out(commit, keeps_git=keeps_git)), takes_long=True)
-        with closing_descriptor(os.open(kept / "files", DIRECTORY)) as root:
+            cache = await self._cleanup.enter_async_context(self._folders.acquire("source.git.checkout", key, shown))
+            if not (cache / "files").exists():
+                await run_to_completion(
+                    partial(fill, cache, await git.check_out(commit, keeps_git=keeps_git)), takes_long=True
+                )
+        with closing_descriptor(os.open(cache / "files", DIRECTORY)) as root:
             try:
                 os.close(openat2(root, repository.directory, DIRECTORY, resolve=IN_ROOT))
             except OSError as error:
                 raise NotFound(f"{shown} has no directory {repository.directory}", remedy="Check the path.") from error
-            return kept / "files" / follow_links(root, repository.directory).lstrip("/")
+            return cache / "files" / follow_links(root, repository.directory).lstrip("/")
 
     async def _git_login(self, remote: str) -> dict[str, str]:
         for name in git_login.secrets_for(remote):
@@ -199,12 +208,12 @@ class Sources:
     async def secret(self, name: str) -> bytes | None:
         if not self._request.may_have_any and name not in self._request.secrets:
             return None
-        answer = await self._talk.answer_to(secret=name)
+        answer = await self._session.request(secret=name)
         return None if answer.missing else answer.data
 
 
-async def _data(question: Question) -> AsyncIterator[bytes]:
-    async for answer in question.answers():
+async def _data(request: ClientRequest) -> AsyncIterator[bytes]:
+    async for answer in request.answers():
         yield answer.data
 
 
@@ -212,11 +221,11 @@ def _read(folder: Path, path: str) -> bytes | None:
     """Return the beginning of a regular file of a context, None if there is none."""
     with closing_descriptor(os.open(folder, DIRECTORY)) as root:
         try:
-            found = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)
+            descriptor = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=IN_ROOT)
         except OSError:
             return None
-    with closing_descriptor(found):
-        if not stat.S_ISREG(os.fstat(found).st_mode):
+    with closing_descriptor(descriptor):
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             return None
-        with open(f"/proc/self/fd/{found}", "rb") as file:
+        with open(f"/proc/self/fd/{descriptor}", "rb") as file:
             return file.read(BYTES_MAX + 1)

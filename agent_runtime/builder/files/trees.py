@@ -68,7 +68,7 @@ def opened(tree: Tree, scratch: Path) -> Iterator[int]:
         yield root
 
 
-def with_own_mounts(work: Callable[[], T]) -> T:
+def in_private_mount_namespace(work: Callable[[], T]) -> T:
     """Run `work` in a temporary thread with a private mount namespace, so that its mounts are invisible elsewhere."""
 
     def apart() -> T:
@@ -76,11 +76,11 @@ def with_own_mounts(work: Callable[[], T]) -> T:
         mount("", "/", "", n.MS_REC | n.MS_SLAVE)
         return work()
 
-    with ThreadPoolExecutor(1) as passing:
-        return passing.submit(apart).result()
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(apart).result()
 
 
-def part_of(detached: int, path: str, scratch: Path) -> int:
+def submount(detached: int, path: str, scratch: Path) -> int:
     """Return a detached mount of a file or directory inside a detached mount, which this consumes."""
     if path == "/":
         return detached
@@ -92,7 +92,7 @@ def part_of(detached: int, path: str, scratch: Path) -> int:
             return syscall("open_tree", part, b"", n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH)
 
     with closing_descriptor(detached):
-        return with_own_mounts(cut)
+        return in_private_mount_namespace(cut)
 
 
 def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
@@ -101,8 +101,8 @@ def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
         closing_descriptor(openat2(root, f"/{start}/{folder}", DIRECTORY, resolve=IN_ROOT)) as opened_folder,
         os.scandir(opened_folder) as entries,
     ):
-        found = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
-    return sorted(found, key=lambda each: os.fsencode(each[0]))
+        listing = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
+    return sorted(listing, key=lambda each: os.fsencode(each[0]))
 
 
 def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None:
@@ -121,15 +121,15 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
                 copy_attributes(theirs, ours)
 
 
-def give_to_root(folder: Path, *, evens_modes: bool = False) -> None:
+def chown_to_root(folder: Path, *, evens_modes: bool = False) -> None:
     """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's execute bit,
     as in git.
     """
     for path, folders, files, parent in os.fwalk(folder):
         for name in (*folders, *files, *["."] * (path == str(folder))):
-            found = os.lstat(name, dir_fd=parent)
-            mode = (0o755 if found.st_mode & 0o100 else 0o644) if evens_modes else stat.S_IMODE(found.st_mode)
-            if found.st_uid or found.st_gid or evens_modes:
+            status = os.lstat(name, dir_fd=parent)
+            mode = (0o755 if status.st_mode & 0o100 else 0o644) if evens_modes else stat.S_IMODE(status.st_mode)
+            if status.st_uid or status.st_gid or evens_modes:
                 os.chown(name, 0, 0, dir_fd=parent, follow_symlinks=False)
-                if not stat.S_ISLNK(found.st_mode):
+                if not stat.S_ISLNK(status.st_mode):
                     os.chmod(name, mode, dir_fd=parent)

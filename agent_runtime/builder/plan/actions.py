@@ -12,7 +12,7 @@ from pyswarm.proto.codec.dockerfile.flags import Platform, RunMount, changed_mod
 from pyswarm.proto.codec.dockerfile.instructions import flags_of
 from pyswarm.proto.codec.dockerfile.lines import Instruction, heredoc_name
 from pyswarm.proto.codec.dockerfile.settings import Settings, clean_path
-from pyswarm.proto.codec.mount_target import is_kernels_place
+from pyswarm.proto.codec.mount_target import is_reserved_target
 
 _HOSTNAME = "buildkitsandbox"
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
@@ -32,7 +32,7 @@ class Scope:
 def run_of(instruction: Instruction, scope: Scope) -> Run:
     """Raises InvalidDockerfile."""
     settings, flags = scope.settings, flags_of(instruction)
-    _refuse_what_cannot_run(instruction, flags, scope)
+    _reject_unsupported_run(instruction, flags, scope)
     words, script = _command(instruction, settings)
     mounts: dict[object, Mounted] = {}
     for number, text in enumerate(flags.get("mount", ())):
@@ -49,16 +49,16 @@ def run_of(instruction: Instruction, scope: Scope) -> Run:
     )  # fmt: skip
 
 
-def _refuse_what_cannot_run(instruction: Instruction, flags: dict[str, list[str]], scope: Scope) -> None:
-    error, own = instruction.place.error, scope.options.own
+def _reject_unsupported_run(instruction: Instruction, flags: dict[str, list[str]], scope: Scope) -> None:
+    error, native = instruction.place.error, scope.options.native
     if "device" in flags:
         raise error("RUN --device is not supported", "Do without the device, or build with BuildKit.", "--device")
     if flags.get("security", ["sandbox"]) != ["sandbox"]:
         remedy = "Steps have Docker's default capabilities: do without more, or build with BuildKit."
         raise error(f"RUN --security={flags['security'][0]} is not supported", remedy, "--security")
-    if (own.architecture, scope.platform.architecture) not in ((own.architecture,) * 2, ("amd64", "386")):
+    if (native.architecture, scope.platform.architecture) not in ((native.architecture,) * 2, ("amd64", "386")):
         raise error(
-            f"RUN for {scope.platform} cannot be done on this node, which is {own}",
+            f"RUN for {scope.platform} cannot be done on this node, which is {native}",
             "Compile in a stage FROM --platform=$BUILDPLATFORM and COPY the result, or build on such a machine.",
         )
 
@@ -89,7 +89,7 @@ def _mounted(mount: RunMount, agents: int, instruction: Instruction, scope: Scop
     error, options = instruction.place.error, scope.options
     target = mount.target or (f"/run/buildkit/ssh_agent.{agents}" if mount.kind == "ssh" else "")
     target = target and clean_path(target, scope.settings.directory)
-    if target == "/" or is_kernels_place(target, is_bind=False):
+    if target == "/" or is_reserved_target(target, is_bind=False):
         raise error(f"invalid mount target {target!r}", "Mount it elsewhere, or set a WORKDIR first.", "--mount")
     if mount.is_required:
         given = options.secrets if mount.kind == "secret" else options.ssh

@@ -20,25 +20,25 @@ def outer(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str,
     frontend = options.arguments.get("BUILDKIT_SYNTAX")
     if frontend and not is_our_frontend(frontend):
         raise InvalidArgument(f"BUILDKIT_SYNTAX: the frontend {frontend} is not supported", remedy=FRONTEND_REMEDY)
-    found = {"TARGETSTAGE": options.target or dockerfile.stages[-1].name or "default"}
-    for side, platform in (("BUILD", options.own), ("TARGET", options.platform)):
+    variables = {"TARGETSTAGE": options.target or dockerfile.stages[-1].name or "default"}
+    for side, platform in (("BUILD", options.native), ("TARGET", options.platform)):
         parts = {"PLATFORM": str(platform), "OS": "linux", "ARCH": platform.architecture, "VARIANT": platform.variant}
-        found |= {side + name: value for name, value in (parts | {"OSVERSION": ""}).items()}
-    found = {name: options.arguments.get(name, value) for name, value in found.items()}
+        variables |= {side + name: value for name, value in (parts | {"OSVERSION": ""}).items()}
+    variables = {name: options.arguments.get(name, value) for name, value in variables.items()}
     for instruction in dockerfile.arguments:
         for name, equals, default in (value.partition("=") for value in instruction.values):
             if name in options.arguments:
-                found[name] = options.arguments[name]
+                variables[name] = options.arguments[name]
             elif equals:
-                found[name] = expand(default, found, instruction.place, dockerfile.escape, budget=budget)
-    return found
+                variables[name] = expand(default, variables, instruction.place, dockerfile.escape, budget=budget)
+    return variables
 
 
 def declare(
     instruction: Instruction, settings: Settings, declared: dict[str, str], outside: Mapping[str, str], options: Options
 ) -> str:
     """Add an ARG's variables to a stage, unless ENV defines the same name. Return its history line."""
-    told = []
+    history = []
     for written, equals, default in (value.partition("=") for value in instruction.values):
         name = settings.expanded(written, instruction)
         value = options.arguments.get(name)
@@ -47,9 +47,9 @@ def declare(
         if value is not None:
             declared[name] = value
             settings.variables[name] = settings.env.get(name, value)
-        told.append(name if value is None else f"{name}={value}")
-        settings.budget.charge_texts(told[-1:], instruction.place)
-    return f"ARG {' '.join(told)}"
+        history.append(name if value is None else f"{name}={value}")
+        settings.budget.charge_texts(history[-1:], instruction.place)
+    return f"ARG {' '.join(history)}"
 
 
 def proxies(options: Options) -> tuple[str, ...]:

@@ -31,37 +31,39 @@ class Record(Struct, frozen=True):
         return 0 if self.is_shared else self.size_bytes
 
 
-def pruned(records: Sequence[Record], may_go: Callable[[Record], bool], keep_bytes: int = 0) -> list[Record]:
+def select_for_prune(
+    records: Sequence[Record], is_prunable: Callable[[Record], bool], keep_bytes: int = 0
+) -> list[Record]:
     """Select prunable records, least recently used first and with their descendants, until only `keep_bytes` remain."""
     above: dict[str, list[Record]] = {}
     for record in records:
         above.setdefault(record.parent, []).append(record)
-    left = sum(record.own_bytes for record in records)
-    going: dict[str, Record] = {}
+    remaining_bytes = sum(record.own_bytes for record in records)
+    evicted: dict[str, Record] = {}
     for record in sorted(records, key=lambda each: (each.used_at, each.id)):
-        if keep_bytes and left <= keep_bytes:
+        if keep_bytes and remaining_bytes <= keep_bytes:
             break
-        waiting = [record] if may_go(record) else []
+        waiting = [record] if is_prunable(record) else []
         while waiting:
             each = waiting.pop()
-            if each.id not in going and not each.is_in_use:
-                going[each.id] = each
-                left -= each.own_bytes
+            if each.id not in evicted and not each.is_in_use:
+                evicted[each.id] = each
+                remaining_bytes -= each.own_bytes
                 waiting += above.get(each.id, ())
-    return list(going.values())
+    return list(evicted.values())
 
 
-def collected(records: Sequence[Record], *, now: float, disk_bytes: int, free_bytes: int) -> list[Record]:
+def select_for_gc(records: Sequence[Record], *, now: float, disk_bytes: int, free_bytes: int) -> list[Record]:
     """Select the records that automatic garbage collection removes."""
     files = [record for record in records if record.kind != STEP]
-    going = pruned(files, lambda each: now - each.used_at > _FILES_SECONDS, _FILES_BYTES)
-    going += pruned(_without(records, going), lambda each: now - each.used_at > _ALL_SECONDS)
-    lacking = disk_bytes // 5 - free_bytes
-    room = min(_MOST_BYTES, disk_bytes * 4 // 5, sum(record.own_bytes for record in records) - lacking)
-    keep = max(room, min(_RESERVED_BYTES, disk_bytes // 10), 1)
-    return going + pruned(_without(records, going), lambda each: not each.is_shared, keep)
+    evicted = select_for_prune(files, lambda each: now - each.used_at > _FILES_SECONDS, _FILES_BYTES)
+    evicted += select_for_prune(_without(records, evicted), lambda each: now - each.used_at > _ALL_SECONDS)
+    shortfall = disk_bytes // 5 - free_bytes
+    capacity = min(_MOST_BYTES, disk_bytes * 4 // 5, sum(record.own_bytes for record in records) - shortfall)
+    keep_bytes = max(capacity, min(_RESERVED_BYTES, disk_bytes // 10), 1)
+    return evicted + select_for_prune(_without(records, evicted), lambda each: not each.is_shared, keep_bytes)
 
 
-def _without(records: Sequence[Record], gone: Iterable[Record]) -> list[Record]:
-    ids = {record.id for record in gone}
+def _without(records: Sequence[Record], removed: Iterable[Record]) -> list[Record]:
+    ids = {record.id for record in removed}
     return [record for record in records if record.id not in ids]

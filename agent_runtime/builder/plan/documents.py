@@ -13,7 +13,7 @@ _MERGED = ("Labels", "ExposedPorts", "Volumes")
 _REPLACED = ("User", "WorkingDir", "StopSignal", "Healthcheck", "Shell", "OnBuild")
 
 
-class Made(Struct, frozen=True):
+class ImageState(Struct, frozen=True):
     """An image under construction: its layers by diff id, its history, and the time of its last change ("" = never)."""
 
     stack: tuple[str, ...] = ()
@@ -21,40 +21,40 @@ class Made(Struct, frozen=True):
     created: str = ""
 
 
-def moment(seconds: float) -> str:
+def format_timestamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat().replace("+00:00", "Z")
 
 
-def made_of(config: Mapping[str, Any]) -> Made:
+def state_from_config(config: Mapping[str, Any]) -> ImageState:
     """Return the state of a base image. Layers missing from its history get an entry, so that later entries stay
     aligned.
     """
     stack = tuple(config["rootfs"]["diff_ids"])
     history = [entry for entry in config["history"] if isinstance(entry, dict)]
-    untold = len(stack) - sum(not entry.get("empty_layer") for entry in history)
-    return Made(stack, (*history, *[{}] * untold), str(config.get("created") or ""))
+    unlisted = len(stack) - sum(not entry.get("empty_layer") for entry in history)
+    return ImageState(stack, (*history, *[{}] * unlisted), str(config.get("created") or ""))
 
 
-def after(made: Made, step: Step, stack: tuple[str, ...], at: float | None) -> Made:
+def after_step(state: ImageState, step: Step, stack: tuple[str, ...], at: float | None) -> ImageState:
     """Return the state after a step. A step without a time takes the previous one's, so that a fully cached build
     reproduces the same image.
     """
     if not step.history:
-        return made
-    created = moment(at) if at is not None else made.created or moment(0)
+        return state
+    created = format_timestamp(at) if at is not None else state.created or format_timestamp(0)
     entry = {"created": created, "created_by": step.history, "comment": _COMMENT}
-    return Made(stack, (*made.history, entry if step.action else {**entry, "empty_layer": True}), created)
+    return ImageState(stack, (*state.history, entry if step.action else {**entry, "empty_layer": True}), created)
 
 
-def image_config(document: Mapping[str, Any], made: Made) -> dict[str, Any]:
-    rootfs = {"type": "layers", "diff_ids": made.stack}
-    return {**document, "created": made.created or moment(0), "rootfs": rootfs, "history": made.history}
+def image_config(document: Mapping[str, Any], state: ImageState) -> dict[str, Any]:
+    rootfs = {"type": "layers", "diff_ids": state.stack}
+    return {**document, "created": state.created or format_timestamp(0), "rootfs": rootfs, "history": state.history}
 
 
-def with_layer(made: Made, diff_id: str, at: float, **told: str) -> Made:
+def with_layer(state: ImageState, diff_id: str, at: float, **history: str) -> ImageState:
     """Return the state plus the layer of a commit or an import. `history` holds the fields of its history entry."""
-    entry = {"created": moment(at)} | {name: text for name, text in told.items() if text}
-    return Made((*made.stack, diff_id), (*made.history, entry), moment(at))
+    entry = {"created": format_timestamp(at)} | {name: text for name, text in history.items() if text}
+    return ImageState((*state.stack, diff_id), (*state.history, entry), format_timestamp(at))
 
 
 def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:

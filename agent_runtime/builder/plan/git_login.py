@@ -11,7 +11,7 @@ _HEADER, _TOKEN = "GIT_AUTH_HEADER", "GIT_AUTH_TOKEN"
 _HELPER = '!tell() { printf "username=%s\\npassword=%s\\n" "$LOGIN_USER" "$LOGIN_PASSWORD"; }; tell'
 
 
-def apart(remote: str) -> tuple[str, dict[str, str]]:
+def split_login(remote: str) -> tuple[str, dict[str, str]]:
     """Return a remote without its login, and the variables for that. Raises InvalidArgument."""
     scheme, login, host, path = _parts(remote)
     if not is_web_address(remote) or not login:
@@ -49,10 +49,10 @@ def _with_password(remote: str, user: str, password: str, what: str) -> dict[str
 
 
 def _settings(settings: dict[str, str]) -> dict[str, str]:
-    found = {"GIT_CONFIG_COUNT": str(len(settings))}
+    env = {"GIT_CONFIG_COUNT": str(len(settings))}
     for number, (name, value) in enumerate(settings.items()):
-        found |= {f"GIT_CONFIG_KEY_{number}": name, f"GIT_CONFIG_VALUE_{number}": value}
-    return found
+        env |= {f"GIT_CONFIG_KEY_{number}": name, f"GIT_CONFIG_VALUE_{number}": value}
+    return env
 
 
 def _check(text: str, what: str) -> None:

@@ -22,7 +22,7 @@ def options_of(request: pb.BuildRequest, architecture: str) -> Options:
             )
     own = Platform(architecture, "v7" if architecture == "arm" else "")
     return Options(
-        own=own,
+        native=own,
         platform=parse_platform(request.platform, own),
         target=request.target,
         arguments=dict(request.arguments),

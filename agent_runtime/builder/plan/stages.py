@@ -15,15 +15,15 @@ from pyswarm.agent_runtime.builder.plan import arguments
 from pyswarm.agent_runtime.builder.plan.actions import Scope
 from pyswarm.agent_runtime.builder.plan.instructions import steps_of
 from pyswarm.agent_runtime.builder.plan.steps import (
+    BaseImageRef,
     Copy,
+    MissingImages,
     Options,
     Origin,
     Plan,
     Source,
     Stage,
     Step,
-    Wanted,
-    Wish,
     reads_of,
 )
 from pyswarm.agent_runtime.bundle.defaults import PATH
@@ -46,11 +46,11 @@ IMAGES_MAX = 256
 _DEPTH_MAX = 100
 _STEPS_PER_TRIGGER_CHARACTER = 4
 
-Bases = Mapping[Wish, Mapping[str, Any]]
+BaseConfigs = Mapping[BaseImageRef, Mapping[str, Any]]
 """The configs of images."""
 
 
-def plan(dockerfile: Dockerfile, options: Options, bases: Bases) -> Plan | Wanted:
+def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan | MissingImages:
     """Raises InvalidArgument."""
     planner = _Planner(dockerfile, options, bases)
     try:
@@ -62,7 +62,7 @@ def plan(dockerfile: Dockerfile, options: Options, bases: Bases) -> Plan | Wante
         if not planner.wanted:
             raise
     if planner.wanted:
-        return Wanted(planner.wanted)
+        return MissingImages(planner.wanted)
     stages, document = planner.stages, planner.stages[target].document
     if options.labels:
         config = {**document["config"], "Labels": {**document["config"].get("Labels", {}), **options.labels}}
@@ -83,33 +83,35 @@ def _target(dockerfile: Dockerfile, options: Options) -> int:
 
 
 class _Planner:
-    def __init__(self, dockerfile: Dockerfile, options: Options, bases: Bases) -> None:
+    def __init__(self, dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> None:
         self._file = dockerfile
         self._options = options
         self._bases = bases
         self._numbers = {stage.name: number for number, stage in enumerate(dockerfile.stages) if stage.name}
         self._contexts = {_familiar(name): name for name in options.contexts}
-        self._images: dict[Wish | None, int] = {}
+        self._images: dict[BaseImageRef | None, int] = {}
         """Pseudo-stages for images that `from` names directly."""
         self._declared: dict[int, dict[str, str]] = {}
         self._layers: dict[int, int] = {}
-        self._under_way: list[int] = []
-        self._wishes: set[Wish] = set()
+        self._in_progress: list[int] = []
+        self._image_refs: set[BaseImageRef] = set()
         self._budget = Budget()
         self.outer = arguments.outer(dockerfile, options, self._budget)
         self.stages: dict[int, Stage] = {}
-        self.wanted: dict[Wish, Any] = {}
+        self.wanted: dict[BaseImageRef, Any] = {}
 
-    def stage(self, number: int, asker: Instruction) -> int:
-        if number in self._under_way:
+    def stage(self, number: int, referrer: Instruction) -> int:
+        if number in self._in_progress:
             name = self._file.stages[number].name or str(number)
-            raise asker.place.error(f"circular dependency detected on stage: {name}", "No stage can need itself.", name)
-        if len(self._under_way) >= _DEPTH_MAX:
-            raise asker.place.error(f"stages need each other more than {_DEPTH_MAX} deep", "Join some of them.")
+            raise referrer.place.error(
+                f"circular dependency detected on stage: {name}", "No stage can need itself.", name
+            )
+        if len(self._in_progress) >= _DEPTH_MAX:
+            raise referrer.place.error(f"stages need each other more than {_DEPTH_MAX} deep", "Join some of them.")
         if number not in self.stages:
-            self._under_way.append(number)
+            self._in_progress.append(number)
             self.stages[number] = self._planned(number)
-            self._under_way.pop()
+            self._in_progress.pop()
         return number
 
     def _planned(self, number: int) -> Stage:
@@ -128,8 +130,8 @@ class _Planner:
         settings = Settings(config, self._budget, self._file.escape)
         declared = self._declared[number] = dict(self._declared[base] if isinstance(base, int) else {})
         settings.variables = declared | settings.env
-        own = Platform(document["architecture"], document.get("variant", ""))
-        scope = Scope(settings, options, own, lambda name, asker: self._origin(name, platform, asker))
+        stage_platform = Platform(document["architecture"], document.get("variant", ""))
+        scope = Scope(settings, options, stage_platform, lambda name, referrer: self._origin(name, platform, referrer))
         instructions = () if is_replaced else (*triggers, *written.instructions)
         steps = [first, *steps_of(instructions, scope, declared, self.outer)]
         self._count_layers(number, base, steps)
@@ -138,10 +140,10 @@ class _Planner:
         is_cached = not options.no_cache and written.name not in map(str.lower, options.no_cache_stages)
         return Stage(base, tuple(_numbered(steps, label)), document, is_cached)
 
-    def _charge_inherited(self, config: Mapping[str, Any], base: Wish | int | None, start: Instruction) -> None:
+    def _charge_inherited(self, config: Mapping[str, Any], base: BaseImageRef | int | None, start: Instruction) -> None:
         """Count what a stage copies from its base: many stages may have the same one."""
-        for member in ("Env", "Labels", "ExposedPorts", "Volumes", "OnBuild"):
-            self._budget.charge_texts(config.get(member) or (), start.place)
+        for field_name in ("Env", "Labels", "ExposedPorts", "Volumes", "OnBuild"):
+            self._budget.charge_texts(config.get(field_name) or (), start.place)
         self._budget.charge_texts(self._declared[base] if isinstance(base, int) else (), start.place)
         trigger_length = sum(map(len, config.get("OnBuild") or ()))
         self._budget.charge_steps(_STEPS_PER_TRIGGER_CHARACTER * trigger_length, start.place)
@@ -154,21 +156,23 @@ class _Planner:
         if not name:
             remedy = "Declare its ARG before the first FROM, with a value."
             raise start.place.error(f"base name ({start.values[0]}) should not be blank", remedy, start.values[0])
-        with _placed(start, "--platform"):
-            return name, parse_platform(wanted, self._options.own) if wanted else self._options.platform
+        with _with_location(start, "--platform"):
+            return name, parse_platform(wanted, self._options.native) if wanted else self._options.platform
 
-    def _base(self, name: str, platform: Platform, number: int, start: Instruction) -> tuple[Wish | int | None, Step]:
+    def _base(
+        self, name: str, platform: Platform, number: int, start: Instruction
+    ) -> tuple[BaseImageRef | int | None, Step]:
         """Return a stage's base and its first step."""
         step = Step(start.written, start.place)
         if self._numbers.get(name.lower(), number) < number:
             return self.stage(self._numbers[name.lower()], start), step
-        found = self._outside(name, platform, start)
-        if isinstance(found, str):
-            whole = Copy(found, (Source("files", "/"),), "/")
+        source = self._external_source(name, platform, start)
+        if isinstance(source, str):
+            whole = Copy(source, (Source("files", "/"),), "/")
             return None, replace(step, name=f"FROM {name}", action=whole, history="COPY / / # buildkit")
-        return found, replace(step, name=f"FROM {found.reference}") if found else step
+        return source, replace(step, name=f"FROM {source.reference}") if source else step
 
-    def _outside(self, name: str, platform: Platform, asker: Instruction) -> Wish | str | None:
+    def _external_source(self, name: str, platform: Platform, referrer: Instruction) -> BaseImageRef | str | None:
         """Return the image or the context of this name; None for scratch."""
         context = self._contexts.get(_familiar(name))
         if context is not None and not self._options.contexts[context].startswith(IMAGE):
@@ -176,47 +180,47 @@ class _Planner:
         reference = name if context is None else self._options.contexts[context].removeprefix(IMAGE)
         if reference == "scratch":
             return None
-        with _placed(asker, name):
-            wish = Wish(reference if _is_id(reference) else str(parse_reference(reference)), platform)
-        self._wishes.add(wish)
-        if len(self._wishes) > IMAGES_MAX:
-            message = asker.place.show(f"the build uses more than {IMAGES_MAX} different images", name)
+        with _with_location(referrer, name):
+            image = BaseImageRef(reference if _is_id(reference) else str(parse_reference(reference)), platform)
+        self._image_refs.add(image)
+        if len(self._image_refs) > IMAGES_MAX:
+            message = referrer.place.show(f"the build uses more than {IMAGES_MAX} different images", name)
             raise BudgetExceeded(message, remedy="Split it into several builds.")
-        if wish not in self._bases:
-            self.wanted.setdefault(wish, asker.place)
-        return wish
+        if image not in self._bases:
+            self.wanted.setdefault(image, referrer.place)
+        return image
 
-    def _origin(self, name: str, platform: Platform, asker: Instruction) -> Origin:
+    def _origin(self, name: str, platform: Platform, referrer: Instruction) -> Origin:
         if name.lower() in self._numbers:
-            return self.stage(self._numbers[name.lower()], asker)
+            return self.stage(self._numbers[name.lower()], referrer)
         if name.isdecimal():
             number = whole_number(name, most=len(self._file.stages) - 1)
             if number is None:
-                raise asker.place.error(f"invalid stage index {name}", "Stages are counted from 0.", name)
-            return self.stage(number, asker)
-        found = self._outside(name, platform, asker)
-        if isinstance(found, str):
-            return found
-        if found not in self._images:
-            self._images[found] = -1 - len(self._images)
-            step = Step("", asker.place, name=f"FROM {found.reference}" if found else "")
-            self.stages[self._images[found]] = Stage(found, (step,), {})
-        return self._images[found]
+                raise referrer.place.error(f"invalid stage index {name}", "Stages are counted from 0.", name)
+            return self.stage(number, referrer)
+        source = self._external_source(name, platform, referrer)
+        if isinstance(source, str):
+            return source
+        if source not in self._images:
+            self._images[source] = -1 - len(self._images)
+            step = Step("", referrer.place, name=f"FROM {source.reference}" if source else "")
+            self.stages[self._images[source]] = Stage(source, (step,), {})
+        return self._images[source]
 
-    def _document(self, base: Wish | int | None, platform: Platform) -> dict[str, Any]:
-        found = self.stages[base].document if isinstance(base, int) else self._bases.get(base, {}) if base else {}
-        variant = found.get("variant") if found.get("architecture") else platform.variant
+    def _document(self, base: BaseImageRef | int | None, platform: Platform) -> dict[str, Any]:
+        inherited = self.stages[base].document if isinstance(base, int) else self._bases.get(base, {}) if base else {}
+        variant = inherited.get("variant") if inherited.get("architecture") else platform.variant
         return {
-            "architecture": str(found.get("architecture") or platform.architecture),
+            "architecture": str(inherited.get("architecture") or platform.architecture),
             "os": "linux",
-            "config": found.get("config", {}),
+            "config": inherited.get("config", {}),
             **({"variant": str(variant)} if variant else {}),
-            **({"author": found["author"]} if found.get("author") else {}),
+            **({"author": inherited["author"]} if inherited.get("author") else {}),
         }
 
-    def _count_layers(self, number: int, base: Wish | int | None, steps: Sequence[Step]) -> None:
+    def _count_layers(self, number: int, base: BaseImageRef | int | None, steps: Sequence[Step]) -> None:
         count = self._layers[base] if isinstance(base, int) else 0
-        if isinstance(base, Wish) and base in self._bases:
+        if isinstance(base, BaseImageRef) and base in self._bases:
             count = len(self._bases[base]["rootfs"]["diff_ids"])
         for step in steps:
             count += step.action is not None
@@ -226,7 +230,7 @@ class _Planner:
 
 
 @contextmanager
-def _placed(instruction: Instruction, word: str) -> Iterator[None]:
+def _with_location(instruction: Instruction, word: str) -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:

@@ -6,7 +6,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from pyswarm.proto.codec.dockerfile.flags import Platform, RunMount
-from pyswarm.proto.codec.dockerfile.place import Place
+from pyswarm.proto.codec.dockerfile.place import SourceLocation
 
 Origin = int | str
 """Where files come from: a stage by its number, or a context by its name; "" is the main one."""
@@ -17,7 +17,7 @@ class Options(Struct, frozen=True, kw_only=True):
     and `ssh` are None when the client cannot list them. `hosts` are the names of the extra hosts.
     """
 
-    own: Platform
+    native: Platform
     platform: Platform
     target: str = ""
     arguments: Mapping[str, str] = {}
@@ -32,7 +32,7 @@ class Options(Struct, frozen=True, kw_only=True):
     ssh: Collection[str] | None = ()
 
 
-class Wish(Struct, frozen=True):
+class BaseImageRef(Struct, frozen=True):
     """Reference and platform of a stage's base image."""
 
     reference: str
@@ -108,7 +108,7 @@ class Step(Struct, frozen=True):
     """
 
     written: str
-    place: Place
+    place: SourceLocation
     history: str = ""
     action: Action | None = None
     name: str = ""
@@ -117,7 +117,7 @@ class Step(Struct, frozen=True):
 class Stage(Struct, frozen=True):
     """`base` is an image, another stage, or None. `document` is the stage's image config without layers and history."""
 
-    base: Wish | int | None
+    base: BaseImageRef | int | None
     steps: tuple[Step, ...]
     document: Mapping[str, Any]
     is_cached: bool = True
@@ -135,7 +135,7 @@ class Plan(Struct, frozen=True):
     warnings: tuple[str, ...]
 
 
-class Wanted(Struct, frozen=True):
+class MissingImages(Struct, frozen=True):
     """No plan can be made without the configs of these images."""
 
-    images: Mapping[Wish, Place]
+    images: Mapping[BaseImageRef, SourceLocation]

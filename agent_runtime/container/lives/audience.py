@@ -10,61 +10,63 @@ from collections import deque
 from collections.abc import Callable
 
 from pyswarm.agent_runtime.container.logs.output import Target
-from pyswarm.agent_runtime.container.record import Ending
+from pyswarm.agent_runtime.container.record import ContainerOutcome
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 log = get_logger(__name__)
 
-MOST_BEHIND_BYTES = 1024 * 1024
+MAX_BACKLOG_BYTES = 1024 * 1024
 _READ_BYTES = 256 * 1024
-_PIECE_COST_BYTES = 128
+_CHUNK_OVERHEAD_BYTES = 128
 """Memory overhead per queued chunk, which may be as small as one byte."""
 
 
-class Audience:
+class AttachedClients:
     """`begun` is set once the container has started or this run has failed to; `outcome` is set when the run ends."""
 
     def __init__(self) -> None:
         self.begun = asyncio.Event()
         self.has_ended = False
         self.pid = 0
-        self.outcome: Ending | None = None
+        self.outcome: ContainerOutcome | None = None
         self.size: pb.TerminalSize | None = None
         """The terminal size that a client requested before the start."""
         self.stdin: int | None = None
         """The write end of a stdin that can be closed."""
         self._input_has_ended = False
-        self._seats: set[Seat] = set()
+        self._subscriptions: set[OutputSubscription] = set()
         self._resume: Callable[[], None] | None = None
 
     @property
     def is_empty(self) -> bool:
-        return not self._seats
+        return not self._subscriptions
 
-    def seat(self) -> "Seat":
+    def subscribe(self) -> "OutputSubscription":
         """Subscribe to all output from now on; the caller must `unsubscribe`."""
-        seat = Seat(self)
-        self._seats.add(seat)
-        return seat
+        subscription = OutputSubscription(self)
+        self._subscriptions.add(subscription)
+        return subscription
 
-    def leave(self, seat: "Seat") -> None:
-        self._seats.discard(seat)
-        self.go_on()
+    def unsubscribe(self, seat: "OutputSubscription") -> None:
+        self._subscriptions.discard(seat)
+        self.resume_if_caught_up()
 
-    def tell(self, stream: str, data: bytes) -> None:
-        for seat in self._seats:
-            seat.put(stream, data)
+    def publish(self, stream: str, data: bytes) -> None:
+        for subscription in self._subscriptions:
+            subscription.put(stream, data)
 
-    def wants_more(self, when_it_does: Callable[[], None]) -> bool:
-        if all(seat.behind_bytes < MOST_BEHIND_BYTES for seat in self._seats):
+    def wants_more(self, resume: Callable[[], None]) -> bool:
+        if all(subscription.backlog_bytes < MAX_BACKLOG_BYTES for subscription in self._subscriptions):
             return True
-        self._resume = when_it_does
+        self._resume = resume
         return False
 
-    def go_on(self) -> None:
+    def resume_if_caught_up(self) -> None:
         """Resume reading from the container if all clients have caught up."""
-        if self._resume is not None and all(seat.behind_bytes < MOST_BEHIND_BYTES // 2 for seat in self._seats):
+        if self._resume is not None and all(
+            subscription.backlog_bytes < MAX_BACKLOG_BYTES // 2 for subscription in self._subscriptions
+        ):
             resume, self._resume = self._resume, None
             resume()
 
@@ -73,11 +75,11 @@ class Audience:
 
         It is an anonymous pipe, because opening /dev/stdin would block forever on a FIFO whose writer has gone.
         """
-        theirs, self.stdin = os.pipe2(os.O_CLOEXEC)
+        read_end, self.stdin = os.pipe2(os.O_CLOEXEC)
         os.set_blocking(self.stdin, False)
         if self._input_has_ended:
             self.end_input()
-        return theirs
+        return read_end
 
     def end_input(self) -> None:
         self._input_has_ended = True
@@ -89,62 +91,62 @@ class Audience:
         self.pid = pid
         self.begun.set()
 
-    def end(self, outcome: Ending | None) -> None:
+    def end(self, outcome: ContainerOutcome | None) -> None:
         """End all subscriptions. No outcome means that the container was removed or the daemon is stopping."""
         self.outcome, self.has_ended, self._resume = outcome, True, None
         self.end_input()
         self.begun.set()
-        for seat in self._seats:
-            seat.news.set()
+        for subscription in self._subscriptions:
+            subscription.news.set()
 
 
-class Seat:
+class OutputSubscription:
     """The output that one attached client has not read yet."""
 
-    def __init__(self, audience: Audience) -> None:
-        self._audience = audience
-        self._waiting: deque[tuple[str, bytes]] = deque()
-        self.behind_bytes = 0
+    def __init__(self, clients: AttachedClients) -> None:
+        self._clients = clients
+        self._backlog: deque[tuple[str, bytes]] = deque()
+        self.backlog_bytes = 0
         self.news = asyncio.Event()
 
     def put(self, stream: str, data: bytes) -> None:
-        self._waiting.append((stream, data))
-        self.behind_bytes += len(data) + _PIECE_COST_BYTES
+        self._backlog.append((stream, data))
+        self.backlog_bytes += len(data) + _CHUNK_OVERHEAD_BYTES
         self.news.set()
 
     async def next(self) -> tuple[str, bytes] | None:
         """Return the next (stream, data), merging small queued chunks; None at the end."""
-        while not self._waiting:
-            if self._audience.has_ended:
+        while not self._backlog:
+            if self._clients.has_ended:
                 return None
             self.news.clear()
             await self.news.wait()
-        stream, parts, size = self._waiting[0][0], [], 0
-        while self._waiting and self._waiting[0][0] == stream and size < _READ_BYTES:
-            parts.append(self._waiting.popleft()[1])
+        stream, parts, size = self._backlog[0][0], [], 0
+        while self._backlog and self._backlog[0][0] == stream and size < _READ_BYTES:
+            parts.append(self._backlog.popleft()[1])
             size += len(parts[-1])
-        self.behind_bytes -= size + len(parts) * _PIECE_COST_BYTES
-        self._audience.go_on()
+        self.backlog_bytes -= size + len(parts) * _CHUNK_OVERHEAD_BYTES
+        self._clients.resume_if_caught_up()
         return stream, b"".join(parts)
 
 
-class Overheard:
+class TeeTarget:
     """An `output.Target` that copies everything written to `target` to the attached clients."""
 
-    def __init__(self, target: Target, audience: Audience) -> None:
+    def __init__(self, target: Target, clients: AttachedClients) -> None:
         self._target = target
-        self._audience = audience
+        self._clients = clients
         self._is_failing = False
 
     def take(self, pipe: int, stream: str, now: float) -> int:
-        if self._audience.is_empty:
+        if self._clients.is_empty:
             return self._target.take(pipe, stream, now)
         data = os.read(pipe, _READ_BYTES)
         self.append(data, stream, now)
         return len(data)
 
     def append(self, data: bytes, stream: str, now: float) -> None:
-        self._audience.tell(stream, data)
+        self._clients.publish(stream, data)
         try:
             self._target.append(data, stream, now)
             self._is_failing = False
@@ -154,8 +156,8 @@ class Overheard:
                 log.error("leaving a container's output out of its log", error=error)
             self._is_failing = True
 
-    def wants_more(self, when_it_does: Callable[[], None]) -> bool:
-        return self._target.wants_more(when_it_does) and self._audience.wants_more(when_it_does)
+    def wants_more(self, resume: Callable[[], None]) -> bool:
+        return self._target.wants_more(resume) and self._clients.wants_more(resume)
 
     def close(self) -> None:
         self._target.close()

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
-from pyswarm.agent_runtime.container.record import Former, Record, in_network, named
+from pyswarm.agent_runtime.container.record import ContainerRecord, PreviousRun, with_name, with_network
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE
 from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -31,22 +31,22 @@ _NETWORK = "network.pb"
 _NAME = "name"
 _WAS_STOPPED = "was-stopped"
 
-_OF_A_LIFE = (PROCESS_FILE, EXIT_FILE, OOM_KILLS_FILE, OUTCOME_FILE, _WAS_STOPPED)
+_PER_RUN_FILES = (PROCESS_FILE, EXIT_FILE, OOM_KILLS_FILE, OUTCOME_FILE, _WAS_STOPPED)
 """In order of deletion. With its outcome a container is stopped; without outcome and process it is created. A daemon
 that is killed in between leaves one of these two states.
 """
 
 
-def renew(folder: Path, record: Record, former: Former | None) -> None:
+def reset(folder: Path, record: ContainerRecord, former: PreviousRun | None) -> None:
     """Reset a container that is not running to the created state. Raises OSError."""
     if former is not None and former != record.former:
         _replace(folder, _FORMER, msgspec.json.encode(former))
-    for name in _OF_A_LIFE:
+    for name in _PER_RUN_FILES:
         with suppress(FileNotFoundError):
             os.unlink(f"{folder}/{name}")
 
 
-def make_fifos_anew(folder: Path, config: pb.ContainerConfig) -> None:
+def recreate_fifos(folder: Path, config: pb.ContainerConfig) -> None:
     """Recreate the FIFOs, so that a process that holds one from a previous run cannot affect the next.
     Raises OSError.
     """
@@ -82,16 +82,16 @@ def sync(paths: Iterable[Path]) -> None:
             os.close(descriptor)
 
 
-def completed(folder: Path, record: Record) -> Record:
+def load_into(folder: Path, record: ContainerRecord) -> ContainerRecord:
     """Return the record with the content of these files applied. Raises OSError."""
     config, former = record.config, None
     if name := _read(folder, _NAME):
-        config = named(config, name.decode(errors="replace"))
+        config = with_name(config, name.decode(errors="replace"))
     with suppress(DecodeError):
         if network := _read(folder, _NETWORK):
-            config = in_network(config, pb.StartContainerInRequest.FromString(network))
+            config = with_network(config, pb.StartContainerInRequest.FromString(network))
     with suppress(msgspec.DecodeError):
-        former = msgspec.json.decode(_read(folder, _FORMER), type=Former)
+        former = msgspec.json.decode(_read(folder, _FORMER), type=PreviousRun)
     was_stopped = record.process is not None and (folder / _WAS_STOPPED).exists()
     return replace(record, config=config, former=former, was_stopped=was_stopped)
 

@@ -3,10 +3,10 @@
 import asyncio
 
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import CouldNotStart, Renamed, Renewed
+from pyswarm.agent_runtime.container.facts import Renamed, ResetForRestart, StartAborted
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.lives import files
-from pyswarm.agent_runtime.container.record import Ending, Former, in_network, named
+from pyswarm.agent_runtime.container.record import ContainerOutcome, PreviousRun, with_name, with_network
 from pyswarm.proto.codec.container_name import container_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.log import get_logger
@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 log = get_logger(__name__)
 
 
-async def renew(inventory: Inventory, entry: Entry, network: pb.StartContainerInRequest | None) -> None:
+async def prepare_next_run(inventory: Inventory, entry: Entry, network: pb.StartContainerInRequest | None) -> None:
     """Prepare a container that is not running for a start, in a new network if one is given.
 
     Raises FailedPrecondition if the disk write fails.
@@ -23,32 +23,34 @@ async def renew(inventory: Inventory, entry: Entry, network: pb.StartContainerIn
     if entry.record.outcome is not None:
         await entry.cleaned.wait()
     record = entry.record
-    config = record.config if network is None else in_network(record.config, network)
-    former = record.last_life
+    config = record.config if network is None else with_network(record.config, network)
+    former = record.last_run
     try:
         if network is not None and config != record.config:
             files.write_network(entry.directory, network)
         if former is not None:
-            files.make_fifos_anew(entry.directory, config)
-        files.renew(entry.directory, record, former)
+            files.recreate_fifos(entry.directory, config)
+        files.reset(entry.directory, record, former)
     except OSError as error:
-        raise _refused_by_the_disk(entry, error) from error
-    inventory.learn(entry, Renewed(config, former))
-    entry.renew()
+        raise _disk_write_error(entry, error) from error
+    inventory.apply(entry, ResetForRestart(config, former))
+    entry.reset_for_next_run()
 
 
-def note_failure(inventory: Inventory, entry: Entry, outcome: Ending) -> None:
+def record_failed_start(inventory: Inventory, entry: Entry, outcome: ContainerOutcome) -> None:
     """Record a failed start: the container stays created, with the timestamps of its previous run."""
     record = entry.record
-    before = record.former or Former(0.0, Ending(0, 0.0))
-    former = Former(before.started_at, Ending(outcome.exit_code, before.outcome.finished_at, error=outcome.error))
+    before = record.former or PreviousRun(0.0, ContainerOutcome(0, 0.0))
+    former = PreviousRun(
+        before.started_at, ContainerOutcome(outcome.exit_code, before.outcome.finished_at, error=outcome.error)
+    )
     try:
-        files.renew(entry.directory, record, former)
+        files.reset(entry.directory, record, former)
     except OSError as error:
         # The next start cleans up, or reports why it cannot.
         log.error("failed to record why the container did not start", container=record.id, error=error)
-    inventory.learn(entry, CouldNotStart(record.config, former))
-    entry.dismiss_audience(outcome)
+    inventory.apply(entry, StartAborted(record.config, former))
+    entry.detach_clients(outcome)
 
 
 async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
@@ -67,12 +69,12 @@ async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
     try:
         await asyncio.to_thread(files.write_name, entry.directory, name)
     except OSError as error:
-        raise _refused_by_the_disk(entry, error) from error
-    inventory.learn(entry, Renamed(named(entry.record.config, name)))
-    inventory.events.tell("rename", entry.record, oldName=f"/{before}")
+        raise _disk_write_error(entry, error) from error
+    inventory.apply(entry, Renamed(with_name(entry.record.config, name)))
+    inventory.events.emit("rename", entry.record, oldName=f"/{before}")
 
 
-def _refused_by_the_disk(entry: Entry, error: OSError) -> FailedPrecondition:
+def _disk_write_error(entry: Entry, error: OSError) -> FailedPrecondition:
     return FailedPrecondition(
         f"failed to write the change of container {entry.record.id} to this node's disk: {error.strerror}",
         remedy=f"Free disk space, or repair the disk: `df -h {entry.directory}`.",

@@ -9,32 +9,36 @@ from typing import Any
 from pyswarm.proto.codec.log_address import LogAddress
 
 
-async def connect(address: LogAddress, who: str) -> socket.socket:
+async def connect(address: LogAddress, collector: str) -> socket.socket:
     """Return a connected socket; `collector` is its name for the error message. Raises OSError."""
     if not address.host:
-        return await _connect_path(address.path, who)
+        return await _connect_path(address.path, collector)
     kind = socket.SOCK_STREAM if address.kind == "tcp" else socket.SOCK_DGRAM
-    found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=kind)
-    family, _, protocol, _, place = found[0]
-    return await _connected(socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol), place, who)
+    candidates = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=kind)
+    family, _, protocol, _, socket_address = candidates[0]
+    return await _connected(socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol), socket_address, collector)
 
 
-async def _connect_path(path: str, who: str) -> socket.socket:
+async def _connect_path(path: str, collector: str) -> socket.socket:
     """Connect to a Unix socket, as datagram or stream, whichever it is."""
     try:
-        return await _connected(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), path, who)
+        return await _connected(
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), path, collector
+        )
     except OSError as error:
         if error.errno != errno.EPROTOTYPE:
             raise
-    return await _connected(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), path, who)
+    return await _connected(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), path, collector)
 
 
-async def _connected(connection: socket.socket, place: Any, who: str) -> socket.socket:
+async def _connected(connection: socket.socket, socket_address: Any, collector: str) -> socket.socket:
     try:
-        await asyncio.get_running_loop().sock_connect(connection, place)
+        await asyncio.get_running_loop().sock_connect(connection, socket_address)
     except BaseException as error:
         connection.close()
         if isinstance(error, OSError):
-            raise OSError(error.errno, f"cannot reach the {who} at {place}: {os.strerror(error.errno or 0)}") from error
+            raise OSError(
+                error.errno, f"cannot reach the {collector} at {socket_address}: {os.strerror(error.errno or 0)}"
+            ) from error
         raise
     return connection

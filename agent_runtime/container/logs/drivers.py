@@ -7,36 +7,36 @@ from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote_plus
 
-from pyswarm.agent_runtime.bundle.build import words_of
-from pyswarm.agent_runtime.container.logs.file import LARGEST_PIECE_BYTES, ContainerLog
+from pyswarm.agent_runtime.bundle.build import argv_of
+from pyswarm.agent_runtime.container.logs.file import MAX_CHUNK_BYTES, ContainerLog
 from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink
 from pyswarm.agent_runtime.container.logs.gelf import GelfSink
 from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name
 from pyswarm.agent_runtime.container.logs.relay import Relay, Sink
 from pyswarm.agent_runtime.container.logs.syslog import SyslogSink
 from pyswarm.agent_runtime.container.logs.taps import Taps
-from pyswarm.agent_runtime.container.record import Record
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.proto.codec.container_name import container_name
 from pyswarm.proto.codec.log_settings import FLUENTD, GELF, JOURNALD, SYSLOG, LogSettings, log_settings, tag_of
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-_WITHOUT_A_WISH = log_settings(LogDriver("", {}))
+_DEFAULT_SETTINGS = log_settings(LogDriver("", {}))
 
 
-class Nowhere:
+class DiscardTarget:
     """The target of the driver `none`: reads the output, so that the container never blocks, and discards it."""
 
     def __init__(self) -> None:
         self.taps = Taps()
 
     def take(self, pipe: int, stream: str, now: float) -> int:
-        data = os.read(pipe, LARGEST_PIECE_BYTES)
+        data = os.read(pipe, MAX_CHUNK_BYTES)
         self.append(data, stream, now)
         return len(data)
 
     def append(self, data: bytes, stream: str, _now: float, /) -> None:
-        self.taps.tell(stream, data)
+        self.taps.publish(stream, data)
 
     def wants_more(self, _when_it_does: Callable[[], None], /) -> bool:
         return True
@@ -48,11 +48,13 @@ class Nowhere:
 def settings_of(config: pb.ContainerConfig) -> LogSettings:
     """Return a container's log settings. Raises InvalidArgument."""
     if not config.HasField("log_driver"):
-        return _WITHOUT_A_WISH
+        return _DEFAULT_SETTINGS
     return log_settings(LogDriver(config.log_driver.name, dict(config.log_driver.options)))
 
 
-def target_for(record: Record, directory: Path, tasks: asyncio.TaskGroup) -> ContainerLog | Relay | Nowhere:
+def target_for(
+    record: ContainerRecord, directory: Path, tasks: asyncio.TaskGroup
+) -> ContainerLog | Relay | DiscardTarget:
     """Return the target for a container's output; `directory` is used for locally stored logs."""
     settings = settings_of(record.config)
     if settings.is_readable:
@@ -70,10 +72,10 @@ def target_for(record: Record, directory: Path, tasks: asyncio.TaskGroup) -> Con
         image=record.config.image,
     )
     sink = _sink(record, settings, tag)
-    return Nowhere() if sink is None else Relay(record.id, sink, settings, tasks)
+    return DiscardTarget() if sink is None else Relay(record.id, sink, settings, tasks)
 
 
-def _sink(record: Record, settings: LogSettings, tag: str) -> Sink | None:
+def _sink(record: ContainerRecord, settings: LogSettings, tag: str) -> Sink | None:
     if settings.driver == SYSLOG:
         return SyslogSink(settings, tag)
     if settings.driver == JOURNALD:
@@ -82,24 +84,24 @@ def _sink(record: Record, settings: LogSettings, tag: str) -> Sink | None:
         return GelfSink(settings, _gelf_fields(record, settings, tag))
     if settings.driver == FLUENTD:
         named = {"container_id": record.id, "container_name": f"/{container_name(record.id, record.config)}"}
-        return FluentdSink(settings, tag, {**_chosen(record, settings), **named})
+        return FluentdSink(settings, tag, {**_extra_attributes(record, settings), **named})
     return None
 
 
-def details_of(record: Record) -> str:
+def details_of(record: ContainerRecord) -> str:
     """Return the labels and variables that its log options ask for, as Docker writes them before a line."""
-    chosen = _chosen(record, settings_of(record.config))
+    chosen = _extra_attributes(record, settings_of(record.config))
     return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(chosen.items()))
 
 
-def _chosen(record: Record, settings: LogSettings) -> dict[str, str]:
+def _extra_attributes(record: ContainerRecord, settings: LogSettings) -> dict[str, str]:
     chosen = {name: value for name, value in record.labels.items() if name in settings.labels}
     return chosen | _variables((*record.created.image.get("Env", ()), *record.config.env), settings.env)
 
 
-def _journal_fields(record: Record, settings: LogSettings, tag: str) -> dict[str, str]:
+def _journal_fields(record: ContainerRecord, settings: LogSettings, tag: str) -> dict[str, str]:
     return {
-        **{field_name(name): value for name, value in _chosen(record, settings).items() if field_name(name)},
+        **{field_name(name): value for name, value in _extra_attributes(record, settings).items() if field_name(name)},
         "CONTAINER_ID": record.id[:12],
         "CONTAINER_ID_FULL": record.id,
         "CONTAINER_NAME": container_name(record.id, record.config),
@@ -109,15 +111,15 @@ def _journal_fields(record: Record, settings: LogSettings, tag: str) -> dict[str
     }
 
 
-def _gelf_fields(record: Record, settings: LogSettings, tag: str) -> dict[str, object]:
-    chosen = _chosen(record, settings).items()
+def _gelf_fields(record: ContainerRecord, settings: LogSettings, tag: str) -> dict[str, object]:
+    chosen = _extra_attributes(record, settings).items()
     return {
         **{name if name.startswith("_") else f"_{name}": value for name, value in chosen},
         "_container_id": record.id,
         "_container_name": container_name(record.id, record.config),
         "_image_id": record.created.image_id,
         "_image_name": record.config.image,
-        "_command": " ".join(words_of(record.config, record.created.image)),
+        "_command": " ".join(argv_of(record.config, record.created.image)),
         "_tag": tag,
         "_created": datetime.fromtimestamp(record.created.created_at, UTC).isoformat().replace("+00:00", "Z"),
     }

@@ -10,10 +10,10 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from pyswarm.agent_runtime.container.logs.format import ENTRY, STREAMS, Piece, decode
-from pyswarm.agent_runtime.container.logs.packed import SUFFIX, UNFINISHED, Packer
+from pyswarm.agent_runtime.container.logs.format import ENTRY, STREAMS, LogChunk, decode
+from pyswarm.agent_runtime.container.logs.packed import SUFFIX, UNFINISHED, LogCompressor
 
-LARGEST_PIECE_BYTES = 1024 * 1024
+MAX_CHUNK_BYTES = 1024 * 1024
 
 
 class ContainerLog:
@@ -31,7 +31,7 @@ class ContainerLog:
         self._most_files = most_files
         self._file: _LogFile | None = None
         self._followers: set[Callable[[], None]] = set()
-        self._packer = None if packing is None else Packer(lambda: _full_files(directory), packing)
+        self._packer = None if packing is None else LogCompressor(lambda: _full_files(directory), packing)
         self.is_closed = False
 
     def take(self, pipe: int, stream: str, now: float) -> int:
@@ -40,9 +40,9 @@ class ContainerLog:
         Raises BlockingIOError when there is nothing, and OSError for example when the disk is full: what could not be
         kept is then still in the pipe.
         """
-        file, room = self._room()
-        moved = os.splice(pipe, file.of(stream), room, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
-        file.note(stream, moved, now)
+        file, capacity = self._current_file()
+        moved = os.splice(pipe, file.descriptor_of(stream), capacity, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
+        file.add_entry(stream, moved, now)
         self._wake()
         return moved
 
@@ -53,13 +53,13 @@ class ContainerLog:
         """Write what the container wrote. Raises OSError, for example when the disk is full."""
         rest = memoryview(data)
         while rest:
-            file, room = self._room()
-            written = os.write(file.of(stream), rest[:room])
-            file.note(stream, written, now)
+            file, capacity = self._current_file()
+            written = os.write(file.descriptor_of(stream), rest[:capacity])
+            file.add_entry(stream, written, now)
             rest = rest[written:]
         self._wake()
 
-    def _room(self) -> tuple["_LogFile", int]:
+    def _current_file(self) -> tuple["_LogFile", int]:
         """Return the file to write to and how much may be written at once."""
         if self._file is None:
             self.directory.mkdir(mode=0o755, exist_ok=True)
@@ -73,8 +73,8 @@ class ContainerLog:
             if self._packer is not None:
                 self._packer.wake()
         if not self._largest_file_bytes:
-            return self._file, LARGEST_PIECE_BYTES
-        return self._file, min(LARGEST_PIECE_BYTES, self._largest_file_bytes - self._file.size)
+            return self._file, MAX_CHUNK_BYTES
+        return self._file, min(MAX_CHUNK_BYTES, self._largest_file_bytes - self._file.size)
 
     def close(self) -> None:
         """End the log and wake its followers."""
@@ -114,7 +114,7 @@ class _LogFile:
         self._index = os.open(path_of(directory, number, "index"), flags, 0o600)
         self.size = os.fstat(self._index).st_size
 
-    def of(self, stream: str) -> int:
+    def descriptor_of(self, stream: str) -> int:
         """Return the descriptor of a stream's bytes, at their end."""
         if stream not in self._data:
             # Not O_APPEND: splice does not work with it.
@@ -123,11 +123,11 @@ class _LogFile:
             self.size += os.lseek(self._data[stream], 0, os.SEEK_END)
         return self._data[stream]
 
-    def note(self, stream: str, length: int, now: float) -> None:
+    def add_entry(self, stream: str, length: int, now: float) -> None:
         """Write the entry of bytes that are in the file. Raises OSError; the next entry will be for them, too."""
         self.size += length
         self._without_entry[stream] += length
-        entry = Piece(now, self._without_entry[stream], stream, stream in self._continued).encode()
+        entry = LogChunk(now, self._without_entry[stream], stream, stream in self._continued).encode()
         if (written := os.write(self._index, entry)) < ENTRY.size:
             os.ftruncate(self._index, os.fstat(self._index).st_size - written)
             raise OSError(28, "the disk is full")
@@ -142,30 +142,30 @@ class _LogFile:
             os.ftruncate(self._index, len(entries) - torn)
             self.size -= torn
         known = dict.fromkeys(STREAMS, 0)
-        for piece in decode(entries):
-            known[piece.stream] += piece.length
+        for chunk in decode(entries):
+            known[chunk.stream] += chunk.length
         for stream in STREAMS:
             path = path_of(self._directory, self.number, stream)
-            held = os.stat(path) if path.exists() else None
-            extra = (held.st_size if held else 0) - known[stream]
+            status = os.stat(path) if path.exists() else None
+            extra = (status.st_size if status else 0) - known[stream]
             if extra < 0:
                 return False
-            if held and extra:
-                self.of(stream)
+            if status and extra:
+                self.descriptor_of(stream)
                 self.size -= extra  # counted when the file was opened, and again when it is noted
-                self.note(stream, extra, held.st_mtime)
+                self.add_entry(stream, extra, status.st_mtime)
         return True
 
     def unfinished(self) -> frozenset[str]:
         """Return the streams that are in the middle of a line."""
-        found = set(self._continued)
+        streams = set(self._continued)
         for stream in STREAMS:
-            descriptor = self.of(stream) if path_of(self._directory, self.number, stream).exists() else None
+            descriptor = self.descriptor_of(stream) if path_of(self._directory, self.number, stream).exists() else None
             if descriptor is not None and (size := os.fstat(descriptor).st_size):
-                found.discard(stream)
+                streams.discard(stream)
                 if os.pread(descriptor, 1, size - 1) != b"\n":
-                    found.add(stream)
-        return frozenset(found)
+                    streams.add(stream)
+        return frozenset(streams)
 
     def close(self) -> None:
         for descriptor in (self._index, *self._data.values()):
@@ -184,7 +184,7 @@ def _reopened(directory: Path, number: int) -> _LogFile:
     if is_whole:
         for stream in STREAMS:
             if path_of(directory, number, stream).exists():
-                file.of(stream)
+                file.descriptor_of(stream)
         return file
     file.close()
     return _LogFile(directory, number + 1, frozenset())
@@ -206,8 +206,8 @@ def numbers(directory: Path) -> list[int]:
 def _full_files(directory: Path) -> list[Path]:
     """Return the uncompressed stream files other than the current ones, oldest first."""
     last = max(numbers(directory), default=0)
-    found = (name.partition(".") for name in os.listdir(directory))
-    full = sorted((int(number), kind) for number, _, kind in found if kind in STREAMS and int(number) < last)
+    name_parts = (name.partition(".") for name in os.listdir(directory))
+    full = sorted((int(number), kind) for number, _, kind in name_parts if kind in STREAMS and int(number) < last)
     return [path_of(directory, number, kind) for number, kind in full]
 
 

@@ -24,7 +24,7 @@ ENTRY = struct.Struct("<dIHH")
 _CONTINUES = 1
 
 
-class Piece(NamedTuple):
+class LogChunk(NamedTuple):
     """`timestamp`: seconds since the epoch; `continues`: the first of its stream in a file, in the middle of a line."""
 
     timestamp: float
@@ -36,11 +36,11 @@ class Piece(NamedTuple):
         return ENTRY.pack(self.timestamp, self.length, STREAMS.index(self.stream), _CONTINUES * self.continues)
 
 
-def decode(entries: bytes) -> list[Piece]:
+def decode(entries: bytes) -> list[LogChunk]:
     """Return the chunks of an index, ignoring a torn last entry and entries with an invalid stream."""
     whole = memoryview(entries)[: len(entries) // ENTRY.size * ENTRY.size]
     return [
-        Piece(timestamp, length, STREAMS[stream], bool(flags & _CONTINUES))
+        LogChunk(timestamp, length, STREAMS[stream], bool(flags & _CONTINUES))
         for timestamp, length, stream, flags in ENTRY.iter_unpack(whole)
         if stream < len(STREAMS)
     ]
@@ -49,8 +49,8 @@ def decode(entries: bytes) -> list[Piece]:
 def lengths(entries: bytes) -> dict[str, int]:
     """Return the total bytes per stream of complete entries, at a tenth of the cost of decoding them."""
     view = memoryview(entries)
-    of_pieces, streams = view.cast("I")[2::4], view.cast("H")[6::8]
-    return {stream: sum(compress(of_pieces, map(number.__eq__, streams))) for number, stream in enumerate(STREAMS)}
+    chunk_lengths, streams = view.cast("I")[2::4], view.cast("H")[6::8]
+    return {stream: sum(compress(chunk_lengths, map(number.__eq__, streams))) for number, stream in enumerate(STREAMS)}
 
 
 def latest(entries: bytes) -> float:
@@ -95,7 +95,7 @@ class Unfinished(Line):
     __slots__ = ()
 
 
-class _Begun:
+class _PartialLine:
     """A line whose end has not been read yet: its parts so far, or a flag that it is being skipped."""
 
     __slots__ = ("is_skipped", "length", "parts", "timestamp")
@@ -112,68 +112,68 @@ class _Begun:
             self.length += len(data)
 
 
-class LineCutter:
+class LineSplitter:
     """Splits each stream's output into lines. A line whose beginning is missing is dropped."""
 
     def __init__(self, longest_line_bytes: int = LONGEST_LINE_BYTES) -> None:
         self._longest = longest_line_bytes
-        self._begun: dict[str, _Begun] = {}
+        self._partial: dict[str, _PartialLine] = {}
         self.lost = 0
         """How many lines were dropped because their beginning was missing."""
 
     @property
     def is_skipping(self) -> bool:
         """Whether a line that is being skipped has not ended yet."""
-        return any(begun.is_skipped for begun in self._begun.values())
+        return any(partial.is_skipped for partial in self._partial.values())
 
     def skip_to_next_line(self, stream: str) -> None:
         """The next bytes are the rest of a line that was not wanted."""
-        self._begun[stream] = _Begun(0.0, is_skipped=True)
+        self._partial[stream] = _PartialLine(0.0, is_skipped=True)
 
     def forget(self) -> None:
         """Discard partial lines, because the next data does not continue them."""
-        self._begun.clear()
+        self._partial.clear()
 
-    def cut(self, piece: Piece, data: bytes) -> list[Line]:
+    def cut(self, chunk: LogChunk, data: bytes) -> list[Line]:
         """Return the lines that are completed by `data`, which belongs to `chunk`."""
-        if piece.continues and piece.stream not in self._begun:
-            self.skip_to_next_line(piece.stream)
-        found: list[Line] = []
+        if chunk.continues and chunk.stream not in self._partial:
+            self.skip_to_next_line(chunk.stream)
+        lines: list[Line] = []
         for at in range(0, len(data), self._longest):  # once, but for huge pieces
-            self._cut(piece, data[at : at + self._longest], found)
-        return found
+            self._cut(chunk, data[at : at + self._longest], lines)
+        return lines
 
-    def _cut(self, piece: Piece, data: bytes, found: list[Line]) -> None:
+    def _cut(self, chunk: LogChunk, data: bytes, lines: list[Line]) -> None:
         """Cut what is no longer than the longest line."""
-        begun, start, end = self._begun.get(piece.stream), 0, data.rfind(b"\n")
-        if begun is not None:
+        partial, start, end = self._partial.get(chunk.stream), 0, data.rfind(b"\n")
+        if partial is not None:
             start = data.find(b"\n") + 1
-            begun.add(data[: start - 1] if start else data)
-            self._tell_long(begun, piece, found)
+            partial.add(data[: start - 1] if start else data)
+            self._split_long_line(partial, chunk, lines)
             if not start:
                 return
-            if begun.is_skipped:
+            if partial.is_skipped:
                 self.lost += 1
             else:
-                found.append(Line(begun.timestamp, piece.stream, b"".join(begun.parts)))
-            del self._begun[piece.stream]
+                lines.append(Line(partial.timestamp, chunk.stream, b"".join(partial.parts)))
+            del self._partial[chunk.stream]
         if end >= start:
-            found.append(Line(piece.timestamp, piece.stream, data[start:end]))
+            lines.append(Line(chunk.timestamp, chunk.stream, data[start:end]))
         if end + 1 < len(data):
-            self._begun[piece.stream] = rest = _Begun(piece.timestamp)
+            self._partial[chunk.stream] = rest = _PartialLine(chunk.timestamp)
             rest.add(data[end + 1 :])
 
-    def _tell_long(self, begun: _Begun, piece: Piece, found: list[Line]) -> None:
+    def _split_long_line(self, partial: _PartialLine, chunk: LogChunk, lines: list[Line]) -> None:
         """Emit the first part of a line that exceeds the maximum length."""
-        if begun.length > self._longest:
-            data = b"".join(begun.parts)
-            found.append(Unfinished(begun.timestamp, piece.stream, data[: self._longest]))
-            begun.timestamp, begun.parts, begun.length = piece.timestamp, [], 0
-            begun.add(data[self._longest :])
+        if partial.length > self._longest:
+            data = b"".join(partial.parts)
+            lines.append(Unfinished(partial.timestamp, chunk.stream, data[: self._longest]))
+            partial.timestamp, partial.parts, partial.length = chunk.timestamp, [], 0
+            partial.add(data[self._longest :])
 
     def rest(self) -> list[Line]:
         """Return what was never finished, once no more can come."""
-        kept = {stream: b for stream, b in self._begun.items() if not b.is_skipped}
-        begun: list[Line] = [Unfinished(b.timestamp, stream, b"".join(b.parts)) for stream, b in kept.items()]
-        self._begun.clear()
-        return sorted(begun)
+        remaining = {stream: b for stream, b in self._partial.items() if not b.is_skipped}
+        partial: list[Line] = [Unfinished(b.timestamp, stream, b"".join(b.parts)) for stream, b in remaining.items()]
+        self._partial.clear()
+        return sorted(partial)

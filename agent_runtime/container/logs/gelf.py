@@ -18,14 +18,14 @@ from pyswarm.proto.codec.log_settings import LogSettings
 
 _LEVEL = {"stdout": 6, "stderr": 3}  # as in a syslog: informational, error
 _MAGIC = b"\x1e\x0f"
-_PIECE_BYTES = (1420 - 12, 8192 - 12)
+_CHUNK_BYTES = (1420 - 12, 8192 - 12)
 """Chunk payload sizes: one that fits any path's MTU, and the most that a server accepts."""
-_PIECES_MAX = 128
+_MAX_CHUNKS = 128
 
 
 def gelf_message(line: Line, fields: Mapping[str, object], *, host: str) -> bytes:
     """Return the message of one line; `fields` have their names with an underscore."""
-    told = {
+    message = {
         "version": "1.1",
         "host": host,
         "short_message": line.data.decode(errors="replace"),
@@ -33,7 +33,7 @@ def gelf_message(line: Line, fields: Mapping[str, object], *, host: str) -> byte
         "level": _LEVEL[line.stream],
         **fields,
     }
-    return json.dumps(told, ensure_ascii=False).encode()
+    return json.dumps(message, ensure_ascii=False).encode()
 
 
 def packets(message: bytes, settings: LogSettings, id: bytes) -> Iterator[bytes]:
@@ -42,13 +42,13 @@ def packets(message: bytes, settings: LogSettings, id: bytes) -> Iterator[bytes]
         message = gzip.compress(message, settings.compression_level, mtime=0)
     elif settings.compression == "zlib":
         message = zlib.compress(message, settings.compression_level)
-    size = next((size for size in _PIECE_BYTES if len(message) <= size * _PIECES_MAX), _PIECE_BYTES[-1])
-    pieces = [message[at : at + size] for at in range(0, len(message), size)]
-    if len(pieces) == 1:
+    size = next((size for size in _CHUNK_BYTES if len(message) <= size * _MAX_CHUNKS), _CHUNK_BYTES[-1])
+    chunks = [message[at : at + size] for at in range(0, len(message), size)]
+    if len(chunks) == 1:
         yield message
-    elif len(pieces) <= _PIECES_MAX:
-        for number, piece in enumerate(pieces):
-            yield _MAGIC + id + bytes((number, len(pieces))) + piece
+    elif len(chunks) <= _MAX_CHUNKS:
+        for number, chunk in enumerate(chunks):
+            yield _MAGIC + id + bytes((number, len(chunks))) + chunk
 
 
 class GelfSink:

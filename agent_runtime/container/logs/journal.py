@@ -35,8 +35,8 @@ def _field(name: str, value: bytes) -> bytes:
 
 def field_name(text: str) -> str:
     """Return a label's or a variable's name as the journal allows it: capitals, digits, underscores."""
-    kept = "".join(c if c.isascii() and c.isalnum() else "_" for c in text.upper()).lstrip("_0123456789")
-    return kept[:64]
+    name = "".join(c if c.isascii() and c.isalnum() else "_" for c in text.upper()).lstrip("_0123456789")
+    return name[:64]
 
 
 async def _send_in_file(connection: socket.socket, entry: bytes) -> None:

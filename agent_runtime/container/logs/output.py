@@ -37,7 +37,7 @@ class Target(Protocol):
     def append(self, data: bytes, stream: str, now: float, /) -> None:
         """Take what was read from a terminal. Raises OSError when it cannot be kept."""
 
-    def wants_more(self, when_it_does: Callable[[], None], /) -> bool:
+    def wants_more(self, resume: Callable[[], None], /) -> bool:
         """Whether more output can be accepted. If not, `resume` is called once it can."""
 
     def close(self) -> None:

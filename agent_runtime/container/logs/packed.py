@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
@@ -39,7 +39,7 @@ def pack_block(data: bytes) -> bytes:
     return header + body + _TRAILER.pack(zlib.crc32(data), len(data))
 
 
-class Plain:
+class PlainFile:
     """Random access to an uncompressed stream file. Owns `descriptor`."""
 
     def __init__(self, descriptor: int) -> None:
@@ -48,7 +48,7 @@ class Plain:
     def read(self, length: int, offset: int) -> bytes:
         return os.pread(self._descriptor, length, offset)
 
-    def twin(self) -> "Plain":
+    def duplicate(self) -> "PlainFile":
         """Return another reader of the same file; the caller closes it."""
         return type(self)(os.dup(self._descriptor))
 
@@ -56,7 +56,7 @@ class Plain:
         os.close(self._descriptor)
 
 
-class Packed(Plain):
+class CompressedFile(PlainFile):
     """Random access to a compressed stream file."""
 
     def __init__(self, descriptor: int) -> None:
@@ -68,14 +68,14 @@ class Packed(Plain):
 
     def read(self, length: int, offset: int) -> bytes:
         """Raises OSError when the disk has damaged it."""
-        found = b""
-        while length > len(found):
-            block, start = divmod(offset + len(found), BLOCK_BYTES)
-            data = self._block(block)[start : start + length - len(found)]
+        result = b""
+        while length > len(result):
+            block, start = divmod(offset + len(result), BLOCK_BYTES)
+            data = self._block(block)[start : start + length - len(result)]
             if not data:
                 break
-            found += data
-        return found
+            result += data
+        return result
 
     def _block(self, number: int) -> bytes:
         if self._last[0] != number:
@@ -99,17 +99,17 @@ def _damaged() -> OSError:
     return OSError(errno.EIO, "a compressed file of the log is damaged")
 
 
-def opened(path: Path) -> Plain:
+def open_stream_file(path: Path) -> PlainFile:
     """Open what a stream has written, compressed or not. Raises FileNotFoundError."""
     flags = os.O_RDONLY | os.O_CLOEXEC
     try:
-        return Plain(os.open(path, flags))
+        return PlainFile(os.open(path, flags))
     except FileNotFoundError:
         # The compressed file is in place before the plain one is deleted.
-        return Packed(os.open(f"{path}{SUFFIX}", flags))
+        return CompressedFile(os.open(f"{path}{SUFFIX}", flags))
 
 
-class Packer:
+class LogCompressor:
     """Compresses the full files of one log, one at a time. `tasks` owns the work.
 
     `full` returns the files that are no longer written. Files left by a killed daemon are compressed after the next
@@ -141,23 +141,23 @@ class Packer:
             log.warning("failed to compress a container's log file", reason=str(error))
 
     async def _pack(self, path: Path) -> None:
-        aside = Path(f"{path}{UNFINISHED}")
-        blocks = _written(path, aside)
+        temporary = Path(f"{path}{UNFINISHED}")
+        blocks = _compress_blocks(path, temporary)
         try:
             # Block by block: others use the same threads.
-            while await to_its_end(partial(next, blocks, None), takes_long=True):
+            while await run_to_completion(partial(next, blocks, None), takes_long=True):
                 pass
             if path in self._full():  # else it was rotated away meanwhile
-                aside.rename(f"{path}{SUFFIX}")
+                temporary.rename(f"{path}{SUFFIX}")
                 path.unlink()
         finally:
             blocks.close()
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
 
-def _written(path: Path, aside: Path) -> Generator[int]:
+def _compress_blocks(path: Path, temporary: Path) -> Generator[int]:
     """Compress a file into `temporary` and fsync it, yielding after each block."""
-    with path.open("rb") as source, aside.open("wb") as target:
+    with path.open("rb") as source, temporary.open("wb") as target:
         while data := source.read(BLOCK_BYTES):
             yield target.write(pack_block(data))
         target.flush()

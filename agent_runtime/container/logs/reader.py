@@ -16,22 +16,22 @@ from pyswarm.agent_runtime.container.logs.format import (
     ENTRY,
     STREAMS,
     Line,
-    LineCutter,
-    Piece,
+    LineSplitter,
+    LogChunk,
     decode,
     latest,
     lengths,
     newlines,
 )
-from pyswarm.agent_runtime.container.logs.packed import Plain, opened
+from pyswarm.agent_runtime.container.logs.packed import PlainFile, open_stream_file
 
 _READ_BYTES = 64 * 1024
 _ENTRIES_BYTES = 4096 * ENTRY.size
 _BATCH_BYTES = 1024 * 1024
 """Size of one batch. On a busy host, every message waits for the CPU at each hop."""
-_PIECE_COST_BYTES = 2048
+_CHUNK_OVERHEAD_BYTES = 2048
 """The per-chunk overhead, as the bytes that could be read in the same time."""
-_TURN_BYTES = 8 * 1024 * 1024
+_YIELD_AFTER_BYTES = 8 * 1024 * 1024
 """How much is scanned before yielding to the event loop."""
 
 
@@ -54,89 +54,93 @@ async def read_log(
     deadline = None if seconds is None else loop.time() + seconds
     more = asyncio.Event()
     log.add_follower(more.set)
-    place, wanted = Place(log), _Wanted(since, until)
+    cursor, wanted = LogCursor(log), _LineFilter(since, until)
     try:
         if tail >= 0:
-            count = await _go_to_tail(place, tail, since, until, with_unfinished=not follow)
+            count = await _go_to_tail(cursor, tail, since, until, with_unfinished=not follow)
             wanted.skip(count - tail)
             if not follow:
                 wanted.left = min(count, tail)
         elif since:
-            await place.go_to_time(since)
-        cutter = place.cutter()
+            await cursor.go_to_time(since)
+        splitter = cursor.splitter()
         while wanted.left:
             more.clear()
             has_ended = log.is_closed
-            if (lines := _read_batch(place, cutter, wanted, joined=joined and not since and not until)) is None:
-                if not follow or has_ended or not await _news(more, deadline):
+            if (lines := _read_batch(cursor, splitter, wanted, joined=joined and not since and not until)) is None:
+                if not follow or has_ended or not await _wait_for_more(more, deadline):
                     break
             else:
                 if lines:
                     yield lines
                 await asyncio.sleep(0)  # a long log must not keep the others waiting
-        if lines := wanted.of(cutter.rest()):
+        if lines := wanted.apply(splitter.rest()):
             yield lines
     finally:
         log.remove_follower(more.set)
-        place.close()
+        cursor.close()
 
 
-async def _go_to_tail(place: "Place", tail: int, since: float, until: float, *, with_unfinished: bool) -> int:
+async def _go_to_tail(cursor: "LogCursor", tail: int, since: float, until: float, *, with_unfinished: bool) -> int:
     """Move the cursor to somewhere before the last `tail` lines, and return how many lines follow it."""
     least = tail
     while True:
-        await place.go_to_last(least, until=until)
-        count, is_whole = await _count(place, tail, since, until, with_unfinished=with_unfinished)
-        if is_whole or place.is_first:
+        await cursor.go_to_last(least, until=until)
+        count, is_whole = await _count(cursor, tail, since, until, with_unfinished=with_unfinished)
+        if is_whole or cursor.is_first:
             return count
         least = 4 * least + 100
 
 
-async def _count(place: "Place", tail: int, since: float, until: float, *, with_unfinished: bool) -> tuple[int, bool]:
+async def _count(
+    cursor: "LogCursor", tail: int, since: float, until: float, *, with_unfinished: bool
+) -> tuple[int, bool]:
     """Return the number of lines from the cursor to the current end, and whether the last `tail` of them are complete.
 
     The log is read twice rather than buffered. A line that began before the cursor may still be among the last ones, if
     the other stream wrote a lot in the meantime.
     """
-    scout, wanted, past = place.twin(), _Wanted(since, until), _Wanted(0.0, until)
-    cutter, count, seen, uncertain = scout.cutter(), 0, 0, 0
+    scout, wanted, past = cursor.duplicate(), _LineFilter(since, until), _LineFilter(0.0, until)
+    splitter, count, total, uncertain = scout.splitter(), 0, 0, 0
     size, joined = 0, not since and not until
     try:
         while (read := scout.read(joined=joined)) is not None:
             if scout.was_overtaken():
-                cutter.forget()
-            lost = cutter.lost
-            lines = cutter.cut(*read)
-            if cutter.lost > lost:
-                uncertain = seen
-            seen += sum(line.lines for line in past.of(lines))
-            count += sum(line.lines for line in wanted.of(lines))
-            if (size := size + len(read[1]) + _PIECE_COST_BYTES) > _BATCH_BYTES:
+                splitter.forget()
+            lost = splitter.lost
+            lines = splitter.cut(*read)
+            if splitter.lost > lost:
+                uncertain = total
+            total += sum(line.lines for line in past.apply(lines))
+            count += sum(line.lines for line in wanted.apply(lines))
+            if (size := size + len(read[1]) + _CHUNK_OVERHEAD_BYTES) > _BATCH_BYTES:
                 size = 0
                 await asyncio.sleep(0)
         if with_unfinished:
-            uncertain = seen if cutter.is_skipping else uncertain
-            rest = cutter.rest()
-            seen, count = seen + len(past.of(rest)), count + len(wanted.of(rest))
-        return count, seen - uncertain >= tail
+            uncertain = total if splitter.is_skipping else uncertain
+            rest = splitter.rest()
+            total, count = total + len(past.apply(rest)), count + len(wanted.apply(rest))
+        return count, total - uncertain >= tail
     finally:
         scout.close()
 
 
-def _read_batch(place: "Place", cutter: LineCutter, wanted: "_Wanted", *, joined: bool) -> list[Line] | None:
+def _read_batch(
+    cursor: "LogCursor", splitter: LineSplitter, wanted: "_LineFilter", *, joined: bool
+) -> list[Line] | None:
     """Return the next lines that are wanted, maybe none; None at the present end."""
-    found: list[Line] = []
+    lines: list[Line] = []
     size = 0
-    while size < _BATCH_BYTES and (read := place.read(joined=joined)) is not None:
-        if place.was_overtaken():
-            cutter.forget()
+    while size < _BATCH_BYTES and (read := cursor.read(joined=joined)) is not None:
+        if cursor.was_overtaken():
+            splitter.forget()
             wanted.skip(0)
-        found += wanted.of(cutter.cut(*read))
-        size += len(read[1]) + _PIECE_COST_BYTES
-    return found if size else None
+        lines += wanted.apply(splitter.cut(*read))
+        size += len(read[1]) + _CHUNK_OVERHEAD_BYTES
+    return lines if size else None
 
 
-class _Wanted:
+class _LineFilter:
     """Selects the lines to return."""
 
     def __init__(self, since: float, until: float) -> None:
@@ -150,9 +154,9 @@ class _Wanted:
         """Leave out so many of those that come next."""
         self._skipped = max(0, lines)
 
-    def of(self, lines: list[Line]) -> list[Line]:
-        found = [line for line in lines if self._since <= line.timestamp < self._until]
-        return found if self._skipped <= 0 and self.left == inf else list(self._counted(found))
+    def apply(self, lines: list[Line]) -> list[Line]:
+        matching = [line for line in lines if self._since <= line.timestamp < self._until]
+        return matching if self._skipped <= 0 and self.left == inf else list(self._counted(matching))
 
     def _counted(self, lines: list[Line]) -> Iterator[Line]:
         for line in lines:
@@ -177,28 +181,28 @@ class LogListener:
     def __init__(self, log: ContainerLog, *, from_start: bool = False) -> None:
         self._log = log
         self._more = asyncio.Event()
-        self._place = Place(log)
+        self._cursor = LogCursor(log)
         if not from_start:
-            self._place.go_to_end()
+            self._cursor.go_to_end()
         log.add_follower(self._more.set)
 
     async def next(self) -> tuple[str, bytes] | None:
         while True:
             self._more.clear()
             has_ended = self._log.is_closed
-            if (read := self._place.read()) is not None:
-                piece, data = read
-                return piece.stream, data
+            if (read := self._cursor.read()) is not None:
+                chunk, data = read
+                return chunk.stream, data
             if has_ended:
                 return None
             await self._more.wait()
 
     def close(self) -> None:
         self._log.remove_follower(self._more.set)
-        self._place.close()
+        self._cursor.close()
 
 
-async def _news(more: asyncio.Event, deadline: float | None) -> bool:
+async def _wait_for_more(more: asyncio.Event, deadline: float | None) -> bool:
     """Wait until there is more to read; False once the deadline has passed."""
     try:
         async with asyncio.timeout_at(deadline):
@@ -208,17 +212,17 @@ async def _news(more: asyncio.Event, deadline: float | None) -> bool:
     return True
 
 
-class Place:
+class LogCursor:
     """A position in a log: a file, the next entry of its index, and the offset in each stream."""
 
     def __init__(self, log: ContainerLog) -> None:
         self._log = log
         self._number = 0
         self._index: int | None = None
-        self._data: dict[str, Plain] = {}
+        self._data: dict[str, PlainFile] = {}
         self._offsets = dict.fromkeys(STREAMS, 0)
         self._next_entry = 0
-        self._pieces: deque[Piece] = deque()
+        self._chunks: deque[LogChunk] = deque()
         self._was_overtaken = False
 
     def was_overtaken(self) -> bool:
@@ -226,26 +230,26 @@ class Place:
         overtaken, self._was_overtaken = self._was_overtaken, False
         return overtaken
 
-    def read(self, *, joined: bool = False) -> tuple[Piece, bytes] | None:
+    def read(self, *, joined: bool = False) -> tuple[LogChunk, bytes] | None:
         """Return the next bytes and their chunk; None at the current end.
 
         `joined`: merge consecutive small chunks, with the timestamp of the first.
         """
-        while self._pieces or self._read_entries() or self._open_next():
-            if not self._pieces:
+        while self._chunks or self._read_entries() or self._open_next():
+            if not self._chunks:
                 continue
-            piece = self._pieces.popleft()
-            length = min(piece.length, _READ_BYTES)
-            if piece.length > length:
-                self._pieces.appendleft(piece._replace(length=piece.length - length, continues=False))
-            while joined and self._pieces and length + self._pieces[0].length <= _READ_BYTES:
-                if self._pieces[0].stream != piece.stream:
+            chunk = self._chunks.popleft()
+            length = min(chunk.length, _READ_BYTES)
+            if chunk.length > length:
+                self._chunks.appendleft(chunk._replace(length=chunk.length - length, continues=False))
+            while joined and self._chunks and length + self._chunks[0].length <= _READ_BYTES:
+                if self._chunks[0].stream != chunk.stream:
                     break
-                length += self._pieces.popleft().length
-            data = self._of(piece.stream).read(length, self._offsets[piece.stream])
-            self._offsets[piece.stream] += length
+                length += self._chunks.popleft().length
+            data = self._of(chunk.stream).read(length, self._offsets[chunk.stream])
+            self._offsets[chunk.stream] += length
             if data:  # otherwise the machine went down before they reached the disk
-                return piece, data
+                return chunk, data
         return None
 
     def go_to_end(self) -> None:
@@ -260,22 +264,22 @@ class Place:
         """Whether the cursor is at the oldest retained data."""
         return self._number <= min(numbers(self._log.directory), default=0) and not any(self._offsets.values())
 
-    def twin(self) -> "Place":
+    def duplicate(self) -> "LogCursor":
         """Return another cursor at the same position; the caller closes it."""
-        twin = Place(self._log)
-        twin._number, twin._next_entry = self._number, self._next_entry
-        twin._index = None if self._index is None else os.dup(self._index)
-        twin._data = {stream: source.twin() for stream, source in self._data.items()}
-        twin._offsets, twin._pieces = self._offsets.copy(), self._pieces.copy()
-        return twin
+        copy = LogCursor(self._log)
+        copy._number, copy._next_entry = self._number, self._next_entry
+        copy._index = None if self._index is None else os.dup(self._index)
+        copy._data = {stream: source.duplicate() for stream, source in self._data.items()}
+        copy._offsets, copy._chunks = self._offsets.copy(), self._chunks.copy()
+        return copy
 
-    def cutter(self) -> LineCutter:
+    def splitter(self) -> LineSplitter:
         """Return a splitter for the following data, which starts at the next complete line of each stream."""
-        cutter = LineCutter()
+        splitter = LineSplitter()
         for stream, offset in self._offsets.items():
             if offset and self._of(stream).read(1, offset - 1) != b"\n":
-                cutter.skip_to_next_line(stream)
-        return cutter
+                splitter.skip_to_next_line(stream)
+        return splitter
 
     async def go_to_last(self, lines: int, *, until: float) -> None:
         """Go back far enough for the last `lines`: a little further, but not to the beginning of a long log."""
@@ -283,34 +287,34 @@ class Place:
         for number in reversed(numbers(self._log.directory)):
             if not self._enter(number):
                 return  # rotated away meanwhile: go on with the oldest that is left
-            places = []
+            positions = []
             while entries := self._next_entries():
-                places.append((self._next_entry, len(entries)))
+                positions.append((self._next_entry, len(entries)))
                 self._pass(entries)
                 await asyncio.sleep(0)
-            for place, length in reversed(places):
-                entries = self._entries(place, length)
+            for position, length in reversed(positions):
+                entries = self._entries(position, length)
                 # Skip these entries in bulk if the position is not among them. A short tail is found chunk by chunk.
                 if wanted > length // ENTRY.size and (not until or latest(entries) < until):
                     of_streams = lengths(entries)
-                    found = await self._count_before(of_streams)
-                    if found < wanted:
-                        wanted -= found
+                    count = await self._count_before(of_streams)
+                    if count < wanted:
+                        wanted -= count
                         self._offsets = {s: offset - of_streams[s] for s, offset in self._offsets.items()}
                         continue
-                pieces = decode(entries)
-                looked_at = 0
-                for at in range(len(pieces) - 1, -1, -1):
-                    piece = pieces[at]
-                    self._offsets[piece.stream] -= piece.length
-                    if not until or piece.timestamp < until:
-                        wanted -= self._count_lines(piece.stream, self._offsets[piece.stream], piece.length)
+                chunks = decode(entries)
+                scanned = 0
+                for at in range(len(chunks) - 1, -1, -1):
+                    chunk = chunks[at]
+                    self._offsets[chunk.stream] -= chunk.length
+                    if not until or chunk.timestamp < until:
+                        wanted -= self._count_lines(chunk.stream, self._offsets[chunk.stream], chunk.length)
                     if wanted <= 0:
-                        self._start_at(pieces[at:], place + length)
+                        self._start_at(chunks[at:], position + length)
                         return
-                    looked_at += piece.length
-                    if looked_at > _TURN_BYTES:
-                        looked_at = 0
+                    scanned += chunk.length
+                    if scanned > _YIELD_AFTER_BYTES:
+                        scanned = 0
                         await asyncio.sleep(0)
                 await asyncio.sleep(0)
             self._start_at([], 0)
@@ -322,39 +326,39 @@ class Place:
                 continue
             while entries := self._next_entries():
                 if latest(entries) >= since:
-                    pieces = deque(decode(entries))
-                    while pieces and pieces[0].timestamp < since:
-                        older = pieces.popleft()
+                    chunks = deque(decode(entries))
+                    while chunks and chunks[0].timestamp < since:
+                        older = chunks.popleft()
                         self._offsets[older.stream] += older.length
-                    self._start_at(pieces, self._next_entry + len(entries))
+                    self._start_at(chunks, self._next_entry + len(entries))
                     return
                 self._pass(entries)
                 await asyncio.sleep(0)
             self._start_at([], self._next_entry)
 
-    def _start_at(self, pieces: Iterable[Piece], next_entry: int) -> None:
+    def _start_at(self, chunks: Iterable[LogChunk], next_entry: int) -> None:
         """Continue with these chunks, which begin at the current offsets, and then with the following entries."""
-        self._pieces = deque(pieces)
+        self._chunks = deque(chunks)
         self._next_entry = next_entry
 
     async def _count_before(self, of_streams: Mapping[str, int]) -> int:
         """Return how many lines end in the given number of bytes of each stream before the cursor."""
-        found = 0
+        count = 0
         for stream, length in of_streams.items():
             begins = self._offsets[stream] - length
-            for at in range(begins, begins + length, _TURN_BYTES):
-                found += self._count_lines(stream, at, min(_TURN_BYTES, begins + length - at))
+            for at in range(begins, begins + length, _YIELD_AFTER_BYTES):
+                count += self._count_lines(stream, at, min(_YIELD_AFTER_BYTES, begins + length - at))
                 await asyncio.sleep(0)
-        return found
+        return count
 
     def _count_lines(self, stream: str, offset: int, length: int) -> int:
         source, end = self._of(stream), offset + length
         return sum(newlines(source.read(min(_READ_BYTES, end - at), at)) for at in range(offset, end, _READ_BYTES))
 
-    def _entries(self, place: int, length: int) -> bytes:
+    def _entries(self, position: int, length: int) -> bytes:
         """Return whole entries of the present file's index."""
         assert self._index is not None, "a file was entered"
-        entries = os.pread(self._index, length, place)
+        entries = os.pread(self._index, length, position)
         return entries[: len(entries) // ENTRY.size * ENTRY.size]
 
     def _next_entries(self) -> bytes:
@@ -370,9 +374,9 @@ class Place:
         if self._index is None:
             return False
         entries = self._next_entries()
-        self._pieces.extend(decode(entries))
+        self._chunks.extend(decode(entries))
         self._next_entry += len(entries)
-        return bool(self._pieces)
+        return bool(self._chunks)
 
     def _open_next(self) -> bool:
         """Go on to the oldest file after the present one, if there is one: the writer never returns to a former."""
@@ -396,19 +400,19 @@ class Place:
         self.close()
         self._index, self._number, self._next_entry = index, number, 0
         self._offsets = dict.fromkeys(STREAMS, 0)
-        self._pieces.clear()
+        self._chunks.clear()
         for stream in STREAMS:
             with suppress(FileNotFoundError):  # this stream has no output yet
                 # Open it now, before rotation can delete it.
-                self._data[stream] = opened(path_of(self._log.directory, number, stream))
+                self._data[stream] = open_stream_file(path_of(self._log.directory, number, stream))
         return True
 
-    def _of(self, stream: str) -> Plain:
+    def _of(self, stream: str) -> PlainFile:
         if stream not in self._data:
             try:
-                self._data[stream] = opened(path_of(self._log.directory, self._number, stream))
+                self._data[stream] = open_stream_file(path_of(self._log.directory, self._number, stream))
             except FileNotFoundError:  # rotated away since its index was opened
-                self._data[stream] = Plain(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+                self._data[stream] = PlainFile(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
         return self._data[stream]
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from pyswarm.agent_runtime.container.logs.format import Line, LineCutter, Piece
+from pyswarm.agent_runtime.container.logs.format import Line, LineSplitter, LogChunk
 from pyswarm.agent_runtime.container.logs.taps import Taps
 from pyswarm.proto.codec.log_settings import LogSettings
 from pyswarm.proto.log import get_logger
@@ -25,7 +25,7 @@ REOPEN_SECONDS = 1.0
 """Delay between attempts to reconnect to the collector."""
 _READ_BYTES = 64 * 1024
 _BLOCKING_BUFFER_BYTES = 256 * 1024
-_MOST_LINES = 256
+_MAX_BATCH_LINES = 256
 _LINE_OVERHEAD_BYTES = 64
 
 
@@ -51,16 +51,16 @@ class Relay:
         self._buffer_bytes = _BLOCKING_BUFFER_BYTES if settings.is_blocking else settings.buffer_bytes
         self._tasks = tasks
         self.taps = Taps()
-        self._cutter = LineCutter()
+        self._cutter = LineSplitter()
         self._lines: deque[Line] = deque()
         self._size = 0
         self._dropped = 0
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._ended = False
         self._resume: Callable[[], None] | None = None
         self._is_open = False
         self._try_again_at = 0.0
-        self._patience: asyncio.Timeout | None = None
+        self._flush_timeout: asyncio.Timeout | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -86,10 +86,10 @@ class Relay:
         return len(data)
 
     def append(self, data: bytes, stream: str, now: float) -> None:
-        self.taps.tell(stream, data)
-        self._keep(self._cutter.cut(Piece(now, len(data), stream), data))
+        self.taps.publish(stream, data)
+        self._enqueue(self._cutter.cut(LogChunk(now, len(data), stream), data))
 
-    def _keep(self, lines: Sequence[Line]) -> None:
+    def _enqueue(self, lines: Sequence[Line]) -> None:
         for line in (one for several in lines for one in several.each()):
             cost = len(line.data) + _LINE_OVERHEAD_BYTES
             if not self._is_blocking and self._lines and self._size + cost > self._buffer_bytes:
@@ -97,27 +97,27 @@ class Relay:
                 continue
             self._lines.append(line)
             self._size += cost
-        self._news.set()
+        self._wakeup.set()
 
     def _drop(self, count: int, reason: str) -> None:
         if not self._dropped:
             log.warning("dropping lines of a container's log", container=self._container_id, reason=reason)
         self._dropped += count
 
-    def wants_more(self, when_it_does: Callable[[], None]) -> bool:
+    def wants_more(self, resume: Callable[[], None]) -> bool:
         if not self._is_blocking or self._size < self._buffer_bytes:
             return True
-        self._resume = when_it_does
+        self._resume = resume
         return False
 
     def close(self) -> None:
         self._resume = None
         self.taps.close()
-        self._keep(self._cutter.rest())
+        self._enqueue(self._cutter.rest())
         self._ended = True
-        self._news.set()
-        if self._patience is not None:
-            self._patience.reschedule(asyncio.get_running_loop().time() + FLUSH_SECONDS)
+        self._wakeup.set()
+        if self._flush_timeout is not None:
+            self._flush_timeout.reschedule(asyncio.get_running_loop().time() + FLUSH_SECONDS)
         if self._task is None:  # it never began: there is nothing to send
             self._sink.close()
 
@@ -125,17 +125,17 @@ class Relay:
         try:
             while not (self._ended and not self._lines):
                 if not self._lines:
-                    self._news.clear()
-                    await self._news.wait()
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
                     continue
                 try:
-                    async with asyncio.timeout(FLUSH_SECONDS if self._ended else None) as self._patience:
-                        await self._send([self._lines[at] for at in range(min(_MOST_LINES, len(self._lines)))])
+                    async with asyncio.timeout(FLUSH_SECONDS if self._ended else None) as self._flush_timeout:
+                        await self._send([self._lines[at] for at in range(min(_MAX_BATCH_LINES, len(self._lines)))])
                 except TimeoutError:
                     self._drop(len(self._lines), "timed out flushing the remaining lines")
                     return
                 finally:
-                    self._patience = None
+                    self._flush_timeout = None
         finally:
             self._sink.close()
             if self._dropped:
@@ -161,9 +161,9 @@ class Relay:
             if now() >= self._try_again_at:
                 self._try_again_at = now() + REOPEN_SECONDS
             self._drop(len(lines), str(error))
-        self._taken(len(lines))
+        self._dequeue(len(lines))
 
-    def _taken(self, count: int) -> None:
+    def _dequeue(self, count: int) -> None:
         for _ in range(count):
             line = self._lines.popleft()
             self._size -= len(line.data) + _LINE_OVERHEAD_BYTES

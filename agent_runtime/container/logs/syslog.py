@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.proto.codec.log_address import SYSLOG_SOCKETS, LogAddress
 from pyswarm.proto.codec.log_settings import LogSettings
 
-PIECE_BYTES = 16 * 1024
+CHUNK_BYTES = 16 * 1024
 """A line too long for one datagram (64 KiB over UDP) is split into chunks of this size, the same as Docker's."""
 _SEVERITY = {"stdout": 6, "stderr": 3}  # informational, error
 
@@ -20,14 +20,14 @@ _SEVERITY = {"stdout": 6, "stderr": 3}  # informational, error
 def syslog_message(line: Line, settings: LogSettings, *, tag: str, host: str, pid: int) -> bytes:
     """Return one message in the configured format; by default, in the format that local programs use."""
     priority = settings.facility * 8 + _SEVERITY[line.stream]
-    moment = datetime.fromtimestamp(line.timestamp, UTC)
+    timestamp = datetime.fromtimestamp(line.timestamp, UTC)
     if settings.format.startswith("rfc5424"):
         precision = "microseconds" if settings.format == "rfc5424micro" else "seconds"
-        when = moment.isoformat(timespec=precision).replace("+00:00", "Z")
+        when = timestamp.isoformat(timespec=precision).replace("+00:00", "Z")
         head = f"<{priority}>1 {when} {host} {tag} {pid} {tag} - "
     else:
-        moment = moment.astimezone()  # RFC 3164 has no time zone, so readers assume local time
-        when = f"{moment:%b} {moment.day:2d} {moment:%H:%M:%S}"
+        timestamp = timestamp.astimezone()  # RFC 3164 has no time zone, so readers assume local time
+        when = f"{timestamp:%b} {timestamp.day:2d} {timestamp:%H:%M:%S}"
         # The local syslog knows the host name; a remote one needs it in the message.
         name = f"{host} " if settings.format or (settings.address and settings.address.host) else ""
         head = f"<{priority}>{when} {name}{tag}[{pid}]: "
@@ -48,8 +48,8 @@ class SyslogSink:
         if address is not None:
             self._socket = await connect(address, "syslog")
         else:
-            own = next((path for path in SYSLOG_SOCKETS if os.path.exists(path)), SYSLOG_SOCKETS[0])
-            self._socket = await connect(LogAddress("unix", path=own), "syslog")
+            local_path = next((path for path in SYSLOG_SOCKETS if os.path.exists(path)), SYSLOG_SOCKETS[0])
+            self._socket = await connect(LogAddress("unix", path=local_path), "syslog")
 
     async def send(self, lines: Sequence[Line]) -> None:
         assert self._socket is not None, "it was opened"
@@ -63,8 +63,8 @@ class SyslogSink:
             except OSError as error:
                 if error.errno != errno.EMSGSIZE:
                     raise
-                for at in range(0, len(line.data), PIECE_BYTES):
-                    part = line._replace(data=line.data[at : at + PIECE_BYTES])
+                for at in range(0, len(line.data), CHUNK_BYTES):
+                    part = line._replace(data=line.data[at : at + CHUNK_BYTES])
                     await loop.sock_sendall(self._socket, self._message(part))
 
     def _message(self, line: Line) -> bytes:

@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from typing import Protocol
 
-MOST_WAITING_BYTES = 1024 * 1024
+MAX_BUFFERED_BYTES = 1024 * 1024
 
 
 class Listener(Protocol):
@@ -24,7 +24,7 @@ class Taps:
         self._open: set[Tap] = set()
         self._is_closed = False
 
-    def tell(self, stream: str, data: bytes) -> None:
+    def publish(self, stream: str, data: bytes) -> None:
         for tap in self._open:
             tap.put(stream, data)
 
@@ -49,29 +49,29 @@ class Tap:
 
     def __init__(self, others: "set[Tap]") -> None:
         self._others = others
-        self._waiting: deque[tuple[str, bytes]] = deque()
+        self._buffer: deque[tuple[str, bytes]] = deque()
         self._size = 0
         self._has_ended = False
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         others.add(self)
 
     def put(self, stream: str, data: bytes) -> None:
-        if self._size + len(data) <= MOST_WAITING_BYTES:
-            self._waiting.append((stream, data))
+        if self._size + len(data) <= MAX_BUFFERED_BYTES:
+            self._buffer.append((stream, data))
             self._size += len(data)
-            self._news.set()
+            self._wakeup.set()
 
     def end(self) -> None:
         self._has_ended = True
-        self._news.set()
+        self._wakeup.set()
 
     async def next(self) -> tuple[str, bytes] | None:
-        while not self._waiting:
+        while not self._buffer:
             if self._has_ended:
                 return None
-            self._news.clear()
-            await self._news.wait()
-        stream, data = self._waiting.popleft()
+            self._wakeup.clear()
+            await self._wakeup.wait()
+        stream, data = self._buffer.popleft()
         self._size -= len(data)
         return stream, data
 

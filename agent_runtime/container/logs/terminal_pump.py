@@ -18,9 +18,9 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 _READ_BYTES = 64 * 1024
-_MOST_WAITING_BYTES = 128 * 1024
+_MAX_FINAL_READ_BYTES = 128 * 1024
 """More than the kernel buffers for a terminal."""
-_LAST_WORDS_SECONDS = 1.0
+_DRAIN_SECONDS = 1.0
 """A terminal may deliver its last output only after its writers have exited."""
 
 
@@ -73,7 +73,7 @@ class TerminalPump:
     async def drain(self) -> None:
         self._resume()
         try:
-            async with asyncio.timeout(_LAST_WORDS_SECONDS):
+            async with asyncio.timeout(_DRAIN_SECONDS):
                 await self._ended.wait()
         except TimeoutError:
             pass  # another process still holds the slave: settle for the output so far
@@ -81,7 +81,7 @@ class TerminalPump:
     def finish(self) -> None:
         self._loop.remove_reader(self._master)
         # A process in another container may hold the terminal and keep writing.
-        left = _MOST_WAITING_BYTES if self._is_open else 0
+        left = _MAX_FINAL_READ_BYTES if self._is_open else 0
         while left > 0 and (taken := self._take()):
             left -= taken
         self._close()

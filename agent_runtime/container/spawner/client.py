@@ -32,7 +32,7 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 _HELLO_SECONDS = 15.0
-_LONGEST_SECONDS = 60.0
+_REQUEST_TIMEOUT_SECONDS = 60.0
 """After this long, a message is certain to have gone unanswered."""
 _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
@@ -54,7 +54,7 @@ class Gate:
         gate: int,
         report: int,
     ) -> None:
-        self.written_off = asyncio.Event()
+        self.failure_recorded = asyncio.Event()
         """Set once the spawner has recorded the failed start, or has died."""
         self.record = record
         self.process = ProcessId(record["pid"], record["start_ticks"])
@@ -74,21 +74,21 @@ class Gate:
         """Return once it has reached execve, or was killed. Raises StartFailed, or TimeoutError."""
         loop = asyncio.get_running_loop()
         reported: asyncio.Future[bytes] = loop.create_future()
-        loop.add_reader(self._report, self._hear, reported)
-        late = loop.call_later(seconds, _give_up, reported)
+        loop.add_reader(self._report, self._read_report, reported)
+        timer = loop.call_later(seconds, _time_out, reported)
         try:
             if failure := await reported:
                 self._owned.discard(self._container_id)
                 # The spawner has yet to reap it and to write its exit record, into a directory that our caller may
                 # erase at once.
                 async with asyncio.timeout(seconds):
-                    await self.written_off.wait()
+                    await self.failure_recorded.wait()
                 raise StartFailed(*FAILURE.unpack(failure))
         finally:
-            late.cancel()
+            timer.cancel()
             loop.remove_reader(self._report)
 
-    def _hear(self, reported: "asyncio.Future[bytes]") -> None:
+    def _read_report(self, reported: "asyncio.Future[bytes]") -> None:
         if not reported.done():
             reported.set_result(protocol.peek(self._report, FAILURE.size))
 
@@ -148,7 +148,7 @@ class SpawnerClient:
         self._gates: dict[str, Gate] = {}
         self._hello: asyncio.Future[dict[str, Any]] | None = None
         self._connecting = asyncio.Lock()
-        self._news_of_room = asyncio.Event()
+        self._writable = asyncio.Event()
         """Set when the spawner's socket is writable again, or the spawner is gone."""
         self._children: set[int] = set()
         """pidfds of the spawners we have started, to be reaped at their end."""
@@ -306,9 +306,9 @@ class SpawnerClient:
         """Return our end of a container's terminal, which is the caller's to close; None if the spawner has none."""
         if container_id not in self.owned or not self._holds_terminals:
             return None
-        answer = self._terminals.setdefault(container_id, asyncio.get_running_loop().create_future())
+        reply = self._terminals.setdefault(container_id, asyncio.get_running_loop().create_future())
         await self._send({"op": "terminal", "id": container_id}, ())
-        return await answer
+        return await reply
 
     async def execute(
         self, exec_id: str, descriptors: Sequence[int], *, into_cgroup: bool
@@ -331,7 +331,7 @@ class SpawnerClient:
         name: str,
         descriptors: Sequence[int],
         when_sent: Callable[[], None] = lambda: None,
-        seconds: float = _LONGEST_SECONDS,
+        seconds: float = _REQUEST_TIMEOUT_SECONDS,
         **extra: bool,
     ) -> Started:
         if self._connection is None:
@@ -343,11 +343,11 @@ class SpawnerClient:
             await self._send({"op": op, "id": name, **extra}, descriptors)
             when_sent()
             # All of the rest is done while the spawner is at work.
-            late = loop.call_later(seconds, _give_up, started)
+            timer = loop.call_later(seconds, _time_out, started)
             try:
                 return await started
             finally:
-                late.cancel()
+                timer.cancel()
         finally:
             self._starting.pop(name, None)
 
@@ -364,24 +364,24 @@ class SpawnerClient:
                 protocol.send(self._connection, data, descriptors)
                 return
             except BlockingIOError:
-                await self._wait_for_room(self._connection)
+                await self._wait_writable(self._connection)
             except OSError as error:
                 raise Unavailable(f"the spawner is gone: {error}", remedy="Try again.") from error
         raise Unavailable("the spawner is gone", remedy="Try again.")
 
-    async def _wait_for_room(self, connection: socket.socket) -> None:
+    async def _wait_writable(self, connection: socket.socket) -> None:
         """Wait until the socket is writable. Any number of senders may wait; all are woken and retry."""
-        self._news_of_room.clear()
+        self._writable.clear()
         asyncio.get_running_loop().add_writer(connection, self._stop_waiting, connection)
         try:
-            async with asyncio.timeout(_LONGEST_SECONDS):
-                await self._news_of_room.wait()
+            async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
+                await self._writable.wait()
         except TimeoutError:
             raise Unavailable("the spawner takes no messages", remedy=f"See {self._log_file}.") from None
 
     def _stop_waiting(self, connection: socket.socket) -> None:
         asyncio.get_running_loop().remove_writer(connection)
-        self._news_of_room.set()
+        self._writable.set()
 
     def _receive(self) -> None:
         """Take one message; the loop calls again as long as there are more."""
@@ -418,13 +418,13 @@ class SpawnerClient:
             if future is not None and not future.done():
                 future.set_exception(StartFailed(message["index"], message["errno"]))
             elif container_id in self._gates:
-                self._gates[container_id].written_off.set()
+                self._gates[container_id].failure_recorded.set()
             elif container_id in self.owned:  # started by our predecessor: how it failed is written down
                 self._on_exit(container_id, None)
         elif event == "terminal":
-            answer = self._terminals.pop(container_id, None)
-            if answer is not None and not answer.done():
-                answer.set_result(descriptors.pop() if descriptors else None)
+            reply = self._terminals.pop(container_id, None)
+            if reply is not None and not reply.done():
+                reply.set_result(descriptors.pop() if descriptors else None)
             for descriptor in descriptors:
                 os.close(descriptor)
         elif event == "exit" and (ended := self._execs.pop(container_id, None)) is not None:
@@ -454,13 +454,13 @@ class SpawnerClient:
             if not future.done():
                 future.set_exception(Unavailable("the spawner died while starting the container"))
         for gate in self._gates.values():
-            gate.written_off.set()
+            gate.failure_recorded.set()
         for ended in self._execs.values():
             ended.set_result(None)
         self._execs.clear()
-        for answer in self._terminals.values():
-            if not answer.done():
-                answer.set_result(None)
+        for reply in self._terminals.values():
+            if not reply.done():
+                reply.set_result(None)
         self._terminals.clear()
         self._on_lost()
 
@@ -487,7 +487,7 @@ class SpawnerClient:
             self._forget(child)
 
 
-def _give_up(started: "asyncio.Future[Any]") -> None:
+def _time_out(started: "asyncio.Future[Any]") -> None:
     if not started.done():
         started.set_exception(TimeoutError())
 

@@ -10,12 +10,12 @@ import select
 from collections.abc import Callable
 
 from pyswarm.agent_runtime.kernel.exit_events import ExitEvents
-from pyswarm.agent_runtime.kernel.process import can_tell_exit_status, exit_status_of, pid_of
+from pyswarm.agent_runtime.kernel.process import exit_status_of, pid_of, supports_pidfd_exit_status
 from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 
-Ended = Callable[[int | None], None]
+ExitCallback = Callable[[int | None], None]
 """Called once with the wait status, or None if it is unknown."""
 
 EVENT_SECONDS = 0.5
@@ -31,20 +31,20 @@ class ExitWatch:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._poll = select.epoll()
-        self._watched: dict[int, Ended] = {}
+        self._watched: dict[int, ExitCallback] = {}
         self._loop.add_reader(self._poll.fileno(), self._on_events)
         self._events: ExitEvents | None = None
         self._pids: dict[int, int] = {}
         """Maps the PIDs that the connector is expected to report to their pidfds."""
         self._statuses: dict[int, int] = {}
 
-    def watch(self, pidfd: int, ended: Ended) -> None:
+    def watch(self, pidfd: int, ended: ExitCallback) -> None:
         """Call `ended` when the process has ended; the watch keeps a descriptor of its own."""
-        own = os.dup(pidfd)
-        self._watched[own] = ended
-        if not can_tell_exit_status():
-            self._listen(own)
-        self._poll.register(own, select.EPOLLIN | select.EPOLLET)
+        duplicate = os.dup(pidfd)
+        self._watched[duplicate] = ended
+        if not supports_pidfd_exit_status():
+            self._listen(duplicate)
+        self._poll.register(duplicate, select.EPOLLIN | select.EPOLLET)
 
     def _listen(self, descriptor: int) -> None:
         if self._events is None:
@@ -67,7 +67,7 @@ class ExitWatch:
     def _on_events(self) -> None:
         for descriptor, _ in self._poll.poll(0):
             status = None
-            if can_tell_exit_status():
+            if supports_pidfd_exit_status():
                 try:
                     status = exit_status_of(descriptor)
                 except OSError:

@@ -54,7 +54,7 @@ MOST_DESCRIPTORS = 250
 """The kernel passes at most 253 descriptors with one message."""
 
 _encoder = json.JSONEncoder(separators=(",", ":"))
-_BESIDE_BYTES = socket.CMSG_LEN(MOST_DESCRIPTORS * 4)
+_ANCILLARY_BYTES = socket.CMSG_LEN(MOST_DESCRIPTORS * 4)
 _received = bytearray(LARGEST_MESSAGE_BYTES)
 """Reused for each message: allocating and freeing this much memory costs more than handling the message."""
 
@@ -85,9 +85,9 @@ def receive(
 
     Returns all descriptors or none: none if this process has too many open to receive them.
     """
-    length, beside, flags, _ = connection.recvmsg_into([_received], _BESIDE_BYTES, socket.MSG_CMSG_CLOEXEC)
+    length, ancillary, flags, _ = connection.recvmsg_into([_received], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
     descriptors = array.array("i")
-    for level, kind, data in beside:
+    for level, kind, data in ancillary:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
             descriptors.frombytes(data[: len(data) - len(data) % descriptors.itemsize])
     if flags & socket.MSG_CTRUNC:
@@ -118,17 +118,17 @@ def peek(report: int, size: int) -> bytes:
 def write_record(directory: int, name: str, record: dict[str, Any]) -> None:
     """Atomically write a small file in the directory open as `directory`."""
     prepare_record(directory, name, record)
-    os.rename(_aside(name), name, src_dir_fd=directory, dst_dir_fd=directory)
+    os.rename(_temporary_name(name), name, src_dir_fd=directory, dst_dir_fd=directory)
 
 
 def prepare_record(directory: int, name: str, record: dict[str, Any]) -> None:
     """Write a record under a temporary name; `show_record` publishes it."""
-    _write(_aside(name), record, os.O_CREAT | os.O_TRUNC, directory)
+    _write(_temporary_name(name), record, os.O_CREAT | os.O_TRUNC, directory)
 
 
 def show_record(path: str) -> None:
     """Publish a prepared record. Raises OSError."""
-    os.rename(_aside(path), path)
+    os.rename(_temporary_name(path), path)
 
 
 def correct_record(path: str, record: dict[str, Any]) -> None:
@@ -142,7 +142,7 @@ def hide_record(directory: int, name: str) -> None:
         os.unlink(name, dir_fd=directory)
 
 
-def _aside(name: str) -> str:
+def _temporary_name(name: str) -> str:
     return f"{name}.new"
 
 

@@ -74,7 +74,7 @@ def main(*, socket_descriptor: int, scratch: str, native: bool) -> None:
     listener = socket.socket(fileno=socket_descriptor)
     os.set_inheritable(socket_descriptor, False)
     machine = process.machine_identity()
-    _own_file_system(scratch)
+    _enter_empty_root(scratch)
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     syscalls.prctl(n.PR_SET_CHILD_SUBREAPER, 1)
     # One descriptor for the directory and two for the output of every container.
@@ -89,7 +89,7 @@ def main(*, socket_descriptor: int, scratch: str, native: bool) -> None:
     spawner.run()
 
 
-def _own_file_system(scratch: str) -> None:
+def _enter_empty_root(scratch: str) -> None:
     """Pivot from the host's mounts to a file system that has only /proc and some mount points."""
     syscalls.unshare(n.CLONE_NEWNS)
     syscalls.mount("none", "/", "", n.MS_REC | n.MS_PRIVATE)
@@ -133,7 +133,7 @@ class Spawner:
                 if descriptor == self._listener.fileno():
                     self._accept()
                 elif self._daemon is not None and descriptor == self._daemon.fileno():
-                    self._hear()
+                    self._handle_request()
                 elif descriptor == self._wakeup:
                     os.read(self._wakeup, 4096)
                     self._reap()
@@ -147,15 +147,17 @@ class Spawner:
             print(f"refused process {pid} of user {uid}", file=sys.stderr, flush=True)
             connection.close()
             return
-        self._hang_up()  # a new daemon takes over from one that is still closing
+        self._disconnect()  # a new daemon takes over from one that is still closing
         self._daemon, self._greeted = connection, True
         self._poll.register(connection, select.EPOLLIN)
         known = (each for each in self._containers.values() if each.directory is not None and not each.is_held)
         hello = {"event": "hello", "version": protocol.VERSION, "pid": os.getpid()}
         ids = [container.id for container in known]
-        self._tell({**hello, "containers": ids, "holds_terminals": True, "hands_over_gates": True, "joins_pids": True})
+        self._send_event(
+            {**hello, "containers": ids, "holds_terminals": True, "hands_over_gates": True, "joins_pids": True}
+        )
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         if self._daemon is not None:
             self._poll.unregister(self._daemon)
             self._daemon.close()
@@ -164,7 +166,7 @@ class Spawner:
             for container in self._containers.values():
                 self._drop(container)
 
-    def _tell(self, message: dict[str, object], descriptors: Sequence[int] = ()) -> None:
+    def _send_event(self, message: dict[str, object], descriptors: Sequence[int] = ()) -> None:
         """Send an event to the daemon, if one is connected. A daemon that misses it finds what matters on disk."""
         self._send(protocol.encode(message), descriptors)
 
@@ -175,16 +177,16 @@ class Spawner:
             protocol.send(self._daemon, message, descriptors)
         except OSError as error:
             print(f"lost the daemon: {error}", file=sys.stderr, flush=True)
-            self._hang_up()
+            self._disconnect()
 
-    def _hear(self) -> None:
+    def _handle_request(self) -> None:
         assert self._daemon is not None
         try:
             message, descriptors = protocol.receive(self._daemon)
         except OSError:
             message, descriptors = None, []
         if message is None:
-            self._hang_up()
+            self._disconnect()
             return
         operation = message["op"]
         if operation in ("start", "hold", "exec"):
@@ -199,12 +201,12 @@ class Spawner:
     def _hand_out_terminal(self, container_id: str) -> None:
         container = self._containers.get(container_id)
         held = container.outputs if container is not None else []
-        self._tell({"event": "terminal", "id": container_id}, held[:1])
+        self._send_event({"event": "terminal", "id": container_id}, held[:1])
 
     def _start(self, message: dict[str, Any], descriptors: list[int], *, is_exec: bool, is_held: bool) -> None:
         container_id = message["id"]
         if not descriptors:
-            self._tell({"event": "failed", "id": container_id, "index": -1, "errno": errno.EMFILE})
+            self._send_event({"event": "failed", "id": container_id, "index": -1, "errno": errno.EMFILE})
             return
         program_file, *slots = descriptors
         directory = None if is_exec else slots.pop(0)
@@ -229,7 +231,7 @@ class Spawner:
         except (OSError, ValueError) as error:
             print(f"cannot clone {container_id}: {error}", file=sys.stderr, flush=True)
             number = error.errno if isinstance(error, OSError) and error.errno else 22
-            self._tell({"event": "failed", "id": container_id, "index": -1, "errno": number})
+            self._send_event({"event": "failed", "id": container_id, "index": -1, "errno": number})
             for descriptor in descriptors:
                 os.close(descriptor)
             return
@@ -241,11 +243,11 @@ class Spawner:
             "start_ticks": process.start_ticks(child.pid) or 0,
             "machine": self._machine,
         }
-        directory = None if directory is None else _put_away(directory)
-        outputs = [_put_away(output) for output in outputs]
+        directory = None if directory is None else _move_high(directory)
+        outputs = [_move_high(output) for output in outputs]
         report, gate = child.report, child.gate
         if is_held:
-            report, gate = _put_away(report), _put_away(gate)
+            report, gate = _move_high(report), _move_high(gate)
         container = _Container(container_id, child.pid, directory, outputs, record, report, gate, is_held)
         self._containers[container_id] = self._by_pid[child.pid] = self._reports[report] = container
         self._poll.register(report, select.EPOLLIN)
@@ -284,9 +286,9 @@ class Spawner:
         except OSError as error:  # the daemon will not find it, and start another one
             print(f"cannot record {container.id} yet: {error}", file=sys.stderr, flush=True)
         beside = container.gate, container.report
-        self._tell({"event": "held", "id": container.id, "record": container.record}, beside)
+        self._send_event({"event": "held", "id": container.id, "record": container.record}, beside)
 
-    def _ask_gate(self, container: _Container) -> None:
+    def _check_released(self, container: _Container) -> None:
         """Check whether the daemon has released a held container; it sends no message for that."""
         if container.is_held and container.gate is not None and protocol.was_let_go(container.gate):
             container.is_held = False
@@ -302,7 +304,7 @@ class Spawner:
 
     def _drop(self, container: _Container) -> None:
         """Terminate a held container by closing its gate. The daemon may have died in the middle of starting it."""
-        self._ask_gate(container)
+        self._check_released(container)
         if container.is_held and container.gate is not None:
             os.close(container.gate)
             container.gate = None
@@ -324,7 +326,7 @@ class Spawner:
             if container.gate is not None:
                 self._hand_over(container)
             return  # there may be more: we are called again
-        self._ask_gate(container)
+        self._check_released(container)
         if len(data) == FAILURE.size:
             container.failure = FAILURE.unpack(data)
         elif container.failure is None and container.started:
@@ -350,12 +352,12 @@ class Spawner:
     def _ended(self, container: _Container, status: int) -> None:
         while container.report is not None:
             self._read_report(container)
-        self._ask_gate(container)
+        self._check_released(container)
         container.exited = True
         if container.is_held:
             if container.gate is not None and not container.was_ready:
                 index, number = container.failure or (-1, errno.ESRCH)
-                self._tell({"event": "failed", "id": container.id, "index": index, "errno": number})
+                self._send_event({"event": "failed", "id": container.id, "index": index, "errno": number})
             self._forget(container)
             return
         record: dict[str, object] = {"status": status, "finished_at": time.time()}
@@ -368,10 +370,10 @@ class Spawner:
             print(f"cannot write the exit record of {container.id}: {error}", file=sys.stderr, flush=True)
         if container.failure is not None:
             index, number = container.failure
-            self._tell({"event": "failed", "id": container.id, "index": index, "errno": number})
+            self._send_event({"event": "failed", "id": container.id, "index": index, "errno": number})
             self._forget(container)
         else:
-            self._tell({"event": "exit", "id": container.id, **record})
+            self._send_event({"event": "exit", "id": container.id, **record})
             if container.directory is None:
                 self._forget(container)
 
@@ -388,16 +390,16 @@ class Spawner:
                 os.close(descriptor)
 
 
-def _put_away(descriptor: int) -> int:
+def _move_high(descriptor: int) -> int:
     """Move a long-lived descriptor to a high number, and return the new number."""
     try:
-        kept = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _FIRST_KEPT)
+        moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _FIRST_KEPT)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EMFILE):
             raise
         return descriptor  # our limit is too low for that: children get a copy of it, and close it
     os.close(descriptor)
-    return kept
+    return moved
 
 
 def _read_all(descriptor: int) -> bytes:

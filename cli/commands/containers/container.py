@@ -19,21 +19,21 @@ from pyswarm.cli.commands.containers.container_usage import stats, top
 from pyswarm.cli.commands.images.image_taking import commit, diff, export
 from pyswarm.cli.commands.prune import prune_containers
 from pyswarm.cli.commands.shared import (
+    collect_failures,
     details_option,
     echo_each_failure,
     echo_list,
     echo_objects,
-    failures_of,
     filter_option,
     format_option,
     no_trunc_option,
     object_format_option,
     parse_filters,
     quiet_option,
-    stopping_options,
+    stop_options,
 )
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers import (
     CONTAINER_COLUMNS,
@@ -41,14 +41,14 @@ from pyswarm.cli.view.containers import (
     StoredContainer,
     container_rows,
 )
-from pyswarm.cli.view.logs import LogStyle, log_lines, write_pieces
+from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import container_list
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1.types_pb2 import LogPiece
 
 
-@click.group(cls=Noun, help="Manage the containers on this node.")
+@click.group(cls=CommandGroup, help="Manage the containers on this node.")
 def container() -> None:
     pass
 
@@ -95,8 +95,8 @@ def list_containers(
             listed = await client.listed(wanted, with_stopped=show_all or count > 0)
             return listed, await client.written_bytes() if with_size else {}
 
-    found, sizes = run(find())
-    rows = container_rows(found, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, sizes=sizes)
+    containers, sizes = run(find())
+    rows = container_rows(containers, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, sizes=sizes)
     columns = SIZE_COLUMNS if with_size else CONTAINER_COLUMNS
     echo_list(rows[:count] if count > 0 else rows, columns, format_=format_, quiet=quiet)
 
@@ -112,13 +112,13 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     # Imported late: it loads the managers' client, which would slow down `exec` and the other commands.
     from pyswarm.cli.commands.networks.network_inspect import with_its_networks
 
-    found = []
+    objects = []
 
     async def find(client: ContainersClient, name: str) -> None:
-        found.append(await with_its_networks(settings, await client.inspect(name)))
+        objects.append(await with_its_networks(settings, await client.inspect(name)))
 
     failures = run(_each(settings, names, find))
-    echo_objects(found, format_)
+    echo_objects(objects, format_)
     echo_each_failure(failures)
 
 
@@ -154,11 +154,11 @@ def logs(
 
     async def print_all() -> None:
         async with connect_containers(settings) as client:
-            found = (await find_when_started(settings, client, name)).id if follow else name
-            async for record in client.logs(found, follow=follow, tail=lines, since=begins, until=ends):
-                alone = LogPiece(timestamp=record.timestamp, stream=record.stream, data=record.data)
-                pieces = record.pieces or [alone]  # a runtime of an older version sends a line at a time
-                write_pieces((piece.stream, log_lines(piece, record.details, "", style)) for piece in pieces)
+            container_id = (await find_when_started(settings, client, name)).id if follow else name
+            async for record in client.logs(container_id, follow=follow, tail=lines, since=begins, until=ends):
+                single_line = LogPiece(timestamp=record.timestamp, stream=record.stream, data=record.data)
+                chunks = record.pieces or [single_line]  # a runtime of an older version sends a line at a time
+                write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in chunks)
 
     run(print_all())
 
@@ -166,7 +166,7 @@ def logs(
 @container.command(
     help="Stop one or more running containers: send the stop signal, then SIGKILL after the grace period."
 )
-@stopping_options
+@stop_options
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def stop(settings: Settings, seconds: int | None, signal: str, names: Sequence[str]) -> None:
@@ -238,11 +238,11 @@ def wait(settings: Settings, names: Sequence[str]) -> None:
 def _echo_each(
     settings: Settings, names: Sequence[str], act: Callable[[ContainersClient, str], Awaitable[None]]
 ) -> None:
-    async def act_and_tell(client: ContainersClient, name: str) -> None:
+    async def act_and_echo(client: ContainersClient, name: str) -> None:
         await act(client, name)
         click.echo(name)
 
-    echo_each_failure(run(_each(settings, names, act_and_tell)))
+    echo_each_failure(run(_each(settings, names, act_and_echo)))
 
 
 async def _each(
@@ -250,4 +250,4 @@ async def _each(
 ) -> list[SwarmError]:
     """Run `act` for each container in order; return the failures."""
     async with connect_containers(settings) as client:
-        return await failures_of(names, partial(act, client))
+        return await collect_failures(names, partial(act, client))

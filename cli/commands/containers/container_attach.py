@@ -10,14 +10,14 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.commands.containers.container_awaited import find_when_started
-from pyswarm.cli.commands.containers.conversation import converse
+from pyswarm.cli.commands.containers.conversation import stream_stdio
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.codec.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-PROXIED = (
+PROXIED_SIGNALS = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGCONT, signal.SIGTSTP,
 )  # fmt: skip
@@ -60,23 +60,23 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
     size = pb.TerminalSize(rows=rows, columns=columns)
     first = pb.AttachConfig(container=container_id, stdin=reads_input, size=size, from_start=was_awaited)
 
-    async def take_part() -> int:
+    async def stream() -> int:
         async with connect_containers(settings) as client:
-            return await converse(
+            return await stream_stdio(
                 client.attach,
                 pb.ExecInput(attach=first),
                 reads_input=reads_input,
-                tells_size=bool(rows),
+                sends_size=bool(rows),
                 keys=DetachKeys(keys) if is_terminal else None,
-                signals=PROXIED if sig_proxy and not is_terminal else (),
+                signals=PROXIED_SIGNALS if sig_proxy and not is_terminal else (),
             )
 
     with raw_terminal() if is_terminal and reads_input else nullcontext():
-        return run(take_part())
+        return run(stream())
 
 
 async def _look_up(settings: Settings, name: str) -> tuple[str, bool, bool]:
     """Return the container's id, whether it has a TTY, and whether we had to wait for it to start."""
     async with connect_containers(settings) as client:
-        found = await find_when_started(settings, client, name)
-        return found.id, await client.has_terminal(found.id), found.was_awaited
+        container = await find_when_started(settings, client, name)
+        return container.id, await client.has_terminal(container.id), container.was_awaited

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from pyswarm.cli.client.containers import ContainersClient
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.accepted_tasks import AcceptedTask, read_accepted_tasks
-from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.docker.container_state import ContainerView
 from pyswarm.proto.codec.name_resolution import (
     resolve,
     task_candidate,
@@ -18,17 +18,17 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unava
 
 WAITING_SECONDS_MAX = 600.0
 """Allows for a large image on a slow link."""
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 """The agent has no socket on which to report a failed task, so its journal is polled."""
 
 
-class Found(NamedTuple):
+class FoundContainer(NamedTuple):
     id: str
     was_awaited: bool
     """It had not started when it was looked for."""
 
 
-async def find_when_started(settings: Settings, client: ContainersClient, name: str) -> Found:
+async def find_when_started(settings: Settings, client: ContainersClient, name: str) -> FoundContainer:
     """Return a container, waiting for it to start if it belongs to a pending task.
 
     Raises NotFound immediately for an unknown name, FailedPrecondition if the task ends without starting, and
@@ -42,13 +42,13 @@ async def find_when_started(settings: Settings, client: ContainersClient, name: 
         if task_id not in tasks:
             raise
     else:
-        is_created = Seen(container).state == "created"
+        is_created = ContainerView(container).state == "created"
         if not is_created or container.config.restartable:
-            return Found(container.id, was_awaited=is_created)
+            return FoundContainer(container.id, was_awaited=is_created)
         task_id, tasks = container.id, read_accepted_tasks(settings.paths)
     if task_id in tasks:
         await _until_started(settings, client, tasks[task_id])
-    return Found(task_id, was_awaited=True)
+    return FoundContainer(task_id, was_awaited=True)
 
 
 def _accepted_id(name: str, tasks: Mapping[str, AcceptedTask]) -> str:
@@ -59,31 +59,31 @@ def _accepted_id(name: str, tasks: Mapping[str, AcceptedTask]) -> str:
 
 async def _until_started(settings: Settings, client: ContainersClient, first: AcceptedTask) -> None:
     loop = asyncio.get_running_loop()
-    deadline, task_id, has_said = loop.time() + WAITING_SECONDS_MAX, first.task.id, False
+    deadline, task_id, has_notified = loop.time() + WAITING_SECONDS_MAX, first.task.id, False
     accepted: AcceptedTask | None = first
     # Read the journal before querying the runtime: a task that ran in between then shows up as a container.
     while not await client.has_started(task_id):
-        if accepted is None or not accepted.is_coming:
-            raise _never(first.name, accepted)
+        if accepted is None or not accepted.is_pending:
+            raise _never_started(first.name, accepted)
         if loop.time() >= deadline:
             raise Unavailable(
-                f"task {first.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_ask_why(task_id)
+                f"task {first.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_why_remedy(task_id)
             )
-        if not has_said:
-            has_said = True
-            say(f"Waiting for task {first.name} to start.")
-        await asyncio.sleep(LOOK_SECONDS)
+        if not has_notified:
+            has_notified = True
+            echo_stderr(f"Waiting for task {first.name} to start.")
+        await asyncio.sleep(POLL_SECONDS)
         accepted = read_accepted_tasks(settings.paths).get(task_id)
 
 
-def _never(name: str, accepted: AcceptedTask | None) -> SwarmError:
+def _never_started(name: str, accepted: AcceptedTask | None) -> SwarmError:
     if accepted is None:
         return NotFound(f"task {name} was removed before it started", remedy="`pyswarm service ps` lists the others.")
     why = f": {accepted.status.err}" if accepted.status.err else ""
     return FailedPrecondition(
-        f"task {name} has no running container, and gets none{why}", remedy=_ask_why(accepted.task.id)
+        f"task {name} has no running container, and gets none{why}", remedy=_why_remedy(accepted.task.id)
     )
 
 
-def _ask_why(task_id: str) -> str:
+def _why_remedy(task_id: str) -> str:
     return f"For details, run `pyswarm why {task_id}` on a manager."

@@ -41,7 +41,7 @@ _LINKS_MAX = 40
 @click.argument("target", metavar="[CONTAINER:]TARGET")
 @pass_settings
 def copy(settings: Settings, archive: bool, follow_link: bool, source: str, target: str) -> None:
-    (from_container, from_path), (to_container, to_path) = _parts(source), _parts(target)
+    (from_container, from_path), (to_container, to_path) = _split_argument(source), _split_argument(target)
     if from_container and to_container:
         raise InvalidArgument("copying between containers is not supported", remedy="Copy to this node first.")
     if not from_container and not to_container:
@@ -49,16 +49,16 @@ def copy(settings: Settings, archive: bool, follow_link: bool, source: str, targ
 
     async def copy_it() -> None:
         async with connect_containers(settings) as client:
-            there = _Container(client, await client.find(from_container or to_container))
+            container = _Container(client, await client.find(from_container or to_container))
             if from_container:
-                await there.fetch(from_path, to_path, follow=follow_link, keeps_owners=archive)
+                await container.fetch(from_path, to_path, follow=follow_link, keeps_owners=archive)
             else:
-                await there.send(from_path, to_path, follow=follow_link)
+                await container.send(from_path, to_path, follow=follow_link)
 
     run(copy_it())
 
 
-def _parts(text: str) -> tuple[str, str]:
+def _split_argument(text: str) -> tuple[str, str]:
     """Return (container, path); the container is "" for a local path. A local path with a colon starts with
     `/` or `.`.
     """
@@ -76,24 +76,29 @@ class _Container:
         """Copy out of the container: into the target if it is a directory, or else to the target's name."""
         archive = self._client.read_files(self._id, source, follow=follow)
         if target == "-":
-            async for piece in archive:
-                sys.stdout.buffer.write(piece)
+            async for chunk in archive:
+                sys.stdout.buffer.write(chunk)
             return
-        found = await self._client.stat_file(self._id, source, follow=follow)
-        if found is None:
+        source_stat = await self._client.stat_file(self._id, source, follow=follow)
+        if source_stat is None:
             raise self._missing(source)
-        is_directory = stat.S_ISDIR(found.mode)
+        is_directory = stat.S_ISDIR(source_stat.mode)
         name = posixpath.basename(source.rstrip("/")) or "."
-        place = Path(os.path.realpath(target))
-        if is_directory and name == "." and place.parent.is_dir() and not place.exists():
-            place.mkdir()
-        if place.is_dir():
-            await _unpack(archive, source, place, keeps_owners=keeps_owners)
+        destination = Path(os.path.realpath(target))
+        if is_directory and name == "." and destination.parent.is_dir() and not destination.exists():
+            destination.mkdir()
+        if destination.is_dir():
+            await _unpack(archive, source, destination, keeps_owners=keeps_owners)
             return
-        _check_place(target, exists=place.exists(), has_parent=place.parent.is_dir(), source_is_directory=is_directory)
-        with TemporaryDirectory(dir=place.parent, prefix=".pyswarm-cp-") as fresh:
-            await _unpack(archive, source, Path(fresh), keeps_owners=keeps_owners)
-            (Path(fresh) / name).replace(place)
+        _check_target(
+            target,
+            exists=destination.exists(),
+            has_parent=destination.parent.is_dir(),
+            source_is_directory=is_directory,
+        )
+        with TemporaryDirectory(dir=destination.parent, prefix=".pyswarm-cp-") as temporary:
+            await _unpack(archive, source, Path(temporary), keeps_owners=keeps_owners)
+            (Path(temporary) / name).replace(destination)
 
     async def send(self, source: str, target: str, *, follow: bool) -> None:
         """Copy into the container: into the target if it is a directory, or else to the target's name.
@@ -105,27 +110,27 @@ class _Container:
             return
         real = os.path.realpath(source) if follow else source
         is_directory = stat.S_ISDIR(os.lstat(real).st_mode)
-        path, mode = await self._end_of_links(target)
+        path, mode = await self._resolve_links(target)
         if mode is not None and stat.S_ISDIR(mode):
             folder = path
             name = "." if os.path.basename(source) == "." else os.path.basename(os.path.abspath(source)) or "."
         else:
             folder, name = posixpath.split(path.rstrip("/"))
             has_parent = await self._client.stat_file(self._id, folder, follow=True) is not None
-            _check_place(target, exists=mode is not None, has_parent=has_parent, source_is_directory=is_directory)
+            _check_target(target, exists=mode is not None, has_parent=has_parent, source_is_directory=is_directory)
         with TemporaryFile() as packed:
             with tarfile.open(fileobj=packed, mode="w") as archive:
                 archive.add(real, arcname=name)
             packed.seek(0)
             await self._client.write_files(self._id, folder, packed)
 
-    async def _end_of_links(self, path: str) -> tuple[str, int | None]:
+    async def _resolve_links(self, path: str) -> tuple[str, int | None]:
         """Follow symbolic links; return the final path and its mode, or None if it does not exist."""
         for _ in range(_LINKS_MAX):
-            found = await self._client.stat_file(self._id, path, follow=False)
-            if found is None or not found.link:
-                return path, None if found is None else found.mode
-            path = posixpath.join(posixpath.dirname(path.rstrip("/")), found.link)
+            file_stat = await self._client.stat_file(self._id, path, follow=False)
+            if file_stat is None or not file_stat.link:
+                return path, None if file_stat is None else file_stat.mode
+            path = posixpath.join(posixpath.dirname(path.rstrip("/")), file_stat.link)
         raise InvalidArgument(f"too many levels of symbolic links at {path}", remedy="Name the file itself.")
 
     def _missing(self, path: str) -> NotFound:
@@ -134,7 +139,7 @@ class _Container:
         )
 
 
-def _check_place(target: str, *, exists: bool, has_parent: bool, source_is_directory: bool) -> None:
+def _check_target(target: str, *, exists: bool, has_parent: bool, source_is_directory: bool) -> None:
     """Reject a target that is not a directory and that the source cannot create or replace."""
     if exists and source_is_directory:
         raise InvalidArgument(f"cannot copy a directory to the file {target}", remedy="Name a directory.")
@@ -152,7 +157,7 @@ async def _unpack(archive: AsyncIterator[bytes], source: str, folder: Path, *, k
     with subprocess.Popen(command, stdin=subprocess.PIPE) as unpacking:  # noqa: ASYNC220 - nothing else waits
         assert unpacking.stdin is not None, "it was asked for"
         with suppress(BrokenPipeError), unpacking.stdin as incoming:  # tar prints its own error if it stops reading
-            async for piece in archive:
-                incoming.write(piece)
+            async for chunk in archive:
+                incoming.write(chunk)
     if unpacking.returncode:
         raise FailedPrecondition(f"cannot write all of {source} to {folder}", remedy="See tar's error above.")

@@ -14,7 +14,7 @@ from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.events import event_json, passes
+from pyswarm.proto.codec.docker.events import event_json, matches_filters
 from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -38,15 +38,15 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
     wanted, now = parse_filters(filters, _FILTERS), SYSTEM_CLOCK.now()
     begins, ends = parse_since(since, now=now), parse_since(until, now=now)
 
-    async def tell() -> None:
+    async def print_events() -> None:
         async with connect_containers(settings) as client:
             resolved = await add_current_ids(wanted, "container", client.find)
             ask = partial(client.events, until=ends)
             async for event in follow_events(lambda since: ask(since=since), since=begins, now=now):
-                if passes(event_json(event), resolved):
+                if matches_filters(event_json(event), resolved):
                     echo_event(_event_row(event), event.at, format_)
 
-    run(tell())
+    run(print_events())
 
 
 def _event_row(event: pb.ContainerEvent) -> dict[str, Any]:

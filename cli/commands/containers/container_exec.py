@@ -11,8 +11,8 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.commands.containers.container_awaited import find_when_started
-from pyswarm.cli.commands.containers.conversation import converse
-from pyswarm.cli.commands.shared import text_of
+from pyswarm.cli.commands.containers.conversation import stream_stdio
+from pyswarm.cli.commands.shared import read_text
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.codec.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
@@ -72,7 +72,7 @@ def execute(
     if tty and interactive and not detach and not sys.stdin.isatty():
         raise InvalidArgument("the input device is not a TTY", remedy="Leave -t out.")
     rows, columns = terminal_size() if tty else (0, 0)
-    from_files = [entry for file in env_files for entry in parse_env_file(file, text_of(file))]
+    from_files = [entry for file in env_files for entry in parse_env_file(file, read_text(file))]
     config = pb.ExecConfig(
         args=command,
         env=[
@@ -101,10 +101,10 @@ async def _look_up(settings: Settings, name: str) -> str:
 
 async def _execute(settings: Settings, config: pb.ExecConfig, keys: DetachKeys | None) -> int:
     async with connect_containers(settings) as client:
-        return await converse(
+        return await stream_stdio(
             client.execute,
             pb.ExecInput(start=config),
             reads_input=config.stdin,
-            tells_size=config.tty and config.stdin,
+            sends_size=config.tty and config.stdin,
             keys=keys,
         )

@@ -8,34 +8,34 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.own import connect_own
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import echo_each_failure, failures_of, stopping_options
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, stop_options
 from pyswarm.cli.flags.run.options import LIMITS, with_options
 from pyswarm.cli.flags.run.spec import update_body
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers import published_at
 from pyswarm.proto.codec.docker.container_body.limits import restart_of, tuning_of, updated_limits
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 
-_OF_TASKS: Final = {"NanoCpus", "Memory", "PidsLimit"}
+_TASK_UPDATABLE_FIELDS: Final = {"NanoCpus", "Memory", "PidsLimit"}
 """What can be updated directly on a task's container. Its service controls the rest."""
 
 
 @click.command(cls=Command, help="Restart one or more containers.")
-@stopping_options
+@stop_options
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def restart(settings: Settings, seconds: int | None, signal: str, names: Sequence[str]) -> None:
-    async def restart_and_tell(name: str) -> None:
+    async def restart_and_echo(name: str) -> None:
         container_id = await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
-        async with connect_own(settings) as own:
-            await own.restart(container_id, seconds, signal)
+        async with connect_own(settings) as standalone:
+            await standalone.restart(container_id, seconds, signal)
         click.echo(name)
 
-    echo_each_failure(run(failures_of(names, restart_and_tell)))
+    echo_each_failure(run(collect_failures(names, restart_and_echo)))
 
 
 @click.command(cls=Command, help="Rename a container.")
@@ -45,8 +45,8 @@ def restart(settings: Settings, seconds: int | None, signal: str, names: Sequenc
 def rename(settings: Settings, name: str, new_name: str) -> None:
     async def rename_it() -> None:
         container_id = await standalone_id(settings, name, "a service of another name")
-        async with connect_own(settings) as own:
-            await own.rename(container_id, new_name)
+        async with connect_own(settings) as standalone:
+            await standalone.rename(container_id, new_name)
 
     run(rename_it())
 
@@ -57,8 +57,8 @@ def rename(settings: Settings, name: str, new_name: str) -> None:
 @pass_settings
 def port(settings: Settings, name: str, wanted: str) -> None:
     async def find() -> list[tuple[str, str]]:
-        async with connect_containers(settings) as client, connect_own(settings) as own:
-            container_id, records = await client.find(name), await own.records()
+        async with connect_containers(settings) as client, connect_own(settings) as standalone:
+            container_id, records = await client.find(name), await standalone.records()
         return [
             pair
             for one in (*records.containers, *records.tasks)
@@ -91,16 +91,16 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
         raise InvalidArgument("there is nothing to change", remedy="Give --cpus, --memory or --pids-limit.")
     if not -1 <= body.get("PidsLimit", 0) <= PIDS_MAX:
         raise click.BadParameter(f"must be between -1 and {PIDS_MAX}", param_hint="--pids-limit")
-    asked = Members(body)
+    fields = JsonObject(body)
 
-    async def update_and_tell(name: str) -> None:
+    async def update_and_echo(name: str) -> None:
         async with connect_containers(settings) as client:
-            found = await client.get(name)
-            if found.config.restartable:
-                limits = updated_limits(asked, from_message(found.limits, Resources))
-                async with connect_own(settings) as own:
-                    await own.update(found.id, limits, tuning_of(asked), restart_of(asked))
-            elif body.keys() - _OF_TASKS:
+            container = await client.get(name)
+            if container.config.restartable:
+                limits = updated_limits(fields, from_message(container.limits, Resources))
+                async with connect_own(settings) as standalone:
+                    await standalone.update(container.id, limits, tuning_of(fields), restart_of(fields))
+            elif body.keys() - _TASK_UPDATABLE_FIELDS:
                 raise FailedPrecondition(
                     f"{name} is a task's container: --cpus, --memory and --pids-limit are all that can be changed",
                     remedy="Its service decides the rest: `pyswarm service update`.",
@@ -108,19 +108,19 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
             else:
                 pids = max(0, body["PidsLimit"]) if "PidsLimit" in body else None
                 await client.update(
-                    found.id, nano_cpus=body.get("NanoCpus"), memory_bytes=body.get("Memory"), pids=pids
+                    container.id, nano_cpus=body.get("NanoCpus"), memory_bytes=body.get("Memory"), pids=pids
                 )
         click.echo(name)
 
-    echo_each_failure(run(failures_of(names, update_and_tell)))
+    echo_each_failure(run(collect_failures(names, update_and_echo)))
 
 
 async def standalone_id(settings: Settings, name: str, instead: str) -> str:
     """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `instead`."""
     async with connect_containers(settings) as client:
-        found = await client.get(name)
-    if not found.config.restartable:
+        container = await client.get(name)
+    if not container.config.restartable:
         raise FailedPrecondition(
             f"{name} is a task's container, which runs once under its name", remedy=f"Use {instead}."
         )
-    return found.id
+    return container.id

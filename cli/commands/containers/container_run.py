@@ -15,10 +15,10 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.client.worker import have_served
-from pyswarm.cli.commands.containers.container_attach import PROXIED
+from pyswarm.cli.commands.containers.container_attach import PROXIED_SIGNALS
 from pyswarm.cli.commands.containers.container_own import standalone_id
-from pyswarm.cli.commands.containers.conversation import converse
-from pyswarm.cli.commands.shared import echo_each_failure, failures_of, say, text_of, warn_of
+from pyswarm.cli.commands.containers.conversation import stream_stdio
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings, read_text
 from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.options import CREATION, REFUSED, with_options
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
@@ -35,7 +35,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Flags = Mapping[str, Any]
 
-_OWN_WORDS_FIRST: Final = {"allow_interspersed_args": False, "help_option_names": ["--help"]}
+_OPTIONS_BEFORE_ARGUMENTS: Final = {"allow_interspersed_args": False, "help_option_names": ["--help"]}
 _detach_keys_option = click.option(
     "--detach-keys",
     default=DEFAULT_KEYS,
@@ -56,7 +56,7 @@ def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
         "Create and run a new container on this node; no cluster is needed. Exits with the container's status, "
         "with 125 if it could not be created, or with 126 or 127 if its command could not be executed."
     ),
-    context_settings=_OWN_WORDS_FIRST,
+    context_settings=_OPTIONS_BEFORE_ARGUMENTS,
 )
 @click.option("-d", "--detach", is_flag=True, help="Run the container in the background and print its ID")
 @_detach_keys_option
@@ -65,7 +65,7 @@ def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
 @_image_and_command
 @pass_settings
 def run_container(settings: Settings, /, image: str, command: Sequence[str], **flags: Any) -> int:
-    with _failing_as_docker():
+    with _docker_exit_status():
         keys, streams = parse_keys(flags["detach_keys"]), attached_streams(flags)
         spec = _spec_of(flags, image, command)
         _check_terminal(spec.container_spec.tty, streams)
@@ -79,7 +79,9 @@ def run_container(settings: Settings, /, image: str, command: Sequence[str], **f
 
 
 @click.command(
-    cls=Command, help="Create a new container on this node and print its ID.", context_settings=_OWN_WORDS_FIRST
+    cls=Command,
+    help="Create a new container on this node and print its ID.",
+    context_settings=_OPTIONS_BEFORE_ARGUMENTS,
 )
 @with_options(CREATION, REFUSED)
 @_image_and_command
@@ -99,11 +101,11 @@ def create(settings: Settings, /, image: str, command: Sequence[str], **flags: A
 def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str, names: Sequence[str]) -> int:
     if not (attach or interactive):
 
-        async def start_and_tell(name: str) -> None:
+        async def start_and_echo(name: str) -> None:
             await _start(settings, await _id_to_start(settings, name))
             click.echo(name)
 
-        echo_each_failure(run(failures_of(names, start_and_tell)))
+        echo_each_failure(run(collect_failures(names, start_and_echo)))
         return 0
     if len(names) > 1:
         raise InvalidArgument("you cannot start and attach multiple containers at once", remedy="Name one.")
@@ -114,20 +116,20 @@ def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str,
 
 def _spec_of(flags: Flags, image: str, command: Sequence[str]) -> OwnSpec:
     size = terminal_size() if flags["tty"] and sys.stdout.isatty() else ()
-    spec, warnings = new_container(flags, image, command, Caller(os.environ, os.getcwd(), text_of, size))
-    warn_of(warnings)
+    spec, warnings = new_container(flags, image, command, Caller(os.environ, os.getcwd(), read_text, size))
+    echo_warnings(warnings)
     return spec
 
 
 @contextmanager
-def _failing_as_docker() -> Iterator[None]:
+def _docker_exit_status() -> Iterator[None]:
     """Exit with Docker's statuses, by which scripts distinguish a container that could not run from one that failed."""
     try:
         yield
     except (SwarmError, OSError) as error:
-        told = explain(error)[0].removeprefix("Error: ")
-        told, status = failed_start(told) if isinstance(error, FailedPrecondition) else (told, NOT_RUN)
-        say(f"Error: {told}")
+        message = explain(error)[0].removeprefix("Error: ")
+        message, status = failed_start(message) if isinstance(error, FailedPrecondition) else (message, NOT_RUN)
+        echo_stderr(f"Error: {message}")
         raise click.exceptions.Exit(status) from error
 
 
@@ -135,24 +137,24 @@ def _failing_as_docker() -> Iterator[None]:
 
 
 async def _create(settings: Settings, spec: OwnSpec, flags: Flags) -> str:
-    image, when = spec.container_spec.image, flags["pull"] or "missing"
-    async with connect_own(settings) as own, connect_runtime(settings) as runtime:
-        with _id_file(flags["cidfile"]) as note_id:
-            if when == "always":
+    image, pull_policy = spec.container_spec.image, flags["pull"] or "missing"
+    async with connect_own(settings) as standalone, connect_runtime(settings) as runtime:
+        with _id_file(flags["cidfile"]) as write_id:
+            if pull_policy == "always":
                 await _pull(runtime, image, flags)
             try:
-                made = await own.create(spec)
+                created = await standalone.create(spec)
             except NotFound as error:
-                if when != "missing" or "No such image" not in error.message:
+                if pull_policy != "missing" or "No such image" not in error.message:
                     raise
                 if not flags["quiet"]:
-                    say(f"Unable to find image '{image}' locally")
+                    echo_stderr(f"Unable to find image '{image}' locally")
                 await _pull(runtime, image, flags)
-                made = await own.create(spec)
-            note_id(made.container.id)
+                created = await standalone.create(spec)
+            write_id(created.container.id)
         lacking = warnings_of(spec.container_spec.tuning, spec.limits, await runtime.kernel_lacks())
-    warn_of([*made.warnings, *lacking])
-    return made.container.id
+    echo_warnings([*created.warnings, *lacking])
+    return created.container.id
 
 
 async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
@@ -160,7 +162,7 @@ async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
     async for progress in runtime.pull(image, platform=flags["platform"] or ""):
         for line in lines.news(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
             if not flags["quiet"] and not progress.HasField("image"):
-                say(line)
+                echo_stderr(line)
 
 
 @contextmanager
@@ -192,8 +194,8 @@ async def _id_to_start(settings: Settings, name: str) -> str:
 
 
 async def _start(settings: Settings, name: str) -> None:
-    async with connect_own(settings) as own:
-        await own.start(name)
+    async with connect_own(settings) as standalone:
+        await standalone.start(name)
 
 
 def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:
@@ -203,38 +205,41 @@ def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:
 
 def _start_attached(settings: Settings, name: str, streams: Collection[str], *, keys: bytes, sig_proxy: bool) -> int:
     async def look_up() -> local_pb2.OwnContainer:
-        async with connect_own(settings) as own:
-            return await own.get(name)
+        async with connect_own(settings) as standalone:
+            return await standalone.get(name)
 
-    found = run(look_up())
-    has_terminal = found.spec.container_spec.tty
-    reads_input = "stdin" in streams and found.spec.container_spec.open_stdin
+    container = run(look_up())
+    has_terminal = container.spec.container_spec.tty
+    reads_input = "stdin" in streams and container.spec.container_spec.open_stdin
     _check_terminal(has_terminal and reads_input, streams)
     rows, columns = terminal_size() if has_terminal and sys.stdout.isatty() else (0, 0)
-    first = pb.AttachConfig(container=found.id, stdin=reads_input, size=pb.TerminalSize(rows=rows, columns=columns))
+    first = pb.AttachConfig(container=container.id, stdin=reads_input, size=pb.TerminalSize(rows=rows, columns=columns))
 
-    async def take_part() -> int:
-        async with connect_own(settings) as own, connect_containers(settings) as client:
-            return await converse(
-                lambda inputs: _from_its_start(own, found, client.attach(inputs), streams),
+    async def stream() -> int:
+        async with connect_own(settings) as standalone, connect_containers(settings) as client:
+            return await stream_stdio(
+                lambda inputs: _start_and_stream(standalone, container, client.attach(inputs), streams),
                 pb.ExecInput(attach=first),
                 reads_input=reads_input,
-                tells_size=bool(rows),
+                sends_size=bool(rows),
                 keys=DetachKeys(keys) if has_terminal else None,
-                signals=PROXIED if sig_proxy and not has_terminal else (),
+                signals=PROXIED_SIGNALS if sig_proxy and not has_terminal else (),
             )
 
     with raw_terminal() if has_terminal and reads_input else nullcontext():
-        return run(take_part())
+        return run(stream())
 
 
-async def _from_its_start(
-    own: OwnClient, container: local_pb2.OwnContainer, outputs: AsyncIterator[pb.ExecOutput], streams: Collection[str]
+async def _start_and_stream(
+    standalone: OwnClient,
+    container: local_pb2.OwnContainer,
+    outputs: AsyncIterator[pb.ExecOutput],
+    streams: Collection[str],
 ) -> AsyncIterator[pb.ExecOutput]:
     """Start the container once attached. Yield its exit only after the worker has released its name and ports."""
     await anext(outputs)
-    until_done = await own.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
-    await own.start(container.id)
+    until_done = await standalone.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
+    await standalone.start(container.id)
     try:
         async for output in outputs:
             kind = output.WhichOneof("kind")

@@ -59,11 +59,11 @@ def stats(
     columns = (*STATS_COLUMNS, *(PRESSURE_COLUMNS if pressure else ()))
 
     def show(
-        before: Sequence[pb.ContainerStats], after: Sequence[pb.ContainerStats], called: Mapping[str, str]
+        before: Sequence[pb.ContainerStats], after: Sequence[pb.ContainerStats], names_by_id: Mapping[str, str]
     ) -> None:
         if not no_stream and sys.stdout.isatty():
             write_raw(sys.stdout, _CLEAR)
-        echo_list(stats_rows(before, after, called, no_trunc=no_trunc), columns, format_=format_, quiet=False)
+        echo_list(stats_rows(before, after, names_by_id, no_trunc=no_trunc), columns, format_=format_, quiet=False)
 
     async def watch() -> None:
         async with connect_containers(settings) as client:

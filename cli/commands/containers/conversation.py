@@ -5,13 +5,13 @@ import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from pyswarm.cli.client.terminal import caught_signals, resizes, standard_input
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.proto.codec.detach_keys import DetachKeys
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-_MOST_PIECES = 16
+_QUEUE_SIZE = 16
 
 Call = Callable[[AsyncIterator[pb.ExecInput]], AsyncIterator[pb.ExecOutput]]
 
@@ -20,12 +20,12 @@ class _Detached(Exception):
     """The detach keys were typed."""
 
 
-async def converse(
+async def stream_stdio(
     call: Call,
     first: pb.ExecInput,
     *,
     reads_input: bool,
-    tells_size: bool,
+    sends_size: bool,
     keys: DetachKeys | None,
     signals: Sequence[int] = (),
 ) -> int:
@@ -33,17 +33,17 @@ async def converse(
 
     The `signals` that this process receives are forwarded.
     """
-    inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_MOST_PIECES)
+    inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_QUEUE_SIZE)
     await inputs.put(first)
     # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
     code, failure = 0, None
     try:
         async with asyncio.TaskGroup() as tasks:
             senders = [tasks.create_task(_send_input(inputs, keys))] if reads_input else []
-            senders += [tasks.create_task(_send_sizes(inputs))] if tells_size else []
+            senders += [tasks.create_task(_send_sizes(inputs))] if sends_size else []
             senders += [tasks.create_task(_send_signals(inputs, signals))] if signals else []
             try:
-                code = await _hear(call, inputs)
+                code = await _print_output(call, inputs)
             except SwarmError as error:
                 failure = error
             for sender in senders:
@@ -55,20 +55,20 @@ async def converse(
     return code
 
 
-async def _hear(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
+async def _print_output(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
     """Print the process's output and return its exit code."""
 
-    async def say_all() -> AsyncIterator[pb.ExecInput]:
+    async def requests() -> AsyncIterator[pb.ExecInput]:
         while True:
             yield await inputs.get()
 
     is_running = False
-    async for output in call(say_all()):
+    async for output in call(requests()):
         is_running = True
         kind = output.WhichOneof("kind")
         if kind == "end":
             if output.end.error:
-                say(f"Error: {escape_message(output.end.error)}")
+                echo_stderr(f"Error: {escape_message(output.end.error)}")
             return output.end.exit_code
         if kind in ("stdout", "stderr"):
             out = sys.stdout.buffer if kind == "stdout" else sys.stderr.buffer
@@ -81,7 +81,7 @@ async def _hear(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
 
 async def _send_input(inputs: asyncio.Queue[pb.ExecInput], keys: DetachKeys | None) -> None:
     async for typed in standard_input():
-        data, is_detaching = keys.pass_on(typed) if keys else (typed, False)
+        data, is_detaching = keys.feed(typed) if keys else (typed, False)
         if data:
             await inputs.put(pb.ExecInput(data=data))
         if is_detaching:

@@ -13,16 +13,16 @@ from pyswarm.cli.settings import Settings, pass_settings
 _ATTESTATIONS = "Images are made without attestations here."
 
 
-def _several(*names: str, metavar: str, help: str) -> Decorator:
+def _repeatable(*names: str, metavar: str, help: str) -> Decorator:
     return click.option(*names, multiple=True, metavar=metavar, help=help)
 
 
-def _only_off(context: click.Context, option: click.Parameter, value: str | None) -> None:
+def _reject_unless_false(context: click.Context, option: click.Parameter, value: str | None) -> None:
     if value not in (None, "false", "0"):
         raise click.NoSuchOption(option.opts[0], f"{option.opts[0]} is not supported. {_ATTESTATIONS}", ctx=context)
 
 
-def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ...]) -> None:
+def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, ...]) -> None:
     if value:
         click.echo(f"warning: {option.opts[0]} has no effect: a build has the cache of its own node", err=True)
 
@@ -34,10 +34,10 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
         "archive, or - for a tar archive or a Dockerfile on standard input."
     ),
 )
-@_several("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")
+@_repeatable("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")
 @click.option("--allow", type=click.Choice(["network.host"]), multiple=True, help="Allow RUN --network=host")
-@_several("--build-arg", "arguments", metavar="NAME[=VALUE]", help="Set build-time variables")
-@_several(
+@_repeatable("--build-arg", "arguments", metavar="NAME[=VALUE]", help="Set build-time variables")
+@_repeatable(
     "--build-context",
     "contexts",
     metavar="NAME=SOURCE",
@@ -45,7 +45,7 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
 )
 @click.option("-f", "--file", default="", metavar="FILE", help="Name of the Dockerfile; - reads standard input")
 @click.option("--iidfile", default="", metavar="FILE", help="Write the image ID to a file")
-@_several("--label", "labels", metavar="NAME=VALUE", help="Set metadata for an image")
+@_repeatable("--label", "labels", metavar="NAME=VALUE", help="Set metadata for an image")
 @click.option("-m", "--memory", default="0", metavar="SIZE", help="Memory limit for each step")
 @click.option(
     "--metadata-file", default="", metavar="FILE", help="Write the image ID, digest and names to a file, as JSON"
@@ -57,15 +57,15 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
     help="Network for RUN instructions: default, none, host or a network's name",
 )
 @click.option("--no-cache", is_flag=True, help="Do not use cache when building the image")
-@_several("--no-cache-filter", "fresh_stages", metavar="STAGE", help="Do not cache the specified stages")
-@_several(
+@_repeatable("--no-cache-filter", "fresh_stages", metavar="STAGE", help="Do not cache the specified stages")
+@_repeatable(
     "-o",
     "--output",
     "outputs",
     metavar="DIRECTORY|type=…",
     help="Output destination, instead of an image: local, tar, docker",
 )
-@_several("--platform", "platforms", metavar="PLATFORM", help="Set the target platform, such as linux/arm64")
+@_repeatable("--platform", "platforms", metavar="PLATFORM", help="Set the target platform, such as linux/arm64")
 @click.option(
     "--progress",
     type=click.Choice(["auto", "plain", "tty", "quiet"]),
@@ -76,25 +76,25 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
 @click.option("--pull", is_flag=True, help="Always attempt to pull all referenced images")
 @click.option("--push", is_flag=True, help="Push the image under each of its tags")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress the build output and print the image ID on success")
-@_several(
+@_repeatable(
     "--secret", "secrets", metavar="id=NAME,src=FILE|env=VARIABLE", help="Secret to expose to RUN --mount=type=secret"
 )
 @click.option("--shm-size", default="0", metavar="SIZE", help="Size of /dev/shm for build containers")
-@_several(
+@_repeatable(
     "--ssh",
     "agents",
     metavar="default|ID[=SOCKET|KEYFILE]",
     help="SSH agent socket or keys to expose to RUN --mount=type=ssh",
 )
-@_several("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
+@_repeatable("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
 @click.option("--target", default="", metavar="STAGE", help="Set the target build stage (default: the last)")
-@_several("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="Ulimit options")
+@_repeatable("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="Ulimit options")
 @click.option("--load", is_flag=True, help="Also store the image when --output exports files")
 @click.option("--rm", "--force-rm", is_flag=True, hidden=True, expose_value=False)
-@click.option("--cache-from", multiple=True, hidden=True, expose_value=False, callback=_passed_over)
-@click.option("--cache-to", multiple=True, hidden=True, expose_value=False, callback=_passed_over)
-@click.option("--provenance", hidden=True, expose_value=False, callback=_only_off)
-@click.option("--sbom", hidden=True, expose_value=False, callback=_only_off)
+@click.option("--cache-from", multiple=True, hidden=True, expose_value=False, callback=_warn_ignored)
+@click.option("--cache-to", multiple=True, hidden=True, expose_value=False, callback=_warn_ignored)
+@click.option("--provenance", hidden=True, expose_value=False, callback=_reject_unless_false)
+@click.option("--sbom", hidden=True, expose_value=False, callback=_reject_unless_false)
 @refused_option("--attest", remedy=_ATTESTATIONS)
 @refused_option("--annotation", remedy="Use --label.")
 @refused_option("--builder", remedy="Each node has one builder.")
@@ -104,6 +104,6 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
 @click.argument("context", metavar="PATH|URL|-")
 @pass_settings
 def build(settings: Settings, /, **given: Any) -> None:
-    from pyswarm.cli.commands.images.building import Wishes, build_with
+    from pyswarm.cli.commands.images.building import BuildOptions, run_build
 
-    build_with(settings, Wishes(**given))
+    run_build(settings, BuildOptions(**given))

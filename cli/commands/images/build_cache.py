@@ -9,9 +9,9 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import OlderRuntime, runtime_channel
 from pyswarm.cli.commands.images.build import build
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows, own_bytes
+from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows, unshared_bytes
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.prune import (
     BUILD_CACHE_FILTERS,
@@ -24,7 +24,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 _KINDS = ("regular", "source.local", "source.http", "source.git.checkout", "exec.cachemount")
 
 
-@click.group(cls=Noun, help="Manage the build cache of this node.")
+@click.group(cls=CommandGroup, help="Manage the build cache of this node.")
 def builder() -> None:
     pass
 
@@ -42,7 +42,7 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
         cache_rows(records, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc), CACHE_COLUMNS, format_=format_, quiet=False
     )
     if not format_:
-        click.echo(f"Reclaimable:\t{size(own_bytes(each for each in records if not each.is_in_use))}")
+        click.echo(f"Reclaimable:\t{size(unshared_bytes(each for each in records if not each.is_in_use))}")
         click.echo(f"Total:\t\t{size(sum(each.size_bytes for each in records))}")
 
 
@@ -92,4 +92,4 @@ async def prune_cache(settings: Settings, request: pb.PruneBuildCacheRequest) ->
         return 0  # it has never built
     if removed:
         click.echo("\n".join(["Deleted build cache objects:", *(each.id for each in removed), ""]))
-    return own_bytes(removed)
+    return unshared_bytes(removed)

@@ -13,19 +13,19 @@ from pyswarm.cli.commands.images.image_prune import prune
 from pyswarm.cli.commands.images.image_sharing import load, push, save
 from pyswarm.cli.commands.images.image_taking import import_image
 from pyswarm.cli.commands.shared import (
-    each_of,
+    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
-    failures_of,
     filter_option,
     format_option,
     no_trunc_option,
     object_format_option,
     parse_filters,
     quiet_option,
+    run_for_each,
 )
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.history import COLUMNS as HISTORY_COLUMNS
@@ -34,10 +34,10 @@ from pyswarm.cli.view.images import (
     DIGEST_COLUMNS,
     IMAGE_COLUMNS,
     StoredImage,
+    filter_cluster_images,
     find_image,
     image_json,
     image_rows,
-    keep_images,
 )
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import image_list
@@ -45,7 +45,7 @@ from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 
 
-@click.group(cls=Noun, help="Manage the images on this node.")
+@click.group(cls=CommandGroup, help="Manage the images on this node.")
 def image() -> None:
     pass
 
@@ -80,8 +80,10 @@ def list_images(
         from pyswarm.cli.commands.images.image_cluster import cluster_images
         from pyswarm.cli.view.cluster_images import COLUMNS, cluster_image_rows
 
-        kept = cluster_image_rows(run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), whole=no_trunc or digests)
-        echo_list(keep_images(kept, wanted), COLUMNS, format_=format_, quiet=quiet)
+        cluster_rows = cluster_image_rows(
+            run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), full_digest=no_trunc or digests
+        )
+        echo_list(filter_cluster_images(cluster_rows, wanted), COLUMNS, format_=format_, quiet=quiet)
         return
 
     async def find() -> list[StoredImage]:
@@ -106,10 +108,10 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
                 image = find_image(images, name)
                 return image_json(image, await runtime.image_config(image.id))
 
-            return await each_of(names, find_one)
+            return await run_for_each(names, find_one)
 
-    found, failures = run(find())
-    echo_objects(found, format_)
+    objects, failures = run(find())
+    echo_objects(objects, format_)
     echo_each_failure(failures)
 
 
@@ -137,8 +139,8 @@ def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, referen
                 lines = PullLines()
                 pulled = await _pull(runtime, name, platform, lines, quiet=quiet)
                 if not quiet:
-                    news = "Downloaded newer image" if lines.has_news else "Image is up to date"
-                    click.echo(f"Digest: {pulled.digest}\nStatus: {news} for {parse_reference(name)}")
+                    status = "Downloaded newer image" if lines.has_new_layers else "Image is up to date"
+                    click.echo(f"Digest: {pulled.digest}\nStatus: {status} for {parse_reference(name)}")
 
     run(pull_them())
     click.echo(wanted.name if all_tags else str(wanted))
@@ -147,8 +149,14 @@ def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, referen
 async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: PullLines, *, quiet: bool) -> StoredImage:
     async for progress in runtime.pull(reference, platform=platform):
         if progress.HasField("image"):
-            found = progress.image
-            return StoredImage(found.id, found.digest, tuple(found.references), found.size_bytes, found.created_at)
+            image_message = progress.image
+            return StoredImage(
+                image_message.id,
+                image_message.digest,
+                tuple(image_message.references),
+                image_message.size_bytes,
+                image_message.created_at,
+            )
         for line in lines.news(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
             if not quiet:
                 click.echo(line)
@@ -167,8 +175,8 @@ async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: Pu
 def history(settings: Settings, human: bool, format_: str, quiet: bool, no_trunc: bool, name: str) -> None:
     async def find() -> tuple[str, dict[str, Any], list[int]]:
         async with connect_runtime(settings) as runtime:
-            found = find_image(await runtime.images(), name)
-            return found.id, *await runtime.history(found.id)
+            stored = find_image(await runtime.images(), name)
+            return stored.id, *await runtime.history(stored.id)
 
     image_id, config, sizes = run(find())
     rows = history_rows(image_id, config, sizes, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, human=human)
@@ -210,6 +218,6 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
 
     async def remove_all() -> list[SwarmError]:
         async with connect_runtime(settings) as runtime:
-            return await failures_of(names, partial(remove_one, runtime))
+            return await collect_failures(names, partial(remove_one, runtime))
 
     echo_each_failure(run(remove_all()))

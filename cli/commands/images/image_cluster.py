@@ -9,7 +9,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.runtime import runtime_channel
-from pyswarm.cli.commands.shared import failures_of
+from pyswarm.cli.commands.shared import collect_failures
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.image_offers import ImageOffers
@@ -17,7 +17,7 @@ from pyswarm.proto.node_record import read_node_record
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
-PATIENCE_SECONDS = 90.0
+PUSH_TIMEOUT_SECONDS = 90.0
 """Timeout for the image holders, plus two seconds per megabyte. A failed holder has been replaced by then."""
 
 
@@ -32,22 +32,22 @@ async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterat
 async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None:
     """Wait until all image holders have the image. Raises Unavailable on timeout; the holders keep trying."""
     async with connect(settings) as client, image_offers(settings, client) as offers:
-        image, told = await offers.push(name), set[str]()
+        image, reported = await offers.push(name), set[str]()
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS + 2 * image.size_bytes / 1e6):
-                async for now in _stub(client.channel).WatchClusterImage(
+            async with asyncio.timeout(PUSH_TIMEOUT_SECONDS + 2 * image.size_bytes / 1e6):
+                async for update in _stub(client.channel).WatchClusterImage(
                     pb.WatchClusterImageRequest(reference=image.reference)
                 ):
-                    image = now
-                    for keeper in image.keepers:
-                        if keeper.has_it and keeper.node_id not in told and not quiet:
-                            told.add(keeper.node_id)
-                            click.echo(f"{keeper.name}: Kept")
-                    if not _awaited(image):
+                    image = update
+                    for holder in image.keepers:
+                        if holder.has_it and holder.node_id not in reported and not quiet:
+                            reported.add(holder.node_id)
+                            click.echo(f"{holder.name}: Kept")
+                    if not _pending_holders(image):
                         break
         except TimeoutError as error:
             raise Unavailable(
-                f"the cluster keeps {name}, but it has not come to {', '.join(_awaited(image))} yet",
+                f"the cluster keeps {name}, but it has not come to {', '.join(_pending_holders(image))} yet",
                 remedy="Nodes must reach each other on TCP 7947. `pyswarm image ls --cluster` shows when it has.",
             ) from error
     click.echo(image.reference)
@@ -66,11 +66,11 @@ async def remove_from_cluster(settings: Settings, names: Sequence[str]) -> list[
             for image in removed.images:
                 click.echo(f"No longer kept: {image.reference}")
 
-        return await failures_of(names, remove)
+        return await collect_failures(names, remove)
 
 
-def _awaited(image: pb.KeptImage) -> list[str]:
-    return [keeper.name for keeper in image.keepers if not keeper.has_it and not keeper.is_down]
+def _pending_holders(image: pb.KeptImage) -> list[str]:
+    return [holder.name for holder in image.keepers if not holder.has_it and not holder.is_down]
 
 
 def _stub(channel: Any) -> "layers_pb2_grpc.ClusterImagesAsyncStub":

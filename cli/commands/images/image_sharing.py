@@ -14,7 +14,7 @@ from pyswarm.cli.noun import Command
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.images import StoredImage
-from pyswarm.cli.whole_file import written_whole
+from pyswarm.cli.whole_file import open_atomic
 from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument
 
@@ -92,13 +92,13 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
     else:
         with Path(file).open("rb") as archive:
             loaded, lone_tags = run(load_from(archive))
-    for found in loaded if not quiet else ():
-        for name in found.references or ():
+    for loaded_image in loaded if not quiet else ():
+        for name in loaded_image.references or ():
             click.echo(f"Loaded image: {name}")
-        if not found.references:
-            click.echo(f"Loaded image ID: {found.id}")
-        if tag := lone_tags.get(found.id):
-            short = found.id.removeprefix("sha256:")[:12]
+        if not loaded_image.references:
+            click.echo(f"Loaded image ID: {loaded_image.id}")
+        if tag := lone_tags.get(loaded_image.id):
+            short = loaded_image.id.removeprefix("sha256:")[:12]
             click.echo(
                 f"The archive has only the tag {tag} for it. Name it: pyswarm image tag {short} NAME:{tag}", err=True
             )
@@ -118,8 +118,8 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
 def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
     async def save_to(archive: BinaryIO) -> None:
         async with connect_runtime(settings) as runtime:
-            async for piece in runtime.save(names):
-                archive.write(piece)
+            async for chunk in runtime.save(names):
+                archive.write(chunk)
 
     if file is None and sys.stdout.isatty():
         raise InvalidArgument(
@@ -129,5 +129,5 @@ def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
         run(save_to(sys.stdout.buffer))
         sys.stdout.buffer.flush()
         return
-    with written_whole(Path(file)) as archive:
+    with open_atomic(Path(file)) as archive:
         run(save_to(archive))

@@ -14,8 +14,8 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.whole_file import written_whole
-from pyswarm.proto.codec.docker.build import passed_on
+from pyswarm.cli.whole_file import open_atomic
+from pyswarm.proto.codec.docker.build import committed_config
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.printable import escape_line
 from pyswarm.proto.rpc.client import open_unix_channel
@@ -36,7 +36,7 @@ def _builder(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
     return cast("build_pb2_grpc.BuilderAsyncStub", build_pb2_grpc.BuilderStub(channel))
 
 
-async def _found(settings: Settings, name: str) -> runtime_pb2.Container:
+async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container:
     async with connect_containers(settings) as containers:
         return await containers.get(name)
 
@@ -48,9 +48,9 @@ async def _found(settings: Settings, name: str) -> runtime_pb2.Container:
 @pass_settings
 def diff(settings: Settings, container: str) -> None:
     async def listed() -> pb.FileChanges:
-        found = await _found(settings, container)
+        message = await _get_container(settings, container)
         async with runtime_channel(settings) as channel:
-            return await _builder(channel).ListChanges(runtime_pb2.ContainerId(id=found.id))
+            return await _builder(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
 
     for change in run(listed()).changes:
         path = change.path.decode(errors="surrogateescape")
@@ -71,14 +71,14 @@ def commit(
     request = pb.CommitContainerRequest(name=name, author=author, comment=message, changes=changes, no_pause=not pause)
 
     async def committed() -> pb.BuildResult:
-        found = await _found(settings, container)
+        found = await _get_container(settings, container)
         request.id = found.id
         if found.config.restartable:
             async with open_unix_channel(settings.paths.worker_socket) as channel:
                 local = local_pb2_grpc.LocalStub(channel)
                 wanted = local_pb2.OwnContainerName(container=found.id)
-                own = await local.GetOwnContainer(wanted, timeout=CALL_TIMEOUT_SECONDS)
-            request.config_json = json.dumps(passed_on(own.spec)).encode()
+                standalone = await local.GetOwnContainer(wanted, timeout=CALL_TIMEOUT_SECONDS)
+            request.config_json = json.dumps(committed_config(standalone.spec)).encode()
         async with runtime_channel(settings) as channel:
             return await _builder(channel).CommitContainer(request)
 
@@ -91,10 +91,10 @@ def commit(
 @pass_settings
 def export(settings: Settings, file: str | None, container: str) -> None:
     async def export_to(archive: BinaryIO) -> None:
-        found = await _found(settings, container)
+        message = await _get_container(settings, container)
         async with runtime_channel(settings) as channel:
-            async for piece in _builder(channel).ExportContainer(runtime_pb2.ContainerId(id=found.id)):
-                archive.write(piece.data)
+            async for chunk in _builder(channel).ExportContainer(runtime_pb2.ContainerId(id=message.id)):
+                archive.write(chunk.data)
         archive.flush()
 
     if file is None and sys.stdout.isatty():
@@ -102,7 +102,7 @@ def export(settings: Settings, file: str | None, container: str) -> None:
             "refusing to write an archive to a terminal", remedy="Name a file: -o FILE, or redirect it."
         )
     with ExitStack() as opened:
-        run(export_to(sys.stdout.buffer if file is None else opened.enter_context(written_whole(Path(file)))))
+        run(export_to(sys.stdout.buffer if file is None else opened.enter_context(open_atomic(Path(file)))))
 
 
 @click.command(

@@ -15,7 +15,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, login_key, registry_at
+from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 
@@ -40,7 +40,7 @@ def login(settings: Settings, username: str, password: str, password_stdin: bool
     secret = secret or click.prompt("Password", hide_input=True, err=True)
     if ":" in name:
         raise InvalidArgument(f"the name {name!r} has a colon", remedy="Write what comes before it with -u.")
-    file, host = settings.paths.registry_logins, registry_at(registry)
+    file, host = settings.paths.registry_logins, normalize_registry(registry)
     logins = _read(file)
     auth = base64.b64encode(f"{name}:{secret}".encode()).decode()
     is_checked = is_served(settings.paths.runtime_socket)
@@ -61,7 +61,7 @@ async def _check(settings: Settings, registry: str, auth: str) -> None:
 @pass_settings
 def logout(settings: Settings, registry: str) -> None:
     must_be_here(settings)
-    file, registry = settings.paths.registry_logins, registry_at(registry)
+    file, registry = settings.paths.registry_logins, normalize_registry(registry)
     logins = _read(file)
     if logins.get("auths", {}).pop(login_key(registry), None) is None:
         click.echo(f"Not logged in to {registry}")
@@ -72,14 +72,14 @@ def logout(settings: Settings, registry: str) -> None:
 
 def _read(file: Path) -> dict[str, Any]:
     try:
-        found = json.loads(file.read_text())
+        logins = json.loads(file.read_text())
     except FileNotFoundError:
         return {}
     except ValueError as error:
         raise FailedPrecondition(f"{file} is damaged: {error}", remedy="Correct or remove it.") from error
-    if not isinstance(found, dict):
+    if not isinstance(logins, dict):
         raise FailedPrecondition(f"{file} is damaged: it holds no logins", remedy="Correct or remove it.")
-    return found
+    return logins
 
 
 def _write(file: Path, logins: dict[str, Any]) -> None:

@@ -13,7 +13,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.node_record import NodeRecord, read_node_record
 
-_LEAVE = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
+_MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
 
 
 def is_given(option: str) -> bool:
@@ -27,18 +27,18 @@ def same_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
         raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
     wanted = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_given(name)}
     must_match({name.replace("_", "-"): (getattr(node, name), value) for name, value in wanted.items() if value})
-    has = dict(node.labels)
-    must_match({f"label {name}": (has.get(name), value) for name, value in options.get("node_labels", {}).items()})
+    labels = dict(node.labels)
+    must_match({f"label {name}": (labels.get(name), value) for name, value in options.get("node_labels", {}).items()})
     return node
 
 
 def must_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
     """Raise FailedPrecondition unless the actual and the requested value are equal for each flag."""
-    for flag, (has, wanted) in by_flag.items():
-        if has != wanted:
+    for flag, (actual, wanted) in by_flag.items():
+        if actual != wanted:
             raise FailedPrecondition(
-                f"This node is already part of a cluster, with --{flag} {has or 'unset'} instead of {wanted}.",
-                remedy=_LEAVE,
+                f"This node is already part of a cluster, with --{flag} {actual or 'unset'} instead of {wanted}.",
+                remedy=_MISMATCH_REMEDY,
             )
 
 
@@ -47,11 +47,11 @@ async def must_be_in_contact(settings: Settings, *, wait_seconds: float) -> None
     now = asyncio.get_running_loop().time
     ends_at = now() + wait_seconds
     while True:
-        trouble = (await ask(settings, "status", timeout_seconds=SILENCE_SECONDS)).get("trouble", {})
-        if not trouble.get("message"):
+        problem = (await ask(settings, "status", timeout_seconds=SILENCE_SECONDS)).get("trouble", {})
+        if not problem.get("message"):
             return
         if now() >= ends_at:
             raise FailedPrecondition(
-                f"This node is already part of the cluster, but: {trouble['message']}", remedy=trouble.get("remedy")
+                f"This node is already part of the cluster, but: {problem['message']}", remedy=problem.get("remedy")
             )
         await asyncio.sleep(1.0)

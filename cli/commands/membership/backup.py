@@ -11,12 +11,12 @@ import click
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.shared import say, word_in
+from pyswarm.cli.commands.shared import decode_token, echo_stderr
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import restored, stranded_volumes_text
 from pyswarm.proto.addresses import advertise_address, listen_address, machine_addresses
-from pyswarm.proto.backup_facts import BackupFacts
+from pyswarm.proto.backup_facts import BackupMetadata
 from pyswarm.proto.backup_file import BackupWriter, new_key, parse_key
 from pyswarm.proto.certificate_files import sync_directory
 from pyswarm.proto.codec.human import size
@@ -41,37 +41,39 @@ def backup(settings: Settings, key_file: str | None, file: str) -> None:
         raise InvalidArgument(f"{file} is not a regular file", remedy="Name the file to write.")
     if key_file is not None and path == Path(key_file).resolve():
         raise InvalidArgument(f"{file} is the key file, and would be lost", remedy="Name another file to write.")
-    key = new_key() if key_file is None else _key_of(Path(key_file).absolute())
+    key = new_key() if key_file is None else _load_or_create_key(Path(key_file).absolute())
 
-    def tell_key() -> None:
+    def print_key() -> None:
         if key_file is None:
             click.echo(f"\n    {key}\n\nKeep this key apart from the file: the backup cannot be restored without it.\n")
 
-    written, facts = run(_backup(settings, path, parse_key(key), tell_key))
-    click.echo(f"Wrote {file}: {size(written)}, version {facts.version} of cluster {facts.cluster_id}.")
+    written, metadata = run(_backup(settings, path, parse_key(key), print_key))
+    click.echo(f"Wrote {file}: {size(written)}, version {metadata.version} of cluster {metadata.cluster_id}.")
 
 
-async def _backup(settings: Settings, path: Path, key: bytes, tell_key: Callable[[], None]) -> tuple[int, BackupFacts]:
+async def _backup(
+    settings: Settings, path: Path, key: bytes, print_key: Callable[[], None]
+) -> tuple[int, BackupMetadata]:
     """Write the backup. The key is printed before an older backup is replaced, so a usable backup always exists."""
     from pyswarm.cli.client.control import connect
 
     async with connect(settings) as client:
         stream = client.backup()
-        facts = await anext(stream)
-        assert isinstance(facts, BackupFacts), "the metadata comes first"
-        writer = await asyncio.to_thread(BackupWriter, path, key, facts)
+        metadata = await anext(stream)
+        assert isinstance(metadata, BackupMetadata), "the metadata comes first"
+        writer = await asyncio.to_thread(BackupWriter, path, key, metadata)
         try:
-            async for piece in stream:
-                assert isinstance(piece, bytes), "the metadata comes once"
-                await asyncio.to_thread(writer.add, piece)
-            tell_key()
-            return await asyncio.to_thread(writer.finish), facts
+            async for chunk in stream:
+                assert isinstance(chunk, bytes), "the metadata comes once"
+                await asyncio.to_thread(writer.add, chunk)
+            print_key()
+            return await asyncio.to_thread(writer.finish), metadata
         except BaseException:
             writer.abort()
             raise
 
 
-def _key_of(path: Path) -> str:
+def _load_or_create_key(path: Path) -> str:
     """Return the key in a file. A new key is created if needed, and synced to disk before it is used."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -92,7 +94,7 @@ def _key_of(path: Path) -> str:
 
 def _read_key(path: Path) -> str:
     """Return a key file's content without validating it; `parse_key` does that."""
-    return word_in(path.read_bytes())
+    return decode_token(path.read_bytes())
 
 
 @click.command(cls=Command, help="Restore the cluster from the backup in FILE, with this machine as its first manager.")
@@ -111,31 +113,31 @@ def restore(
     path.open("rb").close()  # fail early if it cannot be read
     key = click.prompt("Key", hide_input=True) if key_file == "-" else _read_key(Path(key_file))
     parse_key(key)
-    own = machine_addresses()
+    local_addresses = machine_addresses()
     addresses = {
-        "advertise_addr": advertise_address(advertise_addr, own),
-        "listen_addr": listen_address(listen_addr, own),
-        **data_path_address(data_path_addr, own),
+        "advertise_addr": advertise_address(advertise_addr, local_addresses),
+        "listen_addr": listen_address(listen_addr, local_addresses),
+        **data_path_address(data_path_addr, local_addresses),
     }
     run(_restore(settings, path, key.strip(), addresses))
 
 
 async def _restore(settings: Settings, path: Path, key: str, addresses: Mapping[str, Any]) -> None:
     await ensure_running(settings)
-    answer = await ask(
+    reply = await ask(
         settings,
         "restore",
         timeout_seconds=RESTORE_TIMEOUT_SECONDS,
-        say=say,
+        say=echo_stderr,
         file=str(path),
         key=key,
         **addresses,
     )
-    said = restored(
-        answer["node_id"],
-        answer["services"],
-        answer["nodes"],
-        answer["removed"],
-        is_autolocked=bool(answer.get("autolock")),
+    summary = restored(
+        reply["node_id"],
+        reply["services"],
+        reply["nodes"],
+        reply["removed"],
+        is_autolocked=bool(reply.get("autolock")),
     )
-    click.echo(said + stranded_volumes_text(answer.get("stranded", ())))
+    click.echo(summary + stranded_volumes_text(reply.get("stranded", ())))

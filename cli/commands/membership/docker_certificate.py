@@ -8,7 +8,7 @@ from pyswarm.cli.client.abroad import docker_api_files
 from pyswarm.cli.client.run import run
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.whole_file import written_whole
+from pyswarm.cli.whole_file import open_atomic
 from pyswarm.proto.errors import FailedPrecondition
 
 
@@ -38,7 +38,7 @@ def docker_certificate(settings: Settings, folder: Path, hosts: tuple[str, ...],
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, text in files.items():
-            with written_whole(folder / name) as file:
+            with open_atomic(folder / name) as file:
                 file.write(text.encode())
     except OSError as error:
         raise FailedPrecondition(f"{folder} cannot be written: {error.strerror}") from error

@@ -10,7 +10,7 @@ from pyswarm.cli.client.joining import SILENCE_SECONDS, is_node_already, must_be
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.membership.already import is_given, must_match, same_node
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.noun import Command
@@ -127,7 +127,7 @@ def init(
     # A node that runs containers may have more addresses than it had at first.
     keeps_address = if_needed and not advertise_addr and settings.paths.node_file.exists()
     address = "" if keeps_address else advertise_address(advertise_addr, machine_addresses())
-    news: dict[str, Any] = {
+    newer_options: dict[str, Any] = {
         "node_labels": parse_labels(label),
         "remove_down_nodes_after_seconds": remove_down_nodes_after,
     }
@@ -136,7 +136,7 @@ def init(
             settings,
             if_needed=if_needed,
             is_quiet=quiet,
-            **{name: value for name, value in news.items() if value},
+            **{name: value for name, value in newer_options.items() if value},
             advertise_addr=address,
             listen_addr=listen_address(listen_addr, machine_addresses()),
             autolock=autolock,
@@ -158,7 +158,7 @@ async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **option
     if options.keys() & {"node_labels", "remove_down_nodes_after_seconds"}:
         await must_be_recent(settings)
     try:
-        answer = await ask(settings, "init", timeout_seconds=SILENCE_SECONDS, say=say, **options)
+        reply = await ask(settings, "init", timeout_seconds=SILENCE_SECONDS, say=echo_stderr, **options)
     except FailedPrecondition as error:
         if not (if_needed and is_node_already(error)):
             raise
@@ -168,7 +168,7 @@ async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **option
     async with connect(Settings(settings.paths)) as client:
         tokens = (await client.cluster()).root_ca.join_tokens
         key = await client.unlock_key()
-    node_id = answer["node_id"]
+    node_id = reply["node_id"]
     click.echo(node_id if is_quiet else initialized(node_id, tokens.worker, options["advertise_addr"]))
     if key is not None:
         click.echo(f"\n{how_to_unlock(key)}")
@@ -194,7 +194,7 @@ async def _same_manager(settings: Settings, options: dict[str, Any]) -> str:
                 spec = (await client.cluster()).spec
             break
         except Locked:
-            say("This manager is locked: the cluster's settings were not compared.")
+            echo_stderr("This manager is locked: the cluster's settings were not compared.")
             return node.node_id
         except Unavailable:
             # After a boot, this command may run before the manager and its peers are up.
@@ -230,12 +230,12 @@ async def _force_new_cluster(
     validate_cluster_spec(ClusterSpec(**changes))
     await ensure_running(settings)
     await _refuse_with_quorum(settings)
-    answer = await ask(settings, "force-new-cluster", timeout_seconds=SILENCE_SECONDS, say=say, **addresses)
-    click.echo(only_manager(answer["node_id"], answer["removed"]) + stranded_volumes_text(answer.get("stranded", ())))
+    reply = await ask(settings, "force-new-cluster", timeout_seconds=SILENCE_SECONDS, say=echo_stderr, **addresses)
+    click.echo(only_manager(reply["node_id"], reply["removed"]) + stranded_volumes_text(reply.get("stranded", ())))
     if not changes and availability is None:
         return
     try:
-        await _apply_after_recovery(Settings(settings.paths), answer["node_id"], changes, availability)
+        await _apply_after_recovery(Settings(settings.paths), reply["node_id"], changes, availability)
     except SwarmError as error:
         raise Unavailable(
             f"the cluster is recovered, but its new settings were not all applied: {error.message}",

@@ -9,7 +9,7 @@ from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.joining import is_node_already, join_any, must_be_recent
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.membership.already import must_be_in_contact, same_node
-from pyswarm.cli.commands.shared import content_of, say, word_in
+from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.noun import Command
@@ -79,7 +79,7 @@ def _token(given: str | None, file: str | None) -> str:
         return given.strip()
     if given is not None:
         raise click.UsageError("Give --token or --token-file, not both.")
-    token = word_in(content_of(file, most=TOKEN_BYTES_MAX))
+    token = decode_token(read_bytes(file, max_bytes=TOKEN_BYTES_MAX))
     if not token:
         raise InvalidArgument(
             f"{'standard input' if file == '-' else file} holds no token",
@@ -95,7 +95,7 @@ async def _join(
     if "node_labels" in options:
         await must_be_recent(settings)
     try:
-        return joined(await join_any(settings, managers, options, wait_seconds=wait_seconds, say=say))
+        return joined(await join_any(settings, managers, options, wait_seconds=wait_seconds, say=echo_stderr))
     except FailedPrecondition as error:
         if not (if_needed and is_node_already(error)):
             raise

@@ -5,7 +5,7 @@ import click
 from pyswarm.cli.client.joining import SILENCE_SECONDS
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.shared import say, warn_of
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
@@ -30,7 +30,7 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
         raise click.BadParameter("must not be negative", param_hint="--drain-timeout")
     if drain:
         run(_drain(settings, drain_timeout, force=force))
-    run(ask(settings, "leave", timeout_seconds=SILENCE_SECONDS, say=say, force=force))
+    run(ask(settings, "leave", timeout_seconds=SILENCE_SECONDS, say=echo_stderr, force=force))
     click.echo("Node left the swarm.")
 
 
@@ -47,6 +47,6 @@ async def _drain(settings: Settings, seconds: float | None, *, force: bool) -> N
         return  # a damaged node record, or another machine's: `leave` reports that
     if node is None or not node.managers or (node.is_manager and not force):
         return
-    say("moving this node's tasks to other nodes")
-    if given_up := await drain(settings.paths, node, seconds=seconds, say=say):
-        warn_of([f"leaving without being drained: {given_up}"])
+    echo_stderr("moving this node's tasks to other nodes")
+    if failure := await drain(settings.paths, node, seconds=seconds, say=echo_stderr):
+        echo_warnings([f"leaving without being drained: {failure}"])

@@ -7,14 +7,14 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.shared import echo_template, format_option
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import raft_pb2
 
 
-@click.group(cls=Noun, help="Show Raft status and rotate its encryption key.")
+@click.group(cls=CommandGroup, help="Show Raft status and rotate its encryption key.")
 def raft() -> None:
     pass
 
@@ -27,15 +27,15 @@ def status(settings: Settings, format_: str) -> None:
         async with connect(settings) as client:
             return await client.raft_status()
 
-    found = raft_json(run(ask()))
+    report = raft_json(run(ask()))
     if format_ == "json":
-        click.echo(json.dumps(found, ensure_ascii=False))
+        click.echo(json.dumps(report, ensure_ascii=False))
     elif format_:
-        echo_template(format_, found)
+        echo_template(format_, report)
     else:
-        click.echo(raft_text(found))
-    if (trouble := why_no_quorum(found)) is not None:
-        cause, remedy = trouble
+        click.echo(raft_text(report))
+    if (problem := why_no_quorum(report)) is not None:
+        cause, remedy = problem
         raise Unavailable(cause, remedy=remedy)
 
 

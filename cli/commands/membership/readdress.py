@@ -9,7 +9,7 @@ import socket
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 
@@ -25,18 +25,18 @@ async def readdress(settings: Settings, name: str, address: str) -> None:
         Unavailable: it did not get in touch with its cluster; the new address is kept.
     """
     await ensure_running(settings)
-    here = await ask(settings, "status", timeout_seconds=10.0)
-    if here.get("node_id") and name not in ("self", here["node_id"], socket.gethostname()):
+    status = await ask(settings, "status", timeout_seconds=10.0)
+    if status.get("node_id") and name not in ("self", status["node_id"], socket.gethostname()):
         raise InvalidArgument(
             f"{name} is not this machine's node, and only its own machine knows where it is",
             remedy=f"On that machine: `pyswarm node update --advertise-addr {address} self`.",
         )
-    await ask(settings, "readdress", timeout_seconds=TIMEOUT_SECONDS, say=say, advertise_addr=address)
-    if here.get("role") == "manager":
-        await _be_in_reach(settings, address)
+    await ask(settings, "readdress", timeout_seconds=TIMEOUT_SECONDS, say=echo_stderr, advertise_addr=address)
+    if status.get("role") == "manager":
+        await _check_reachable(settings, address)
 
 
-async def _be_in_reach(settings: Settings, address: str) -> None:
+async def _check_reachable(settings: Settings, address: str) -> None:
     """Return once this manager is in contact with the leader. Raises Unavailable.
 
     The agent's session proves only outgoing connectivity. A manager must also accept connections, and one with a wrong

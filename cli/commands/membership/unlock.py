@@ -9,7 +9,7 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.shared import say, word_in
+from pyswarm.cli.commands.shared import decode_token, echo_stderr
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock
@@ -26,14 +26,14 @@ UNLOCK_TIMEOUT_SECONDS = 90.0
 def unlock(settings: Settings) -> None:
     key = _typed_key()
     parse_unlock_key(key)
-    run(ask(settings, "unlock", timeout_seconds=UNLOCK_TIMEOUT_SECONDS, say=say, key=key.strip()))
+    run(ask(settings, "unlock", timeout_seconds=UNLOCK_TIMEOUT_SECONDS, say=echo_stderr, key=key.strip()))
 
 
 def _typed_key() -> str:
     """Read the key; on a terminal, without echo."""
     if _is_terminal():
         return str(click.prompt("Enter unlock key", hide_input=True))
-    return word_in(sys.stdin.buffer.readline()).rstrip("\ufffd\r")  # a line of UTF-16 ends within a character
+    return decode_token(sys.stdin.buffer.readline()).rstrip("\ufffd\r")  # a line of UTF-16 ends within a character
 
 
 def _is_terminal() -> bool:

@@ -14,22 +14,22 @@ from pyswarm.cli.client.runtime import report_event
 from pyswarm.cli.commands.networks.network_connect import connect, disconnect
 from pyswarm.cli.commands.networks.network_inspect import inspect
 from pyswarm.cli.commands.shared import (
+    collect_failures,
     echo_each_failure,
     echo_list,
-    failures_of,
+    echo_warnings,
     filter_option,
     format_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
-    warn_of,
 )
 from pyswarm.cli.flags.networks import new_network
 from pyswarm.cli.flags.unsupported import refused_option
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.networks import FURTHER_COLUMNS, NETWORK_COLUMNS, keep_networks, network_row
+from pyswarm.cli.view.networks import NETWORK_COLUMNS, TEMPLATE_COLUMNS, filter_networks, network_row
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.networks import LIST_FILTERS, PREDEFINED
@@ -46,7 +46,7 @@ _CHOICES = {
 }
 
 
-@click.group(cls=Noun, help="Manage networks. Containers on a network reach each other by name, across nodes.")
+@click.group(cls=CommandGroup, help="Manage networks. Containers on a network reach each other by name, across nodes.")
 def network() -> None:
     pass
 
@@ -104,7 +104,7 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
     validate_network(spec)
 
     async def make() -> tuple[Network, Sequence[str]]:
-        if _is_of_this_node(settings, spec, flags["scope"]):
+        if _is_local_scope(settings, spec, flags["scope"]):
             async with connect_local_networks(settings) as worker:
                 return await worker.create(spec)
         if (await found_here(settings, name))[1]:
@@ -112,12 +112,12 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
         async with connect_networks(settings) as client:
             return await client.create(spec)
 
-    made, warnings = run(make())
-    warn_of(warnings)
-    click.echo(made.id)
+    created, warnings = run(make())
+    echo_warnings(warnings)
+    click.echo(created.id)
 
 
-def _is_of_this_node(settings: Settings, spec: NetworkSpec, scope: str | None) -> bool:
+def _is_local_scope(settings: Settings, spec: NetworkSpec, scope: str | None) -> bool:
     if scope == "swarm" or spec.config_only:
         return False
     return spec.driver == BRIDGE or not (spec.driver or is_in_a_cluster(settings))
@@ -136,19 +136,21 @@ def list_networks(settings: Settings, filters: Sequence[str], format_: str, quie
     wanted = parse_filters(filters, LIST_FILTERS, choices=_CHOICES)
 
     async def find() -> list[Network]:
-        here = await made_here(settings)
-        own = but_built_in(here)
+        local = await made_here(settings)
+        user_defined = but_built_in(local)
         if not is_in_a_cluster(settings):
-            return keep_networks((*(PREDEFINED[name] for name in BUILT_IN), *own), wanted, used=here.used_ids)
+            return filter_networks(
+                (*(PREDEFINED[name] for name in BUILT_IN), *user_defined), wanted, used=local.used_ids
+            )
         async with connect_networks(settings, from_any_node=True) as client:
             stored = await client.networks()
-        return keep_networks(
-            (*PREDEFINED.values(), *own, *stored.networks), wanted, used=here.used_ids | stored.used_ids
+        return filter_networks(
+            (*PREDEFINED.values(), *user_defined, *stored.networks), wanted, used=local.used_ids | stored.used_ids
         )
 
     rows = [network_row(each, no_trunc=no_trunc) for each in run(find())]
     is_template = format_.removeprefix("table").strip() != ""
-    echo_list(rows, NETWORK_COLUMNS + (FURTHER_COLUMNS if is_template else ()), format_=format_, quiet=quiet)
+    echo_list(rows, NETWORK_COLUMNS + (TEMPLATE_COLUMNS if is_template else ()), format_=format_, quiet=quiet)
 
 
 @network.command("rm", help="Remove one or more unused networks.")
@@ -166,23 +168,23 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
         else:
             click.echo(name)
 
-    echo_each_failure(run(failures_of(names, remove_one)))
+    echo_each_failure(run(collect_failures(names, remove_one)))
 
 
 async def _remove(settings: Settings, name: str) -> None:
     """An id prefix selects a local network only if the cluster has no network with that name."""
-    own, is_exact = await found_here(settings, name)
+    local, is_exact = await found_here(settings, name)
     if not is_exact and is_in_a_cluster(settings):
         try:
             async with connect_networks(settings) as client:
                 return await client.remove(name)
         except (NotFound, NotAManager):
-            if own is None:
+            if local is None:
                 raise
-    if own is None:
+    if local is None:
         raise no_such_network(name)
     async with connect_local_networks(settings) as worker:
-        return await worker.remove(own.id)
+        return await worker.remove(local.id)
 
 
 def _check_removable(name: str) -> None:
@@ -218,8 +220,8 @@ async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
     """Remove and list the matching unused local networks; on a manager, also the cluster's."""
     removed: list[str] = []
 
-    def unused(found: NetworkList) -> list[Network]:
-        return select_networks(found.networks, wanted, used_ids=found.used_ids, now=SYSTEM_CLOCK.now())
+    def unused(listing: NetworkList) -> list[Network]:
+        return select_networks(listing.networks, wanted, used_ids=listing.used_ids, now=SYSTEM_CLOCK.now())
 
     try:
         for each in unused(await made_here(settings)):

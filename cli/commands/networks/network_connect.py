@@ -64,12 +64,12 @@ def connect(
             raise InvalidArgument(
                 "--link is not supported for a task's container", remedy="Give the other one an --alias."
             )
-        found = await _running(settings, container)
+        live = await _running(settings, container)
         async with connect_networks(settings, from_any_node=True) as client:
             network, _ = await client.network(name)
-            address = _address_with_twin(network, wanted, wanted6) if wanted6 else wanted
-            attachment = await client.connect(network.id, found.id, aliases=listed(aliases), address=address)
-        await until_link(found, attachment.address, is_there=True)
+            address = _ipv4_for_ipv6(network, wanted, wanted6) if wanted6 else wanted
+            attachment = await client.connect(network.id, live.id, aliases=listed(aliases), address=address)
+        await until_link(live, attachment.address, is_there=True)
 
     run(join())
 
@@ -98,21 +98,21 @@ def disconnect(settings: Settings, force: bool, name: str, container: str) -> No
                 await worker.disconnect(id, name)
             return
         await _check_for_tasks(settings, name, container)
-        found: LiveContainer | None = None
+        live: LiveContainer | None = None
         try:
-            found = await _running(settings, container)
+            live = await _running(settings, container)
         except (NotFound, FailedPrecondition):
             if not force:
                 raise
         async with connect_networks(settings, from_any_node=True) as client:
             network, view = await client.network(name, with_view=True)
-            wanted = container if found is None else found.id
+            wanted = container if live is None else live.id
             endpoints = {each.container_id: each for each in view.endpoints}
             match = resolve(wanted, [named_candidate(id, each.name) for id, each in endpoints.items()])
             endpoint = endpoints[match.id] if match else None
             await client.disconnect(network.id, wanted if endpoint is None else endpoint.container_id)
-        if found is not None and endpoint is not None:
-            await until_link(found, endpoint.address, is_there=False)
+        if live is not None and endpoint is not None:
+            await until_link(live, endpoint.address, is_there=False)
 
     run(part())
 
@@ -131,21 +131,21 @@ async def _running(settings: Settings, name: str) -> LiveContainer:
     """Return the container of this name, id or unique id prefix. Raises NotFound, FailedPrecondition."""
     async with connect_containers(settings) as client:
         container_id = await client.find(name)
-    found = next((each for each in await live_containers(settings) if each.id == container_id), None)
-    if found is None:
+    live = next((each for each in await live_containers(settings) if each.id == container_id), None)
+    if live is None:
         raise FailedPrecondition(f"container {name} has ended", remedy="`pyswarm ps` lists those that run.")
-    return found
+    return live
 
 
-def _address_with_twin(network: Network, address: str, twin: str) -> str:
+def _ipv4_for_ipv6(network: Network, address: str, ipv6: str) -> str:
     """Return the IPv4 address that goes with an IPv6 address; it must be `address`, if that is given."""
     if len(network.subnets) < 2:
-        raise InvalidArgument(f"--ip6 {twin}: network {network.spec.name} has no IPv6", remedy="Use --ip.")
+        raise InvalidArgument(f"--ip6 {ipv6}: network {network.spec.name} has no IPv6", remedy="Use --ip.")
     subnet, subnet6 = IPv4Network(network.subnets[0].subnet), IPv6Network(network.subnets[1].subnet)
-    distance = int(ip_address(twin)) - int(subnet6.network_address)
-    if not 0 <= distance < subnet.num_addresses or address not in ("", str(subnet[distance])):
+    offset = int(ip_address(ipv6)) - int(subnet6.network_address)
+    if not 0 <= offset < subnet.num_addresses or address not in ("", str(subnet[offset])):
         raise InvalidArgument(
-            f"--ip6 {twin} does not go with {address or f'an address of {subnet}'}",
+            f"--ip6 {ipv6} does not go with {address or f'an address of {subnet}'}",
             remedy=f"It must lie as far into {subnet6} as the IPv4 address does into {subnet}: give --ip alone.",
         )
-    return str(subnet[distance])
+    return str(subnet[offset])

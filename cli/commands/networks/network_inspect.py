@@ -10,12 +10,18 @@ from pyswarm.cli.client.local_networks import connect_local_networks, found_here
 from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
 from pyswarm.cli.client.node_networks import addresses_of, live_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option, warn_of
+from pyswarm.cli.commands.shared import (
+    echo_each_failure,
+    echo_objects,
+    echo_warnings,
+    object_format_option,
+    run_for_each,
+)
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.networks import Json, membership_json, memberships_json
 from pyswarm.proto.codec.docker.networks import PREDEFINED, containers_in_view, containers_on, network_json
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST
@@ -33,31 +39,31 @@ _LOOPBACK = "127.0.0.1"
 @click.argument("names", metavar="NETWORK...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, verbose: bool, names: Sequence[str]) -> None:
-    found, failures = run(each_of(names, lambda name: described_network(settings, name, verbose=verbose)))
-    echo_objects(found, format_)
+    objects, failures = run(run_for_each(names, lambda name: described_network(settings, name, verbose=verbose)))
+    echo_objects(objects, format_)
     echo_each_failure(failures)
 
 
 async def described_network(settings: Settings, name: str, *, verbose: bool = False) -> Json:
     """Return the network of this name, id or unique id prefix. Raises NotFound."""
-    own, is_exact = await found_here(settings, name)
-    if own is None and name in BUILT_IN:
+    local, is_exact = await found_here(settings, name)
+    if local is None and name in BUILT_IN:
         return await _built_in(settings, name)
     if not is_exact:
         try:
-            return await _of_cluster(settings, name, verbose=verbose)
+            return await _cluster_network(settings, name, verbose=verbose)
         except NotFound:
-            if own is None:
+            if local is None:
                 raise
-    assert own is not None, "an exact match implies a network"
+    assert local is not None, "an exact match implies a network"
     async with connect_local_networks(settings) as worker:
         records = await worker.records()
     live = {container.id: container.name for container in await live_containers(settings)}
-    found = network_json(own, NetworkNews(), containers_on(own, records, live))
-    return found | {"Id": own.spec.name} if own.spec.name in BUILT_IN else found
+    described = network_json(local, NetworkNews(), containers_on(local, records, live))
+    return described | {"Id": local.spec.name} if local.spec.name in BUILT_IN else described
 
 
-async def _of_cluster(settings: Settings, name: str, *, verbose: bool) -> Json:
+async def _cluster_network(settings: Settings, name: str, *, verbose: bool) -> Json:
     if not is_in_a_cluster(settings):
         raise no_such_network(name)
     if name in PREDEFINED:
@@ -65,11 +71,11 @@ async def _of_cluster(settings: Settings, name: str, *, verbose: bool) -> Json:
     async with connect_networks(settings, from_any_node=True) as client:
         network, view = await client.network(name, with_view=True)
     return network_json(
-        network, view, containers_in_view(network, view, await _own_containers(settings, view)), verbose=verbose
+        network, view, containers_in_view(network, view, await _local_container_ids(settings, view)), verbose=verbose
     )
 
 
-async def _own_containers(settings: Settings, view: NetworkNews) -> Collection[str]:
+async def _local_container_ids(settings: Settings, view: NetworkNews) -> Collection[str]:
     """Return the ids of the containers of this node, or of the one that `--host` names."""
     if not settings.host:
         return {container.id for container in await live_containers(settings)}
@@ -87,18 +93,18 @@ async def _built_in(settings: Settings, name: str) -> Json:
 
 async def with_its_networks(settings: Settings, described: Json) -> Json:
     """Add the networks on which the container has addresses to the result of `container inspect`."""
-    if is_own_id(described["Id"]):
+    if is_standalone_id(described["Id"]):
         return described
     container = next((each for each in await live_containers(settings) if each.id == described["Id"]), None)
-    found: Json = {}
+    networks: Json = {}
     if container is not None:
         if container.built_in:
             address = container.address if container.built_in == BRIDGE else ""
-            found[container.built_in] = membership_json(PREDEFINED[container.built_in], address)
-        own = set() if container.built_in == HOST else (addresses_of(container.pid) or set()) - {_LOOPBACK}
-        if own - {container.address if container.built_in else ""}:
-            found |= memberships_json(await _stored_networks(settings), own)
-    return {**described, "NetworkSettings": {**described["NetworkSettings"], "Networks": found}}
+            networks[container.built_in] = membership_json(PREDEFINED[container.built_in], address)
+        addresses = set() if container.built_in == HOST else (addresses_of(container.pid) or set()) - {_LOOPBACK}
+        if addresses - {container.address if container.built_in else ""}:
+            networks |= memberships_json(await _stored_networks(settings), addresses)
+    return {**described, "NetworkSettings": {**described["NetworkSettings"], "Networks": networks}}
 
 
 async def _stored_networks(settings: Settings) -> Sequence[Network]:
@@ -107,5 +113,5 @@ async def _stored_networks(settings: Settings) -> Sequence[Network]:
         async with asyncio.timeout(MANAGERS_SECONDS), connect_networks(settings, from_any_node=True) as client:
             return (await client.networks()).networks
     except (TimeoutError, SwarmError):
-        warn_of(["no manager responded, so the container's cluster networks are left out"])
+        echo_warnings(["no manager responded, so the container's cluster networks are left out"])
         return ()

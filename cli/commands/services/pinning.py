@@ -18,7 +18,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.commands.images.image_cluster import image_offers
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.codec.image_reference import is_pinned_from, parse_reference, pinned, without_digest
@@ -27,7 +27,7 @@ from pyswarm.proto.image_offers import Resolved
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.printable import escape_message
 
-ASK_SECONDS_MAX = 10.0
+RESOLVE_TIMEOUT_SECONDS = 10.0
 """Short, because the user is waiting. Nodes use a longer timeout when they pull."""
 
 ALWAYS, CHANGED, NEVER = "always", "changed", "never"
@@ -59,19 +59,20 @@ async def pin_images(
     """
     if when == RELOADED:
         return tuple([await _reloaded(settings, client, spec) for spec in specs])
-    kept = {
+    current_pins = {
         spec.name: old
         for spec in specs
         if (old := (before or {}).get(spec.name, "")) and is_pinned_from(old, _image(spec))
     }
-    asked = {
+    to_resolve = {
         _image(spec)
         for spec in specs
-        if not parse_reference(_image(spec)).digest and (when == ALWAYS or (when == CHANGED and spec.name not in kept))
+        if not parse_reference(_image(spec)).digest
+        and (when == ALWAYS or (when == CHANGED and spec.name not in current_pins))
     }
-    answers = await _ask(settings, client, sorted(asked), only_looks=only_looks) if asked else {}
+    resolved = await _resolve_all(settings, client, sorted(to_resolve), only_looks=only_looks) if to_resolve else {}
     return tuple(
-        _with_image(spec, _choose(spec.name, _image(spec), answers.get(_image(spec)), kept.get(spec.name)))
+        _with_image(spec, _choose(spec.name, _image(spec), resolved.get(_image(spec)), current_pins.get(spec.name)))
         for spec in specs
     )
 
@@ -82,27 +83,29 @@ async def _reloaded(settings: Settings, client: ControlClient, spec: ServiceSpec
     if name == _image(spec) or not is_served(settings.paths.runtime_socket):
         return spec
     async with image_offers(settings, client) as offers:
-        kept, offer = await offers.look(name)
+        kept, offer = await offers.lookup(name)
     if kept is None or offer is None or kept.reference != _image(spec):
         return spec
     (again,) = await pin_images(settings, client, [_with_image(spec, name)], before={spec.name: _image(spec)})
     return again
 
 
-def _choose(name: str, image: str, answer: str | SwarmError | None, kept: str | None) -> str:
+def _choose(name: str, image: str, answer: str | SwarmError | None, current_pin: str | None) -> str:
     if isinstance(answer, str):
         return answer
     if answer is not None:
-        so = "keeps the image that it has" if kept else "runs what each node gets for it"
-        say(f"Warning: failed to resolve {image} to a digest, so {name} {so}: {escape_message(answer.message)}")
-    return kept or image
+        consequence = "keeps the image that it has" if current_pin else "runs what each node gets for it"
+        echo_stderr(
+            f"Warning: failed to resolve {image} to a digest, so {name} {consequence}: {escape_message(answer.message)}"
+        )
+    return current_pin or image
 
 
 def images_of(rows: Sequence[ServiceRow]) -> dict[str, str]:
     return {row.service.spec.name: _image(row.service.spec) for row in rows}
 
 
-async def _ask(
+async def _resolve_all(
     settings: Settings, client: ControlClient, images: Sequence[str], *, only_looks: bool
 ) -> dict[str, str | SwarmError]:
     """Return each image pinned, or the error. The registry's answer is the same on every node, so query it
@@ -112,26 +115,26 @@ async def _ask(
         async with connect_runtime(Settings(settings.paths)) as runtime, image_offers(settings, client) as offers:
 
             async def resolve(image: str) -> Resolved:
-                ask = partial(_ask_one, runtime, image)
-                return await offers.resolve(image, await offers.look(image), ask, only_looks=only_looks)
+                ask = partial(_resolve_in_registry, runtime, image)
+                return await offers.resolve(image, await offers.lookup(image), ask, dry_run=only_looks)
 
             answers = await asyncio.gather(*map(resolve, images))
     except SwarmError as error:
         return dict.fromkeys(images, error)
     for answer in answers:
         if answer.note:
-            say(answer.note)
+            echo_stderr(answer.note)
     return {image: answer.image for image, answer in zip(images, answers, strict=True)}
 
 
-async def _ask_one(runtime: RuntimeClient, image: str) -> str | SwarmError:
+async def _resolve_in_registry(runtime: RuntimeClient, image: str) -> str | SwarmError:
     try:
         # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
-        async with asyncio.timeout(ASK_SECONDS_MAX):
-            return pinned(image, await runtime.digest_of(image, timeout_seconds=2 * ASK_SECONDS_MAX))
+        async with asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
+            return pinned(image, await runtime.digest_of(image, timeout_seconds=2 * RESOLVE_TIMEOUT_SECONDS))
     except TimeoutError:
         registry = parse_reference(image).registry
-        return Unavailable(f"registry {registry} did not answer within {ASK_SECONDS_MAX:g} s")
+        return Unavailable(f"registry {registry} did not answer within {RESOLVE_TIMEOUT_SECONDS:g} s")
     except SwarmError as error:
         return error
 

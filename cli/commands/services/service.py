@@ -13,22 +13,22 @@ from pyswarm.cli.commands.services.service_rebalance import rebalance
 from pyswarm.cli.commands.services.service_update import rollback, scale, update
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
-    each_of,
+    collect_failures,
     echo_each_failure,
     echo_list,
     echo_objects,
-    failures_of,
     filter_option,
     format_option,
     no_trunc_option,
     object_format_option,
     parse_filters,
     quiet_option,
+    run_for_each,
 )
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.filters import keep_services
+from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services import SERVICE_COLUMNS, service_pretty, service_row
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.cluster.service_json import service_json
@@ -38,7 +38,7 @@ from pyswarm.proto.model.objects import Network, Service
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
 
-@click.group(cls=Noun, help="Manage services.")
+@click.group(cls=CommandGroup, help="Manage services.")
 def service() -> None:
     pass
 
@@ -58,7 +58,7 @@ def list_services(settings: Settings, filters: Sequence[str], format_: str, quie
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return keep_services(await client.services(), wanted)
+            return filter_services(await client.services(), wanted)
 
     rows = [service_row(row, no_trunc=no_trunc) for row in run(find())]
     echo_list(rows, SERVICE_COLUMNS, format_=format_, quiet=quiet)
@@ -85,8 +85,8 @@ def ps(
 
     async def find() -> tuple[TaskList | None, list[SwarmError]]:
         async with connect(settings) as client:
-            found, failures = await each_of(names, client.service)
-            ids = [service.id for service in found]
+            services, failures = await run_for_each(names, client.service)
+            ids = [service.id for service in services]
             return (await client.tasks(service_ids=ids) if ids else None), failures
 
     listed, failures = run(find())
@@ -103,14 +103,14 @@ def ps(
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
     async def find() -> tuple[list[Service], Mapping[str, Network], list[SwarmError]]:
         async with connect(settings) as client:
-            services, failures = await each_of(names, client.service)
+            services, failures = await run_for_each(names, client.service)
             return services, await NetworksClient.beside(client).of_services(services), failures
 
-    found, networks, failures = run(find())
+    inspected, networks, failures = run(find())
     if pretty:
-        click.echo("\n\n".join(service_pretty(s, now=SYSTEM_CLOCK.now()) for s in found))
+        click.echo("\n\n".join(service_pretty(s, now=SYSTEM_CLOCK.now()) for s in inspected))
     else:
-        echo_objects([service_json(s, networks) for s in found], format_)
+        echo_objects([service_json(s, networks) for s in inspected], format_)
     echo_each_failure(failures)
 
 
@@ -125,6 +125,6 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
                 await client.remove_service((await client.service(name)).id)
                 click.echo(name)
 
-            return await failures_of(names, remove_one)
+            return await collect_failures(names, remove_one)
 
     echo_each_failure(run(remove_all()))

@@ -8,9 +8,9 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.needs import unmet_needs
-from pyswarm.cli.commands.following import follow_unless, run_and_follow
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.services.pinning import ALWAYS, NEVER, pin_images
-from pyswarm.cli.commands.shared import text_of, warn_of
+from pyswarm.cli.commands.shared import echo_warnings, read_text
 from pyswarm.cli.flags.powers import with_profiles_read
 from pyswarm.cli.flags.service_options import create_options
 from pyswarm.cli.flags.service_spec import new_spec
@@ -36,27 +36,27 @@ from pyswarm.proto.model.spec import ServiceSpec
 @pass_settings
 def create(settings: Settings, /, image: str, args: Sequence[str], detach: bool, quiet: bool, **flags: Any) -> None:
     when = NEVER if flags.pop("no_resolve_image") else ALWAYS
-    from_files = [entry for name in flags["env_file"] for entry in parse_env_file(name, text_of(name))]
+    from_files = [entry for name in flags["env_file"] for entry in parse_env_file(name, read_text(name))]
     flags["env"] = (*from_files, *flags["env"])
-    flags["security_opt"] = with_profiles_read(flags["security_opt"], text_of)
-    name = flags["name"] or _made_up_name(image)
+    flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
+    name = flags["name"] or _generate_name(image)
     spec = new_spec(name=name, image=image, args=args, flags=flags, environment=os.environ)
     validate_service_spec(spec)
     run_and_follow(
-        _create(settings, spec, when=when, detach=detach, quiet=quiet), look=f"pyswarm service ps {spec.name}"
+        _create(settings, spec, when=when, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {spec.name}"
     )
 
 
 async def _create(settings: Settings, spec: ServiceSpec, *, when: str, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
         (spec,) = await pin_images(settings, client, [spec], when=when)
-        warn_of(await unmet_needs(client, [spec]))
+        echo_warnings(await unmet_needs(client, [spec]))
         service = await client.create_service(spec)
         click.echo(service.id)
-        await follow_unless(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet)
+        await follow_unless_detached(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet)
 
 
-def _made_up_name(image: str) -> str:
+def _generate_name(image: str) -> str:
     """Return a unique name that shows which image the service runs."""
     repository, _ = split_reference(image)
     word = "".join(c for c in repository.rpartition("/")[2] if c.isascii() and c.isalnum())[:40]

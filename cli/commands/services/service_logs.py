@@ -8,15 +8,15 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.task_lookup import one_task
-from pyswarm.cli.commands.shared import details_option, no_trunc_option, say
+from pyswarm.cli.commands.shared import details_option, echo_stderr, no_trunc_option
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_pieces
+from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.cluster.task_json import task_error
-from pyswarm.proto.codec.told_lines import pieces_of
+from pyswarm.proto.codec.told_lines import chunks_of
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.printable import escape_line
@@ -100,20 +100,20 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
         notes: list[str] = []
         origins = {task.id: origin_of(task.id, known, style) for task in known.tasks}
         if not options.follow:
-            _tell_rejected(known)
+            _report_rejected(known)
         async for message in stream:
             if message.note:
                 notes.append(message.note)
-                say(escape_line(message.note))
+                echo_stderr(escape_line(message.note))
                 continue
             if message.task_id not in origins:
                 # A task that was created while following.
                 known = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
                 origins |= {task.id: origin_of(task.id, known, style) for task in known.tasks}
                 origins.setdefault(message.task_id, origin_of(message.task_id, known, style))
-            write_pieces(
-                (piece.stream, log_lines(piece, message.details, origins[message.task_id], style))
-                for piece in pieces_of(message)
+            write_chunks(
+                (chunk.stream, log_lines(chunk, message.details, origins[message.task_id], style))
+                for chunk in chunks_of(message)
             )
         if notes and not options.follow:
             raise Unavailable(
@@ -122,10 +122,10 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
             )
 
 
-def _tell_rejected(known: TaskList) -> None:
+def _report_rejected(known: TaskList) -> None:
     """Explain why tasks never ran, since they have no logs."""
     for why in dict.fromkeys(task_error(task) for task in known.tasks if task.state is TaskState.REJECTED):
-        say(f"nothing was written by tasks that were rejected: {escape_line(why)}")
+        echo_stderr(f"nothing was written by tasks that were rejected: {escape_line(why)}")
 
 
 async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.commands.following import looking_on, run_and_follow
-from pyswarm.cli.commands.moving import until_moved
+from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.moving import wait_until_moved
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 
@@ -32,8 +32,8 @@ def rebalance(settings: Settings, dry_run: bool, detach: bool, quiet: bool, name
             if not moves:
                 click.echo("Nothing to move: the tasks are spread evenly.")
             elif not dry_run and not detach:
-                say = (lambda _: None) if quiet else click.echo
-                with looking_on():
-                    await until_moved(client, [planned.task_id for planned in moves], say=say)
+                notify = (lambda _: None) if quiet else click.echo
+                with continues_in_background():
+                    await wait_until_moved(client, [planned.task_id for planned in moves], notify=notify)
 
-    run_and_follow(move(), look="pyswarm service ls")
+    run_and_follow(move(), status_command="pyswarm service ls")

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.following import follow_unless, run_and_follow
-from pyswarm.cli.commands.in_sequence import in_sequence
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.in_sequence import update_with_retry
 from pyswarm.cli.commands.services.pinning import ALWAYS, NEVER, RELOADED, pin_images
-from pyswarm.cli.commands.shared import each_of, echo_each_failure, text_of, warn_of
+from pyswarm.cli.commands.shared import echo_each_failure, echo_warnings, read_text, run_for_each
 from pyswarm.cli.flags.powers import with_profiles_read
 from pyswarm.cli.flags.service_options import update_options
 from pyswarm.cli.flags.service_spec import changed_spec, scaled
@@ -28,7 +28,7 @@ from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import UpdateState
 
-_ALONE = ("rollback", "pause", "resume")
+_EXCLUSIVE_FLAGS = ("rollback", "pause", "resume")
 _FOLLOWING = frozenset({"detach", "quiet"})
 
 
@@ -40,24 +40,25 @@ def update(settings: Settings, /, name: str, detach: bool, quiet: bool, **flags:
     when = ALWAYS if flags["image"] is not None else RELOADED if flags["force"] else NEVER
     if flags.pop("no_resolve_image"):
         when = NEVER
-    alone = next((key for key in _ALONE if flags[key]), None)
-    if alone is not None:
-        others = [key for key, value in flags.items() if key != alone and value not in (None, (), False)]
+    exclusive = next((key for key in _EXCLUSIVE_FLAGS if flags[key]), None)
+    if exclusive is not None:
+        others = [key for key, value in flags.items() if key != exclusive and value not in (None, (), False)]
         if others:
             raise InvalidArgument(
-                f"--{alone} cannot be combined with --{others[0].replace('_', '-')}",
-                remedy=f"Give --{alone} alone, then update.",
+                f"--{exclusive} cannot be combined with --{others[0].replace('_', '-')}",
+                remedy=f"Give --{exclusive} alone, then update.",
             )
-        if alone == "pause":
+        if exclusive == "pause":
             run(_pause(settings, name))
             return
-        step = _roll_back if alone == "rollback" else _resume
-        run_and_follow(step(settings, name, detach=detach, quiet=quiet), look=f"pyswarm service ps {name}")
+        step = _roll_back if exclusive == "rollback" else _resume
+        run_and_follow(step(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
         return
-    flags["security_opt"] = with_profiles_read(flags["security_opt"], text_of)
+    flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
     changes = {name: lambda spec: changed_spec(spec, flags, os.environ)}
     run_and_follow(
-        _update(settings, changes, _say_name, when=when, detach=detach, quiet=quiet), look=f"pyswarm service ps {name}"
+        _update(settings, changes, _echo_name, when=when, detach=detach, quiet=quiet),
+        status_command=f"pyswarm service ps {name}",
     )
 
 
@@ -72,7 +73,7 @@ def scale(settings: Settings, detach: bool, wanted: Sequence[str]) -> None:
         _update(
             settings, changes, lambda name: click.echo(f"{name} scaled to {counts[name]}"), detach=detach, quiet=False
         ),
-        look=f"pyswarm service ps {' '.join(counts)}",
+        status_command=f"pyswarm service ps {' '.join(counts)}",
     )
 
 
@@ -82,21 +83,21 @@ def scale(settings: Settings, detach: bool, wanted: Sequence[str]) -> None:
 @click.argument("name", metavar="SERVICE")
 @pass_settings
 def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
-    run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), look=f"pyswarm service ps {name}")
+    run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
 
 
 def _scaling(count: int) -> Callable[[ServiceSpec], ServiceSpec]:
     return lambda spec: scaled(spec, count)
 
 
-def _say_name(name: str) -> None:
+def _echo_name(name: str) -> None:
     click.echo(name)
 
 
 async def _update(
     settings: Settings,
     changes: dict[str, Callable[[ServiceSpec], ServiceSpec]],
-    say: Callable[[str], None],
+    on_written: Callable[[str], None],
     *,
     when: str = NEVER,
     detach: bool,
@@ -105,16 +106,16 @@ async def _update(
     async with connect(settings) as client:
 
         async def write(name: str) -> Goal:
-            goal = await in_sequence(
+            goal = await update_with_retry(
                 lambda: client.service(name),
-                lambda found: _write(settings, client, found, changes[name], when=when, detach=detach),
+                lambda current: _write(settings, client, current, changes[name], when=when, detach=detach),
             )
-            say(name)
+            on_written(name)
             return goal
 
-        goals, failures = await each_of(tuple(changes), write)
+        goals, failures = await run_for_each(tuple(changes), write)
         try:
-            await follow_unless(client, goals, detach=detach, quiet=quiet)
+            await follow_unless_detached(client, goals, detach=detach, quiet=quiet)
         except SwarmError as error:
             failures.append(error)
     echo_each_failure(failures)
@@ -136,7 +137,7 @@ async def _write(
         (spec,) = await pin_images(settings, client, [spec], before=before, when=when)
     if replace(spec, labels=service.spec.labels) != service.spec:
         # More replicas or another order change who writes a volume, but not what a task needs of its node.
-        warn_of(await unmet_needs(client, [spec], only_volumes=spec.task_template == service.spec.task_template))
+        echo_warnings(await unmet_needs(client, [spec], only_volumes=spec.task_template == service.spec.task_template))
     goal = await _goal(client, service, detach=detach)
     await client.update_service(service, spec)
     return goal
@@ -160,7 +161,7 @@ async def _roll_back(settings: Settings, name: str, *, detach: bool, quiet: bool
         goal = await _goal(client, service, detach=detach, is_rollback=True)
         await client.update_service(service, service.previous_spec, rollback=True)
         click.echo(name)
-        await follow_unless(client, [goal], detach=detach, quiet=quiet)
+        await follow_unless_detached(client, [goal], detach=detach, quiet=quiet)
 
 
 async def _pause(settings: Settings, name: str) -> None:
@@ -176,4 +177,4 @@ async def _resume(settings: Settings, name: str, *, detach: bool, quiet: bool) -
         goal = await _goal(client, service, detach=detach, is_rollback=is_rollback)
         await client.hold_update(service, resume=True)
         click.echo(name)
-        await follow_unless(client, [goal], detach=detach, quiet=quiet)
+        await follow_unless_detached(client, [goal], detach=detach, quiet=quiet)

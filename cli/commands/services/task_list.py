@@ -2,7 +2,7 @@
 
 from pyswarm.cli.commands.shared import echo_list
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.filters import keep_tasks
+from pyswarm.cli.view.filters import filter_tasks
 from pyswarm.cli.view.tasks import TASK_COLUMNS, task_rows
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.filters import Filters
@@ -19,6 +19,6 @@ def echo_tasks(
     no_trunc: bool,
     no_resolve: bool,
 ) -> None:
-    kept = keep_tasks(listed, filters)
-    rows = task_rows(kept, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, no_resolve=no_resolve)
+    matching = filter_tasks(listed, filters)
+    rows = task_rows(matching, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, no_resolve=no_resolve)
     echo_list(rows, TASK_COLUMNS, format_=format_, quiet=quiet)

@@ -7,45 +7,45 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.following import follow_unless, run_and_follow
-from pyswarm.cli.commands.moving import until_ended
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.moving import wait_until_stopped
 from pyswarm.cli.commands.services.pinning import images_of, pin_images, resolve_image_option
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
+    collect_failures,
     echo_each_failure,
     echo_list,
-    failures_of,
+    echo_stderr,
+    echo_warnings,
     filter_option,
     format_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
-    say,
-    warn_of,
 )
 from pyswarm.cli.commands.stacks.stack_files import (
     compose_file_option,
+    echo_changes,
     env_file_option,
     environment_with,
     parse_texts,
-    payloads_of,
     prune_option,
     read_stack,
-    reader_beside,
-    tell_changes,
+    relative_reader,
+    secrets_and_configs_of,
     texts_of,
 )
-from pyswarm.cli.commands.stacks.stack_networks import fitted_to_cluster, leaves_networks
+from pyswarm.cli.commands.stacks.stack_networks import adapt_networks, leaves_networks
 from pyswarm.cli.commands.stacks.stack_plan import plan, rollback
-from pyswarm.cli.commands.stacks.stack_powers import fitted_to_allowances
+from pyswarm.cli.commands.stacks.stack_powers import adapt_to_node_policies
 from pyswarm.cli.flags.unsupported import registry_auth_option
-from pyswarm.cli.noun import Noun
+from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.filters import keep_services
+from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services import SERVICE_COLUMNS, STACK_COLUMNS, service_row, stack_rows
 from pyswarm.proto.codec.stack_file import StackFile, merged_text
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -53,7 +53,7 @@ from pyswarm.proto.errors import NotFound, SwarmError
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
 
-@click.group(cls=Noun, help="Manage stacks: services described in a Compose file.")
+@click.group(cls=CommandGroup, help="Manage stacks: services described in a Compose file.")
 def stack() -> None:
     pass
 
@@ -83,7 +83,7 @@ def deploy(
     parsed = read_stack(files, name, environment_with(env_files))
     run_and_follow(
         _deploy(settings, name, parsed, files=files, prune=prune, when=resolve_image, detach=detach, quiet=quiet),
-        look=f"pyswarm stack ps {name}",
+        status_command=f"pyswarm stack ps {name}",
     )
 
 
@@ -140,7 +140,7 @@ def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, 
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return keep_services(await _services(client, name), wanted)
+            return filter_services(await _services(client, name), wanted)
 
     echo_list([service_row(row) for row in run(find())], SERVICE_COLUMNS, format_=format_, quiet=quiet)
 
@@ -156,7 +156,7 @@ def config(files: Sequence[str], env_files: Sequence[str], skip_interpolation: b
     if not skip_interpolation:
         parse_texts(texts, files, "stack", environment)
     environment_or_none = None if skip_interpolation else environment
-    echo_document(merged_text(texts, environment=environment_or_none, read_text=reader_beside(files)), end="")
+    echo_document(merged_text(texts, environment=environment_or_none, read_text=relative_reader(files)), end="")
 
 
 @stack.command("rm", help="Remove one or more stacks.")
@@ -170,13 +170,13 @@ def remove(settings: Settings, detach: bool, names: Sequence[str]) -> None:
             async def remove_one(name: str) -> None:
                 tasks = [] if detach else [task.id for task in (await client.tasks(stack=name)).tasks]
                 try:
-                    tell_changes(await client.remove_stack(name))
+                    echo_changes(await client.remove_stack(name))
                 except NotFound:
                     # Not an error: a teardown script need not know whether the stack exists.
-                    say(f"Nothing found in stack: {name}")
-                await until_ended(client, tasks, say=say)
+                    echo_stderr(f"Nothing found in stack: {name}")
+                await wait_until_stopped(client, tasks, notify=echo_stderr)
 
-            return await failures_of(names, remove_one)
+            return await collect_failures(names, remove_one)
 
     echo_each_failure(run(remove_all()))
 
@@ -195,12 +195,12 @@ async def _deploy(
     detach: bool,
     quiet: bool,
 ) -> None:
-    secrets, configs = payloads_of(parsed, files)
+    secrets, configs = secrets_and_configs_of(parsed, files)
     async with connect(settings) as client:
         rows = await client.services(stack=name)
-        parsed = await fitted_to_allowances(client, await fitted_to_cluster(client, parsed, rows))
+        parsed = await adapt_to_node_policies(client, await adapt_networks(client, parsed, rows))
         services = await pin_images(settings, client, parsed.services, before=images_of(rows), when=when)
-        warn_of(await unmet_needs(client, services))
+        echo_warnings(await unmet_needs(client, services))
         before = {row.service.spec.name: row.service.id for row in rows}
         known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
         changes, warnings = await client.apply_stack(
@@ -212,18 +212,18 @@ async def _deploy(
             leaves_networks=leaves_networks(services, rows),
             prune=prune,
         )
-        warn_of(warnings)
-        tell_changes(changes)
+        echo_warnings(warnings)
+        echo_changes(changes)
         written = [c for c in changes if c.kind == "service" and c.action != "removed"]
         goals = [known.get(c.name, Goal(c.id, c.name)) for c in written]
-        await follow_unless(client, goals, detach=detach, quiet=quiet, stack=name)
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name)
 
 
 async def _services(client: ControlClient, stack: str) -> list[ServiceRow]:
-    found = await client.services(stack=stack)
-    if not found:
+    rows = await client.services(stack=stack)
+    if not rows:
         raise NotFound(f"nothing found in stack: {stack}", remedy="`pyswarm stack ls` lists what there is.")
-    return found
+    return rows
 
 
 stack.add_command(plan)

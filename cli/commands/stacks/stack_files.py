@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.commands.shared import content_of, text_of, warn_of
+from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
 from pyswarm.cli.records import StackChange
 from pyswarm.proto.codec.stack_file import StackData, StackFile, parse_dot_env, parse_stack
 from pyswarm.proto.codec.validate_payload import CONFIG_BYTES_MAX
@@ -57,17 +57,17 @@ def parse_texts(
         texts,
         stack=name,
         environment=environment,
-        read_text=reader_beside(files),
+        read_text=relative_reader(files),
         folder=str(_folder(files).absolute()),
     )
-    warn_of(parsed.warnings)
+    echo_warnings(parsed.warnings)
     return parsed
 
 
-def reader_beside(files: Sequence[str]) -> Callable[[str], str]:
+def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
     """Return a function that reads the files that the Compose files reference."""
     folder = _folder(files)
-    return lambda file: text_of(str(folder / Path(file).expanduser()))
+    return lambda file: read_text(str(folder / Path(file).expanduser()))
 
 
 def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
@@ -75,14 +75,14 @@ def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
     return [_text(file) for file in files]
 
 
-def payloads_of(parsed: StackFile, files: Sequence[str]) -> tuple[list[SecretSpec], list[ConfigSpec]]:
+def secrets_and_configs_of(parsed: StackFile, files: Sequence[str]) -> tuple[list[SecretSpec], list[ConfigSpec]]:
     """Return the secrets and configs that the files define. Raises InvalidStackFile."""
     secrets = [SecretSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.secrets]
     configs = [ConfigSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.configs]
     return secrets, configs
 
 
-def tell_changes(changes: Sequence[StackChange]) -> None:
+def echo_changes(changes: Sequence[StackChange]) -> None:
     for change in changes:
         if change.action in _PROGRESSIVE:
             click.echo(f"{_PROGRESSIVE[change.action]} {change.kind} {change.name}")
@@ -95,7 +95,7 @@ def tell_changes(changes: Sequence[StackChange]) -> None:
 def _text(file: str) -> tuple[str, str]:
     """Return (name, text). Raises InvalidStackFile for a file that is not text, OSError for one that is not there."""
     try:
-        return "<stdin>" if file == "-" else file, text_of(file)
+        return "<stdin>" if file == "-" else file, read_text(file)
     except InvalidArgument as error:
         raise InvalidStackFile(error.message, remedy=error.remedy) from error
 
@@ -114,7 +114,7 @@ def _content(data: StackData, files: Sequence[str]) -> bytes:
         return data.content
     path = _folder(files) / Path(data.file).expanduser()
     try:
-        return content_of(str(path), most=CONFIG_BYTES_MAX)
+        return read_bytes(str(path), max_bytes=CONFIG_BYTES_MAX)
     except InvalidArgument as error:
         raise InvalidStackFile(f"{data.place}: {error.message}", remedy=error.remedy) from error
     except OSError as error:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
-from pyswarm.cli.commands.shared import say
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.networks import is_short_id
 from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.codec.stack_file import StackFile
@@ -21,15 +21,15 @@ from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import NodeState
 
-LOOKS_MAX = 25
-_LOOK_SECONDS = 0.2
+POLLS_MAX = 25
+_POLL_SECONDS = 0.2
 """With POLLS_MAX: how long a node may take from joining to its first session, where it reports overlay support."""
 
 _NODES_NAMED = 5
 _UPGRADING = "not all managers run a version with networks yet"
 
 
-async def fitted_to_cluster(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
+async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
     """Return the stack, adapted to this cluster; `rows` are its current services.
 
     Raises FailedPrecondition if it declares networks while the managers are being upgraded, and NotFound for a missing
@@ -42,22 +42,24 @@ async def fitted_to_cluster(client: ControlClient, parsed: StackFile, rows: Sequ
                 f"the stack names networks, and {_UPGRADING}",
                 remedy="Upgrade the other managers first: `pyswarm node ls` shows their versions.",
             )
-        say(f"Warning: {_UPGRADING}: the services get none, and do not find each other by name until the next deploy")
+        echo_stderr(
+            f"Warning: {_UPGRADING}: the services get none, and do not find each other by name until the next deploy"
+        )
         return _without_networks(parsed, {spec.name for spec in parsed.services})
-    made = {network.spec.name.casefold() for network in stored.networks}
-    own = {spec.name.casefold() for spec in parsed.networks}
-    if parsed.implies_networks and made.isdisjoint(own):
-        return _fitted_to_nodes(parsed, await _nodes_without_overlay(client), rows)
-    there = made | own
+    existing = {network.spec.name.casefold() for network in stored.networks}
+    declared = {spec.name.casefold() for spec in parsed.networks}
+    if parsed.implies_networks and existing.isdisjoint(declared):
+        return _adapt_to_nodes(parsed, await _nodes_without_overlay(client), rows)
+    available = existing | declared
     missing = [
-        (name, place)
-        for name, place in parsed.external_networks.items()
-        if name.casefold() not in there and not any(is_short_id(name, network.id) for network in stored.networks)
+        (name, location)
+        for name, location in parsed.external_networks.items()
+        if name.casefold() not in available and not any(is_short_id(name, network.id) for network in stored.networks)
     ]
     if missing:
         raise NotFound(
             "\n".join(
-                f'{place}: network "{name}" is declared as external, but is not there' for name, place in missing
+                f'{location}: network "{name}" is declared as external, but is not there' for name, location in missing
             ),
             remedy=f"Create it first: `pyswarm network create {missing[0][0]}`.",
         )
@@ -72,49 +74,57 @@ def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow])
 
 async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
     """Return the nodes without overlay support that are not down. A node that just joined gets time to report."""
-    looks = 1
+    polls = 1
     while True:
-        lacking = [node for node in await client.nodes() if node.status.state is not NodeState.DOWN and _lack_of(node)]
-        if looks == LOOKS_MAX or not any(map(_is_unheard, lacking)):
+        lacking = [
+            node
+            for node in await client.nodes()
+            if node.status.state is not NodeState.DOWN and _no_overlay_reason(node)
+        ]
+        if polls == POLLS_MAX or not any(map(_has_not_reported, lacking)):
             return lacking
-        looks += 1
-        await sleep(_LOOK_SECONDS)
+        polls += 1
+        await sleep(_POLL_SECONDS)
 
 
-def _is_unheard(node: Node) -> bool:
+def _has_not_reported(node: Node) -> bool:
     return node.description.data_path is None and node.status.state is NodeState.UNKNOWN
 
 
-def _lack_of(node: Node) -> str:
+def _no_overlay_reason(node: Node) -> str:
     """Return why a node has no overlay support, or "" if it has."""
     host, path = node.description.hostname or node.id, node.description.data_path
     if path is None:
-        return f"{host} has not been heard yet" if _is_unheard(node) else f"{host} runs a version without networks"
+        return (
+            f"{host} has not been heard yet" if _has_not_reported(node) else f"{host} runs a version without networks"
+        )
     return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
 
 
-def _fitted_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
+def _adapt_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
     if not lacking:
         return parsed
     placed = [spec for spec in parsed.services if spec.task_template.networks]
-    apart = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
-    if apart:
-        say(
+    detached = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
+    if detached:
+        echo_stderr(
             f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other by name: "
-            f"{_lacks_of(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
+            f"{_no_overlay_reasons(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
             "`networks: {default: {}}` in the file the stack has the network, and runs on the other nodes alone."
         )
     # `host` and `none` need no tunnel, only an agent that supports them.
     old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)
-    if old and (modes := [s.name for s in placed if s.name not in apart and s.name.casefold() not in having]):
-        say(f"Warning: network_mode is ignored for {', '.join(modes)}: {_lacks_of(old)}. Upgrade, and deploy again.")
-        apart.update(modes)
-    return _without_networks(parsed, apart)
+    if old and (modes := [s.name for s in placed if s.name not in detached and s.name.casefold() not in having]):
+        echo_stderr(
+            f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old)}. Upgrade, and deploy again."
+        )
+        detached.update(modes)
+    return _without_networks(parsed, detached)
 
 
-def _lacks_of(nodes: Sequence[Node]) -> str:
+def _no_overlay_reasons(nodes: Sequence[Node]) -> str:
     more = f"; and {len(nodes) - _NODES_NAMED} more" if len(nodes) > _NODES_NAMED else ""
-    return "; ".join(map(_lack_of, nodes[:_NODES_NAMED])) + more
+    return "; ".join(map(_no_overlay_reason, nodes[:_NODES_NAMED])) + more
 
 
 def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:

@@ -9,20 +9,20 @@ from google.protobuf.json_format import MessageToDict
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.following import follow_unless, run_and_follow
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.services.pinning import images_of, pin_images, resolve_image_option
-from pyswarm.cli.commands.shared import warn_of
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.stack_files import (
     compose_file_option,
+    echo_changes,
     env_file_option,
     environment_with,
-    payloads_of,
     prune_option,
     read_stack,
-    tell_changes,
+    secrets_and_configs_of,
 )
-from pyswarm.cli.commands.stacks.stack_networks import fitted_to_cluster, leaves_networks
-from pyswarm.cli.commands.stacks.stack_powers import fitted_to_allowances
+from pyswarm.cli.commands.stacks.stack_networks import adapt_networks, leaves_networks
+from pyswarm.cli.commands.stacks.stack_powers import adapt_to_node_policies
 from pyswarm.cli.noun import Command
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
@@ -54,12 +54,12 @@ def plan(
     name: str,
 ) -> None:
     parsed = read_stack(files, name, environment_with(env_files))
-    secrets, configs = payloads_of(parsed, files)
+    secrets, configs = secrets_and_configs_of(parsed, files)
 
     async def ask() -> pb.StackPlan:
         async with connect(settings) as client:
             rows = await client.services(stack=name)
-            fitted = await fitted_to_allowances(client, await fitted_to_cluster(client, parsed, rows))
+            fitted = await adapt_to_node_policies(client, await adapt_networks(client, parsed, rows))
             services = await pin_images(
                 settings, client, fitted.services, before=images_of(rows), when=resolve_image, only_looks=True
             )
@@ -75,12 +75,12 @@ def plan(
             planned.warnings.extend(await unmet_needs(client, services))
             return planned
 
-    found = run(ask())
-    warn_of(found.warnings)
+    stack_plan = run(ask())
+    echo_warnings(stack_plan.warnings)
     if format_ == "json":
-        click.echo(json.dumps(MessageToDict(found, preserving_proto_field_name=True), ensure_ascii=False))
+        click.echo(json.dumps(MessageToDict(stack_plan, preserving_proto_field_name=True), ensure_ascii=False))
     else:
-        click.echo(plan_text(found))
+        click.echo(plan_text(stack_plan))
 
 
 @click.command(cls=Command, help="Revert a stack to its state before the last deploy, and wait for it to converge.")
@@ -91,7 +91,7 @@ def plan(
 @click.argument("name", metavar="STACK")
 @pass_settings
 def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
-    run_and_follow(_rollback(settings, name, detach=detach, quiet=quiet), look=f"pyswarm stack ps {name}")
+    run_and_follow(_rollback(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm stack ps {name}")
 
 
 async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
@@ -99,7 +99,7 @@ async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool)
         before = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
         known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
         changes = await client.rollback_stack(name)
-        tell_changes(changes)
+        echo_changes(changes)
         services = [c for c in changes if c.kind == "service" and c.action != "removed"]
         goals = [known.get(c.name, Goal(c.id, c.name)) for c in services]
-        await follow_unless(client, goals, detach=detach, quiet=quiet, stack=name)
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name)

@@ -7,31 +7,31 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.needs import passed_over
-from pyswarm.cli.commands.shared import warn_of
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.proto.codec.once_ignored import parts_of, without
 from pyswarm.proto.codec.stack_file import StackFile
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ServiceSpec
 
 
-async def fitted_to_allowances(client: ControlClient, parsed: StackFile) -> StackFile:
+async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> StackFile:
     """Drop the keys that would keep a service off every node, and warn about them. Raises SwarmError."""
-    wishes = {spec.name: tuple(parts_of(spec.task_template.container_spec)) for spec in parsed.services}
-    asking = [spec for spec in parsed.services if wishes[spec.name]]
-    if not asking:
+    requested = {spec.name: tuple(parts_of(spec.task_template.container_spec)) for spec in parsed.services}
+    privileged = [spec for spec in parsed.services if requested[spec.name]]
+    if not privileged:
         return parsed
     try:
-        keys, warnings = await passed_over(client, asking)
+        keys, warnings = await passed_over(client, privileged)
     except SwarmError:
         if any(node.description.allowance is not None for node in await client.nodes()):
             raise
         # The leader's version supports neither this call nor the keys.
-        keys = {spec.name: wishes[spec.name] for spec in asking}
+        keys = {spec.name: requested[spec.name] for spec in privileged}
         warnings = [
             f"service {name} runs without {', '.join(left_out)}: upgrade all managers, then deploy again."
             for name, left_out in keys.items()
         ]
-    warn_of(warnings)
+    echo_warnings(warnings)
     return replace(parsed, services=tuple(_without(spec, keys.get(spec.name, ())) for spec in parsed.services))
 
 

@@ -12,13 +12,15 @@ _FORM: Final = "Write [[ADDRESS:]PORT:]PORT[/tcp|udp], for example 8080:80 or 12
 _ADDRESSES: Final = {"ip": "IPv4Address", "ip6": "IPv6Address"}
 
 
-def network_members(flags: Mapping[str, Any]) -> Json:
+def network_fields(flags: Mapping[str, Any]) -> Json:
     """Flags such as `--ip` apply to the first network. Raises InvalidArgument."""
-    wishes = [long_form_fields(text) if "=" in text else [("name", text)] for text in flags["network"] or ["default"]]
-    wishes[0] += [("alias", alias) for alias in flags["network_alias"]]
-    wishes[0] += [(key.replace("_", "-"), flags[key]) for key in (*_ADDRESSES, "mac_address") if flags[key]]
+    requested = [
+        long_form_fields(text) if "=" in text else [("name", text)] for text in flags["network"] or ["default"]
+    ]
+    requested[0] += [("alias", alias) for alias in flags["network_alias"]]
+    requested[0] += [(key.replace("_", "-"), flags[key]) for key in (*_ADDRESSES, "mac_address") if flags[key]]
     endpoints: Json = {}
-    for name, endpoint in map(_endpoint, wishes):
+    for name, endpoint in map(_endpoint, requested):
         if name in endpoints:
             raise InvalidArgument(f'network "{name}" is specified multiple times', remedy="Name it once.")
         endpoints[name] = endpoint
@@ -47,7 +49,7 @@ def _endpoint(fields: list[tuple[str, str]]) -> tuple[str, Json]:
     return name, endpoint
 
 
-def port_members(flags: Mapping[str, Any]) -> Json:
+def port_fields(flags: Mapping[str, Any]) -> Json:
     """Raises InvalidArgument."""
     bindings: dict[str, list[Json]] = {}
     for text in flags["publish"]:

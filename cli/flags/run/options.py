@@ -25,7 +25,7 @@ class Option(NamedTuple):
     value: click.ParamType | str  # type: ignore[type-arg, unused-ignore]
     help: str
     member: str = ""
-    make: Callable[[Any], object] = lambda value: list(value) if isinstance(value, tuple) else value
+    convert: Callable[[Any], object] = lambda value: list(value) if isinstance(value, tuple) else value
 
     @property
     def key(self) -> str:
@@ -238,7 +238,7 @@ def with_options(options: Sequence[Option], more: Sequence[Decorator] = ()) -> D
     return decorate
 
 
-def members_of(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
+def body_fields(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
     """Return the part of the body that comes from options with a `field`. Raises InvalidArgument."""
     body: Json = {"HostConfig": {}}
     for option in options:
@@ -248,7 +248,7 @@ def members_of(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
             inner = body
             for part in outer:
                 inner = inner.setdefault(part, {})
-            inner[name] = option.make(value)
+            inner[name] = option.convert(value)
     return body
 
 

@@ -7,12 +7,12 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.flags.run.networks import network_members, port_members
-from pyswarm.cli.flags.run.options import CREATION, LIMITS, Json, members_of
+from pyswarm.cli.flags.run.networks import network_fields, port_fields
+from pyswarm.cli.flags.run.options import CREATION, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
 from pyswarm.proto.codec.device_text import parse_devices, parse_gpus
-from pyswarm.proto.codec.docker.container_body.create import read_creation
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.container_body.create import parse_create_request
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.env_file import parse_env_file
 from pyswarm.proto.codec.security_options import name_and_value, names_a_file
 from pyswarm.proto.codec.units import parse_bytes, whole_number
@@ -45,10 +45,10 @@ class Caller(Struct, frozen=True):
 
 def new_container(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> tuple[OwnSpec, list[str]]:
     """Return the requested container's spec, and warnings. Raises InvalidArgument; file read errors propagate."""
-    body = Members(_body(flags, image, command, caller))
-    spec, warnings = read_creation(body, name=flags["name"] or "", version=_VERSION)
+    body = JsonObject(_body(flags, image, command, caller))
+    spec, warnings = parse_create_request(body, name=flags["name"] or "", version=_VERSION)
     more = [
-        replace(mount, source=_from_here(mount.source, caller)) if mount.type is MountType.BIND else mount
+        replace(mount, source=_absolute_source(mount.source, caller)) if mount.type is MountType.BIND else mount
         for mount in map(parse_mount, flags["mount"])
     ]
     if any(mount.exclusive for mount in more):
@@ -61,7 +61,7 @@ def new_container(flags: Flags, image: str, command: Sequence[str], caller: Call
 
 
 def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> Json:
-    body = members_of(CREATION, flags)
+    body = body_fields(CREATION, flags)
     body |= {
         "Image": image,
         "Cmd": list(command) or None,
@@ -75,7 +75,7 @@ def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> J
         if "Healthcheck" in body:
             raise InvalidArgument("--no-healthcheck conflicts with --health-* options", remedy="Leave out either.")
         body["Healthcheck"] = {"Test": ["NONE"]}
-    for part in (network_members(flags), port_members(flags)):
+    for part in (network_fields(flags), port_fields(flags)):
         body["HostConfig"] |= part.pop("HostConfig")
         body |= part
     body["HostConfig"] |= _restart(flags) | _devices(flags) | _disks(flags) | _confinement(flags, caller)
@@ -85,7 +85,7 @@ def _body(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> J
 
 def update_body(flags: Flags) -> Json:
     """Return what `container update` is to change."""
-    changed: Json = members_of(LIMITS, flags)["HostConfig"]
+    changed: Json = body_fields(LIMITS, flags)["HostConfig"]
     return changed | _restart(flags)
 
 
@@ -108,12 +108,12 @@ def _lines(files: Sequence[str], caller: Caller) -> list[str]:
 def _mounts(flags: Flags, caller: Caller) -> Json:
     volumes = (text.partition(":") for text in flags["volume"])
     return {
-        "Binds": [f"{_from_here(source, caller)}:{rest}" if colon else source for source, colon, rest in volumes],
+        "Binds": [f"{_absolute_source(source, caller)}:{rest}" if colon else source for source, colon, rest in volumes],
         "Tmpfs": dict(text.partition(":")[::2] for text in flags["tmpfs"]),
     }
 
 
-def _from_here(source: str, caller: Caller) -> str:
+def _absolute_source(source: str, caller: Caller) -> str:
     """A source that starts with a dot is a relative path, since no volume name does."""
     return posixpath.normpath(posixpath.join(caller.directory, source)) if source.startswith(".") else source
 
@@ -154,17 +154,17 @@ def _devices(flags: Flags) -> Json:
 
 
 def _disks(flags: Flags) -> Json:
-    rates = {member: [_of_disk(flag, text, "Rate") for text in flags[flag]] for flag, member in _RATES.items()}
-    weights = [_of_disk("blkio_weight_device", text, "Weight") for text in flags["blkio_weight_device"]]
+    rates = {field: [_device_limit(flag, text, "Rate") for text in flags[flag]] for flag, field in _RATES.items()}
+    weights = [_device_limit("blkio_weight_device", text, "Weight") for text in flags["blkio_weight_device"]]
     return rates | {"BlkioWeightDevice": weights}
 
 
-def _of_disk(flag: str, text: str, member: str) -> Json:
+def _device_limit(flag: str, text: str, field: str) -> Json:
     path, _, amount = text.rpartition(":")
     number = parse_bytes(amount) if path and flag.endswith("bps") else whole_number(amount, most=_NUMBER_MAX)
     if number is None or not path.startswith("/dev/"):
         raise InvalidArgument(f'invalid --{flag.replace("_", "-")} "{text}"', remedy="Write /dev/DEVICE:NUMBER.")
-    return {"Path": path, member: number}
+    return {"Path": path, field: number}
 
 
 def _confinement(flags: Flags, caller: Caller) -> Json:

@@ -20,7 +20,7 @@ _MESSAGE_CHARACTERS = 400
 
 
 @dataclass(frozen=True)
-class Answer:
+class AwsResponse:
     """`code` and `message` are those of an error."""
 
     action: str
@@ -29,7 +29,7 @@ class Answer:
     code: str = ""
     message: str = ""
 
-    def must_be_good(self, *, hiding: str = "") -> None:
+    def raise_for_error(self, *, hiding: str = "") -> None:
         """Raise for an error response. `hiding` is a secret to redact: AWS quotes the values that it rejects."""
         if self.status == HTTPStatus.OK:
             return
@@ -45,16 +45,16 @@ class _JsonError(msgspec.Struct):
     Message: str | None = None
 
 
-def answer_of(action: str, status: int, body: bytes) -> Answer:
+def parse_response(action: str, status: int, body: bytes) -> AwsResponse:
     """Pure. An error from a proxy or a load balancer, rather than AWS, has no code."""
     if status == HTTPStatus.OK:
-        return Answer(action, status, body)
+        return AwsResponse(action, status, body)
     text = body.decode(errors="replace")
     try:
-        told = msgspec.json.decode(text, type=_JsonError)
+        details = msgspec.json.decode(text, type=_JsonError)
     except (msgspec.DecodeError, RecursionError):
-        return Answer(action, status, body, _element(text, "Code"), _element(text, "Message"))
-    return Answer(action, status, body, told.kind.rpartition("#")[2], told.message or told.Message or "")
+        return AwsResponse(action, status, body, _element(text, "Code"), _element(text, "Message"))
+    return AwsResponse(action, status, body, details.kind.rpartition("#")[2], details.message or details.Message or "")
 
 
 def _element(xml: str, name: str) -> str:
@@ -74,22 +74,22 @@ class Calls:
     environment: Mapping[str, str]
     clock: Clock
 
-    async def ssm(self, action: str, **members: object) -> Answer:
+    async def ssm(self, action: str, **parameters: object) -> AwsResponse:
         headers = {"content-type": "application/x-amz-json-1.1", "x-amz-target": f"AmazonSSM.{action}"}
-        return await self._post("ssm", action, headers, json.dumps(members).encode())
+        return await self._post("ssm", action, headers, json.dumps(parameters).encode())
 
-    async def query(self, service: str, action: str, **members: str) -> Answer:
+    async def query(self, service: str, action: str, **parameters: str) -> AwsResponse:
         headers = {"content-type": "application/x-www-form-urlencoded; charset=utf-8"}
-        body = urlencode({"Action": action, "Version": _VERSIONS[service], **members}).encode()
+        body = urlencode({"Action": action, "Version": _VERSIONS[service], **parameters}).encode()
         return await self._post(service, action, headers, body)
 
-    async def _post(self, service: str, action: str, headers: Mapping[str, str], body: bytes) -> Answer:
+    async def _post(self, service: str, action: str, headers: Mapping[str, str], body: bytes) -> AwsResponse:
         url, role = endpoint_of(service, self.region, self.environment), await self.metadata.credentials()
         headers = signed(url, headers, body, by=role, region=self.region, service=service, now=self.clock.now())
         try:
             async with self.session.post(
                 url, data=body, headers=headers, timeout=_TIMEOUT, allow_redirects=False
-            ) as answer:
-                return answer_of(action, answer.status, await answer.read())
+            ) as response:
+                return parse_response(action, response.status, await response.read())
         except (aiohttp.ClientError, TimeoutError) as error:
             raise Unavailable(f"{url} does not answer {action}: {str(error) or 'time is over'}") from error

@@ -19,7 +19,7 @@ _TOKEN_SECONDS = 21600
 _CREDENTIALS_SECONDS = 120.0
 """EC2 publishes new credentials at least five minutes before the old ones expire."""
 
-_Answer = TypeVar("_Answer", bound=msgspec.Struct)
+_Document = TypeVar("_Document", bound=msgspec.Struct)
 
 
 class _Keys(msgspec.Struct, rename="pascal"):
@@ -80,33 +80,33 @@ class Metadata:
     async def _get(self, path: str) -> str | None:
         status, text = HTTPStatus.UNAUTHORIZED.value, ""
         if self._token:
-            status, text = await self._show(path)
+            status, text = await self._get_with_token(path)
         if status == HTTPStatus.UNAUTHORIZED:
-            asking = {"X-aws-ec2-metadata-token-ttl-seconds": str(_TOKEN_SECONDS)}
-            status, token = await self._ask("PUT", "api/token", asking)
+            headers = {"X-aws-ec2-metadata-token-ttl-seconds": str(_TOKEN_SECONDS)}
+            status, token = await self._request("PUT", "api/token", headers)
             if status != HTTPStatus.OK:
                 raise Unavailable(f"the metadata service gives no token: status {status}")
             self._token = token
-            status, text = await self._show(path)
+            status, text = await self._get_with_token(path)
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             raise Unavailable(f"the metadata service answers {status} for {path}")
         return text if status == HTTPStatus.OK else None
 
-    async def _show(self, path: str) -> tuple[int, str]:
-        return await self._ask("GET", f"meta-data/{path}", {"X-aws-ec2-metadata-token": self._token})
+    async def _get_with_token(self, path: str) -> tuple[int, str]:
+        return await self._request("GET", f"meta-data/{path}", {"X-aws-ec2-metadata-token": self._token})
 
-    async def _ask(self, method: str, path: str, headers: Mapping[str, str]) -> tuple[int, str]:
+    async def _request(self, method: str, path: str, headers: Mapping[str, str]) -> tuple[int, str]:
         url = f"{self._url}/latest/{path}"
         try:
             async with self._session.request(
                 method, url, headers=headers, timeout=_TIMEOUT, allow_redirects=False
-            ) as answer:
-                return answer.status, (await answer.read()).decode(errors="replace").strip()
+            ) as response:
+                return response.status, (await response.read()).decode(errors="replace").strip()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise Unavailable(f"the metadata service does not answer: {str(error) or 'time is over'}") from error
 
 
-def _parsed(text: str, kind: type[_Answer], what: str) -> _Answer:
+def _parsed(text: str, kind: type[_Document], what: str) -> _Document:
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, RecursionError) as error:

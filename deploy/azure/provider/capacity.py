@@ -27,15 +27,15 @@ class Size:
     zones: frozenset[str]
     """Those in which this subscription may have it."""
     is_offered: bool
-    can: Mapping[str, str]
+    capabilities: Mapping[str, str]
 
     @property
     def cores(self) -> int:
-        return int(self.can.get("vCPUs", "0"))
+        return int(self.capabilities.get("vCPUs", "0"))
 
     @property
     def is_arm(self) -> bool:
-        return self.can.get("CpuArchitectureType") == "Arm64"
+        return self.capabilities.get("CpuArchitectureType") == "Arm64"
 
 
 def sizes_in(skus: Sequence[Any]) -> dict[str, Size]:
@@ -51,7 +51,7 @@ def _size(sku: Any) -> Size:
         family=at(sku, "family") or "",
         zones=frozenset(at(sku, "locationInfo", 0, "zones") or []) - barred,
         is_offered=not any(at(each, "type") == "Location" for each in restrictions),
-        can={each["name"]: each["value"] for each in at(sku, "capabilities") or []},
+        capabilities={each["name"]: each["value"] for each in at(sku, "capabilities") or []},
     )
 
 
@@ -67,8 +67,8 @@ def check_size(sizes: Mapping[str, Size], choices: Choices, role: Role, *, packa
     def flaw(size: Size) -> str:
         flaws = (
             (not size.is_offered, f"is not offered to this subscription in {region}"),
-            (size.can.get("PremiumIO") != "True", "has no premium disks"),
-            (is_spot and size.can.get("LowPriorityCapable") != "True", "cannot be a spot machine"),
+            (size.capabilities.get("PremiumIO") != "True", "has no premium disks"),
+            (is_spot and size.capabilities.get("LowPriorityCapable") != "True", "cannot be a spot machine"),
             (is_arm not in (None, size.is_arm), f"has another kind of processor than {package_name} is for"),
         )
         return next((text for has, text in flaws if has), "")
@@ -82,8 +82,8 @@ def check_size(sizes: Mapping[str, Size], choices: Choices, role: Role, *, packa
     another = f"Take another --{role}-size" + (f", such as {examples}." if examples else ", or another --region.")
     if size is None:
         raise DeployError(f"{region} has no size {name}", remedy=another)
-    if found := flaw(size):
-        raise DeployError(f"{name} {found}", remedy=another)
+    if problem := flaw(size):
+        raise DeployError(f"{name} {problem}", remedy=another)
     if choices.zones and not any(each.zones for each in sizes.values()):
         raise DeployError(
             f"{region} has no availability zones",

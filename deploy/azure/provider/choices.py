@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, Options, Role, Wish
+from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Options, Role
 
 MANAGER_SYSTEM_GIB = 32
 WORKERS_MAX = 1000
@@ -32,21 +32,21 @@ class Choices:
 def subscription_of(options: Options) -> str:
     text = options.text("subscription")
     is_id = re.fullmatch("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", text.lower())
-    _demand(is_id, "subscription", text, "Give its id, which `az account show --query id` prints.")
+    _require(is_id, "subscription", text, "Give its id, which `az account show --query id` prints.")
     return text.lower()
 
 
 def choices_of(options: Options) -> Choices:
     region, zones, disk, image = map(options.text, ("region", "zones", "disk-size", "image"))
-    _demand(re.fullmatch("[a-z0-9]{1,40}", region), "region", region, "Write it in small letters, as westeurope.")
-    _demand(re.fullmatch("none|[1-9](?:,[1-9]){0,8}", zones), "zones", zones, "Write 1,2,3 or none.")
+    _require(re.fullmatch("[a-z0-9]{1,40}", region), "region", region, "Write it in small letters, as westeurope.")
+    _require(re.fullmatch("none|[1-9](?:,[1-9]){0,8}", zones), "zones", zones, "Write 1,2,3 or none.")
     is_disk = re.fullmatch("[0-9]{2,4}", disk) and 32 <= int(disk) <= 2048
-    _demand(is_disk, "disk-size", disk, "Give a number of GiB from 32 to 2048.")
+    _require(is_disk, "disk-size", disk, "Give a number of GiB from 32 to 2048.")
     is_image = all(re.fullmatch("[A-Za-z0-9._-]{1,100}", part) for part in image.split(":")) and image.count(":") == 3
-    _demand(is_image, "image", image, "Write publisher:offer:sku:version, as Debian:debian-13:13-gen2:latest.")
+    _require(is_image, "image", image, "Write publisher:offer:sku:version, as Debian:debian-13:13-gen2:latest.")
     for option in ("manager-size", "worker-size"):
         size = options.text(option)
-        _demand(re.fullmatch("Standard_[A-Za-z0-9_-]{1,50}", size), option, size, "Write it as Standard_D2s_v5.")
+        _require(re.fullmatch("Standard_[A-Za-z0-9_-]{1,50}", size), option, size, "Write it as Standard_D2s_v5.")
     return Choices(
         region=region,
         zones=() if zones == "none" else tuple(sorted(set(zones.split(",")))),
@@ -59,28 +59,28 @@ def choices_of(options: Options) -> Choices:
     )
 
 
-def _demand(holds: object, option: str, text: str, remedy: str) -> None:
-    if not holds:
+def _require(condition: object, option: str, text: str, remedy: str) -> None:
+    if not condition:
         raise DeployError(f"--{option} cannot be {text!r}", remedy=remedy)
 
 
-def count_of(wish: Wish, role: Role) -> int:
-    return wish.managers if role is Role.MANAGER else wish.workers
+def count_of(desired: DesiredCluster, role: Role) -> int:
+    return desired.managers if role is Role.MANAGER else desired.workers
 
 
 def blob_name(artefact: Artefact) -> str:
     return artefact.sha256 + (".deb" if artefact.is_deb else ".tar.gz")
 
 
-def parameters_of(choices: Choices, wish: Wish, *, public_key: str) -> dict[str, Any]:
-    assert wish.artefact is not None
+def parameters_of(choices: Choices, desired: DesiredCluster, *, public_key: str) -> dict[str, Any]:
+    assert desired.artefact is not None
     if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
         raise DeployError(
             f"Azure takes no key of the type {public_key.split()[0]}", remedy="Make one with `ssh-keygen -t ed25519`."
         )
-    if wish.workers > WORKERS_MAX:
-        raise DeployError(f"a scale set holds no {wish.workers} machines", remedy=f"Take {WORKERS_MAX} at most.")
-    url = urlsplit(wish.artefact.url)
+    if desired.workers > WORKERS_MAX:
+        raise DeployError(f"a scale set holds no {desired.workers} machines", remedy=f"Take {WORKERS_MAX} at most.")
+    url = urlsplit(desired.artefact.url)
     if url.scheme == "s3":
         raise DeployError("machines on Azure cannot fetch from s3://", remedy="Give --package the file, or https://….")
     if url.query or "@" in url.netloc:
@@ -90,13 +90,13 @@ def parameters_of(choices: Choices, wish: Wish, *, public_key: str) -> dict[str,
         )
     access = choices.access
     return {
-        "name": wish.name,
-        "package": wish.artefact.url or blob_name(wish.artefact),
-        "packageSha256": wish.artefact.sha256,
+        "name": desired.name,
+        "package": desired.artefact.url or blob_name(desired.artefact),
+        "packageSha256": desired.artefact.sha256,
         "sshPublicKey": public_key,
         "adminFrom": _joined_networks(access.admin_from),
-        "managers": wish.managers,
-        "workers": wish.workers,
+        "managers": desired.managers,
+        "workers": desired.workers,
         "managerSize": choices.manager_size,
         "workerSize": choices.worker_size,
         "spot": choices.is_spot,

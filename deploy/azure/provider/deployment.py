@@ -4,11 +4,11 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.deploy.azure.provider.group import Group
-from pyswarm.deploy.azure.provider.refusals import Refused, at
+from pyswarm.deploy.azure.provider.group import ResourceGroup
+from pyswarm.deploy.azure.provider.refusals import AzureError, at
 from pyswarm.deploy.azure.refresh import TEMPLATE
 
-_MINUTES = 45
+_TIMEOUT_MINUTES = 45
 """A machine gives up after the template's `wait_seconds`, and takes some minutes to create before that."""
 
 _NAME = "pyswarm"
@@ -16,7 +16,7 @@ _ENDED = ("Succeeded", "Failed", "Canceled")
 _WHAT = "deploy the template"
 
 
-def deploy(group: Group, parameters: Mapping[str, Any]) -> Any:
+def deploy(group: ResourceGroup, parameters: Mapping[str, Any]) -> Any:
     """Return the template's outputs."""
     properties = {
         "mode": "Incremental",
@@ -26,35 +26,35 @@ def deploy(group: Group, parameters: Mapping[str, Any]) -> Any:
     group.rest.manage("PUT", _path(group), body={"properties": properties}).checked(_WHAT)
     ended = _follow(group)
     if at(ended, "provisioningState") != "Succeeded":
-        raise Refused(_WHAT, at(ended, "error") or {"message": "it was canceled"})
+        raise AzureError(_WHAT, at(ended, "error") or {"message": "it was canceled"})
     return {name: at(output, "value") for name, output in (at(ended, "outputs") or {}).items()}
 
 
-def wait_for_the_last(group: Group) -> None:
+def wait_for_previous(group: ResourceGroup) -> None:
     """Wait for a running deployment, ignoring its result. Azure continues an interrupted `up` and accepts no second
     one.
     """
-    found = group.rest.find("look at the last deployment", _path(group))
-    if found is not None and at(found, "properties", "provisioningState") not in _ENDED:
-        group.say("waiting for the deployment that is under way")
+    previous = group.rest.find("look at the last deployment", _path(group))
+    if previous is not None and at(previous, "properties", "provisioningState") not in _ENDED:
+        group.report("waiting for the deployment that is under way")
         _follow(group)
 
 
-def _path(group: Group) -> str:
+def _path(group: ResourceGroup) -> str:
     return f"{group.path}/providers/Microsoft.Resources/deployments/{_NAME}"
 
 
-def _follow(group: Group) -> Any:
-    said: set[str] = set()
+def _follow(group: ResourceGroup) -> Any:
+    reported: set[str] = set()
     remedy = "Azure goes on. `pyswarm deploy logs` shows what machines say, and the same command waits again."
-    for _ in group.rest.rounds(_WHAT, minutes=_MINUTES, remedy=remedy):
+    for _ in group.rest.poll(_WHAT, minutes=_TIMEOUT_MINUTES, remedy=remedy):
         properties = at(group.rest.manage("GET", _path(group)).checked(_WHAT).json, "properties")
-        for operation in group.rest.listed(
+        for operation in group.rest.list_all(
             "list the deployment's steps", f"{group.path}/deployments/{_NAME}/operations"
         ):
-            if (line := _line(at(operation, "properties"))) and line not in said:
-                said.add(line)
-                group.say(line)
+            if (line := _line(at(operation, "properties"))) and line not in reported:
+                reported.add(line)
+                group.report(line)
         if at(properties, "provisioningState") in _ENDED:
             break
     return properties

@@ -7,21 +7,21 @@ import secrets
 from dataclasses import dataclass
 from typing import Any
 
-from pyswarm.deploy.azure.provider.refusals import AGAIN, Refused, at
-from pyswarm.deploy.azure.provider.rest import Rest
-from pyswarm.deploy.machines.port import DeployError, Say
+from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, AzureError, at
+from pyswarm.deploy.azure.provider.rest import RestClient
+from pyswarm.deploy.machines.port import DeployError, Report
 
 TAG = "pyswarm-cluster"
 _GENERATION = "pyswarm-generation"
-_AT_ONCE = "Microsoft.Compute/virtualMachines,Microsoft.Compute/virtualMachineScaleSets"
+_FORCE_DELETION_TYPES = "Microsoft.Compute/virtualMachines,Microsoft.Compute/virtualMachineScaleSets"
 
 
 @dataclass(frozen=True)
-class Group:
-    rest: Rest
+class ResourceGroup:
+    rest: RestClient
     subscription_id: str
     cluster: str
-    say: Say
+    report: Report
 
     @property
     def name(self) -> str:
@@ -37,57 +37,57 @@ class Group:
 
     def check(self, region: str) -> Any:
         """Return the group, or None if it does not exist yet. Raise if it cannot be used."""
-        found = self._find()
-        if found is None:
+        group = self._find()
+        if group is None:
             return None
-        if not self._is_ours(found):
+        if not self._is_ours(group):
             raise DeployError(
                 f"the resource group {self.name} exists, and pyswarm has not made it", remedy="Take another --name."
             )
-        if at(found, "properties", "provisioningState") == "Deleting":
+        if at(group, "properties", "provisioningState") == "Deleting":
             raise DeployError(
                 f"the resource group {self.name} is being deleted",
                 remedy=f"`pyswarm deploy down --name {self.cluster}` waits until it is gone.",
             )
-        if found["location"] != region:
+        if group["location"] != region:
             raise DeployError(
-                f"the resource group {self.name} is in {found['location']}",
-                remedy=f"Give --region {found['location']}, or another --name.",
+                f"the resource group {self.name} is in {group['location']}",
+                remedy=f"Give --region {group['location']}, or another --name.",
             )
-        return found
+        return group
 
     def ensure(self, region: str) -> str:
         """Create the group if it is missing, and return its generation.
 
         The generation is part of the vaults' names: a deleted vault that could not be purged keeps its name for 7 days.
         """
-        found = self.check(region)
-        if found is None:
+        group = self.check(region)
+        if group is None:
             body = {"location": region, "tags": {TAG: self.cluster, _GENERATION: secrets.token_hex(4)}}
-            found = self.rest.manage("PUT", self.path, body=body).checked(f"make the group {self.name}").json
-            self.say(f"made the resource group {self.name}")
-        return str(at(found, "tags", _GENERATION))
+            group = self.rest.manage("PUT", self.path, body=body).checked(f"make the group {self.name}").json
+            self.report(f"made the resource group {self.name}")
+        return str(at(group, "tags", _GENERATION))
 
     def resources(self) -> list[Any]:
-        return self.rest.listed(f"list {self.name}", f"{self.path}/resources")
+        return self.rest.list_all(f"list {self.name}", f"{self.path}/resources")
 
     def delete(self) -> None:
-        found = self._find()
-        if found is not None and self._is_ours(found):
-            self._refuse_to_delete_what_is_not_ours()
-            self.say(f"deleting the resource group {self.name}")
+        group = self._find()
+        if group is not None and self._is_ours(group):
+            self._check_no_foreign_resources()
+            self.report(f"deleting the resource group {self.name}")
             # Force it, or each machine is given several minutes of notice.
-            query = {"forceDeletionTypes": _AT_ONCE}
+            query = {"forceDeletionTypes": _FORCE_DELETION_TYPES}
             self.rest.operate(f"delete {self.name}", "DELETE", self.path, query=query, minutes=45)
         for vault in self._deleted_vaults():
             where = f"{self.subscription}/providers/Microsoft.KeyVault/locations/{vault['properties']['location']}"
             try:
                 path = f"{where}/deletedVaults/{vault['name']}/purge"
                 self.rest.operate(f"purge the key vault {vault['name']}", "POST", path, minutes=15)
-                self.say(f"purged the key vault {vault['name']}")
-            except Refused as error:
+                self.report(f"purged the key vault {vault['name']}")
+            except AzureError as error:
                 # The vault costs nothing and blocks nothing; `leftovers` lists it.
-                self.say(error.message)
+                self.report(error.message)
 
     def leftovers(self) -> list[str]:
         left = [
@@ -104,7 +104,7 @@ class Group:
     def _is_ours(self, resource: Any) -> bool:
         return bool(at(resource, "tags", TAG) == self.cluster)
 
-    def _refuse_to_delete_what_is_not_ours(self) -> None:
+    def _check_no_foreign_resources(self) -> None:
         # Resources that Azure creates for a machine are named after the scale set, and those for scanning a storage
         # account after the account.
         resources = self.resources()
@@ -117,11 +117,11 @@ class Group:
             names = ", ".join(f"{each['type']} {each['name']}" for each in others[:10])
             raise DeployError(
                 f"{self.name} holds what pyswarm has not made, so nothing was deleted: {names}",
-                remedy=f"Move that to another group, or delete all with `az group delete --name {self.name}`. {AGAIN}",
+                remedy=f"Move that to another group, or delete all with `az group delete --name {self.name}`. {RETRY_REMEDY}",
             )
 
     def _deleted_vaults(self) -> list[Any]:
-        vaults = self.rest.listed(
+        vaults = self.rest.list_all(
             "list deleted vaults", f"{self.subscription}/providers/Microsoft.KeyVault/deletedVaults"
         )
         return [

@@ -6,30 +6,33 @@ import email.utils
 import hashlib
 
 from pyswarm.deploy.azure.provider.choices import blob_name
-from pyswarm.deploy.azure.provider.group import TAG, Group
-from pyswarm.deploy.azure.provider.refusals import AGAIN, at
-from pyswarm.deploy.azure.provider.rest import Answer
+from pyswarm.deploy.azure.provider.group import TAG, ResourceGroup
+from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, at
+from pyswarm.deploy.azure.provider.rest import AzureResponse
 from pyswarm.deploy.machines.port import Artefact, DeployError
 
 
-def is_uploaded(group: Group, artefact: Artefact) -> bool:
+def is_uploaded(group: ResourceGroup, artefact: Artefact) -> bool:
     """Also returns False if this login has no read access yet."""
-    accounts = group.rest.listed("list storage accounts", f"{group.path}/providers/Microsoft.Storage/storageAccounts")
+    accounts = group.rest.list_all("list storage accounts", f"{group.path}/providers/Microsoft.Storage/storageAccounts")
     ours = [at(each, "properties", "primaryEndpoints", "blob") for each in accounts if at(each, "tags", TAG)]
-    return any(blobs and _ask(group, "HEAD", blobs, artefact).status == 200 for blobs in ours)
+    return any(blobs and _blob_request(group, "HEAD", blobs, artefact).status == 200 for blobs in ours)
 
 
-def upload(group: Group, artefact: Artefact, *, blobs: str) -> None:
+def upload(group: ResourceGroup, artefact: Artefact, *, blobs: str) -> None:
     """`blobs` is the account's endpoint."""
-    group.say(f"uploading {artefact.name}; Azure may take some minutes to allow it")
-    remedy = f"New roles can take that long to hold, or a policy bars the storage account. {AGAIN}"
-    for _ in group.rest.rounds("get the right to upload", minutes=15, remedy=remedy):
-        status = _ask(group, "HEAD", blobs, artefact).status
+    group.report(f"uploading {artefact.name}; Azure may take some minutes to allow it")
+    remedy = f"New roles can take that long to hold, or a policy bars the storage account. {RETRY_REMEDY}"
+    for _ in group.rest.poll("get the right to upload", minutes=15, remedy=remedy):
+        status = _blob_request(group, "HEAD", blobs, artefact).status
         if status == 200:
             return
         # A role propagates to Azure's servers one by one, so read access does not imply write access.
-        if status != 403 and (answer := _ask(group, "PUT", blobs, artefact, _content(artefact))).status != 403:
-            answer.checked(f"upload {artefact.name}")
+        if (
+            status != 403
+            and (response := _blob_request(group, "PUT", blobs, artefact, _content(artefact))).status != 403
+        ):
+            response.checked(f"upload {artefact.name}")
             return
 
 
@@ -45,7 +48,9 @@ def _content(artefact: Artefact) -> bytes:
     return content
 
 
-def _ask(group: Group, method: str, blobs: str, artefact: Artefact, content: bytes | None = None) -> Answer:
+def _blob_request(
+    group: ResourceGroup, method: str, blobs: str, artefact: Artefact, content: bytes | None = None
+) -> AzureResponse:
     headers = {"x-ms-version": "2023-11-03", "x-ms-date": email.utils.formatdate(usegmt=True)}
     if content is not None:
         headers |= {"x-ms-blob-type": "BlockBlob", "Content-Type": "application/octet-stream"}

@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 from pyswarm.deploy.azure.provider.choices import MANAGER_SYSTEM_GIB, Choices
 from pyswarm.deploy.azure.provider.refusals import at
-from pyswarm.deploy.azure.provider.rest import Rest
-from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, Price, PriceItem, Wish
+from pyswarm.deploy.azure.provider.rest import RestClient
+from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _DISKS = ((32, "P4"), (64, "P6"), (128, "P10"), (256, "P15"), (512, "P20"), (1024, "P30"), (2048, "P40"))
 """A disk is paid for as the smallest of these that holds it."""
@@ -17,16 +17,16 @@ _HOURS = {"1 Hour": 1, "1/Hour": 1, "1/Month": HOURS_A_MONTH}
 _LEFT_OUT = "Traffic, taxes, discounts and the few requests to key vaults and blobs are left out."
 
 
-def price_of(rest: Rest, choices: Choices, wish: Wish) -> Price:
+def price_of(rest: RestClient, choices: Choices, desired: DesiredCluster) -> Price:
     failures: list[str] = []
 
     @cache
     def rows(condition: str) -> Sequence[Any]:
         if failures:
             return ()
-        asked = f"armRegionName eq '{choices.region}' and priceType eq 'Consumption' and {condition}"
+        query = f"armRegionName eq '{choices.region}' and priceType eq 'Consumption' and {condition}"
         # Each query matches a handful of rows, and a page holds a thousand.
-        url = f"{rest.endpoints.prices}/api/retail/prices?$filter={quote(asked)}"
+        url = f"{rest.endpoints.prices}/api/retail/prices?$filter={quote(query)}"
         try:
             return at(rest.send("GET", url, attempts=2).checked("read prices").json, "Items") or ()
         except DeployError as error:
@@ -34,21 +34,21 @@ def price_of(rest: Rest, choices: Choices, wish: Wish) -> Price:
             return ()
 
     def machine(role: str, size: str, count: int, *, is_spot: bool) -> PriceItem:
-        found = rows(f"serviceName eq 'Virtual Machines' and armSkuName eq '{size}'")
+        matches = rows(f"serviceName eq 'Virtual Machines' and armSkuName eq '{size}'")
         what = f"{role}, {size}" + (", spot" if is_spot else "")
-        return PriceItem(what, count, _hourly([row for row in found if _is_linux(row, is_spot=is_spot)]))
+        return PriceItem(what, count, _hourly([row for row in matches if _is_linux(row, is_spot=is_spot)]))
 
     def disk(what: str, gib: int, count: int) -> PriceItem:
         tier = next(tier for most, tier in _DISKS if gib <= most)
-        found = rows(f"productName eq 'Premium SSD Managed Disks' and meterName eq '{tier} LRS Disk'")
-        return PriceItem(f"{what}, {gib} GiB ({tier})", count, _hourly(found))
+        matches = rows(f"productName eq 'Premium SSD Managed Disks' and meterName eq '{tier} LRS Disk'")
+        return PriceItem(f"{what}, {gib} GiB ({tier})", count, _hourly(matches))
 
-    nodes = wish.managers + wish.workers
+    nodes = desired.managers + desired.workers
     items = [
-        machine("manager", choices.manager_size, wish.managers, is_spot=False),
-        machine("worker", choices.worker_size, wish.workers, is_spot=choices.is_spot),
+        machine("manager", choices.manager_size, desired.managers, is_spot=False),
+        machine("worker", choices.worker_size, desired.workers, is_spot=choices.is_spot),
         disk("disk of a node", choices.disk_gib, nodes),
-        disk("system disk of a manager", MANAGER_SYSTEM_GIB, wish.managers),
+        disk("system disk of a manager", MANAGER_SYSTEM_GIB, desired.managers),
         PriceItem("public address", nodes, _hourly(rows("meterName eq 'Standard IPv4 Static Public IP'"))),
     ]
     source = f"No prices: {failures[0]}." if failures else f"Azure's retail prices for {choices.region}."

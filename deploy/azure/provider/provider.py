@@ -8,64 +8,64 @@ from typing import Any
 
 from pyswarm.deploy.azure.provider import capacity, deployment, package, prices, scale_sets
 from pyswarm.deploy.azure.provider.choices import Choices, choices_of, count_of, parameters_of, subscription_of
-from pyswarm.deploy.azure.provider.group import Group
-from pyswarm.deploy.azure.provider.refusals import Refused, at
-from pyswarm.deploy.azure.provider.rest import MANAGEMENT, Rest
+from pyswarm.deploy.azure.provider.group import ResourceGroup
+from pyswarm.deploy.azure.provider.refusals import AzureError, at
+from pyswarm.deploy.azure.provider.rest import MANAGEMENT, RestClient
 from pyswarm.deploy.machines.cloud_options import cloud_shell, public_key_of
-from pyswarm.deploy.machines.port import Context, DeployError, Machine, Price, Role, Wish
+from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Machine, Price, ProviderContext, Role
 from pyswarm.deploy.machines.shells import Shell
 
 USER = "azureuser"
 
 
 class AzureProvider:
-    def __init__(self, context: Context, rest: Rest) -> None:
+    def __init__(self, context: ProviderContext, rest: RestClient) -> None:
         self._context = context
         self._rest = rest
-        self._group = Group(rest, subscription_of(context.options), context.name, context.say)
+        self._group = ResourceGroup(rest, subscription_of(context.options), context.name, context.report)
 
-    def check(self, wish: Wish) -> Sequence[str]:
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
         choices = choices_of(self._context.options)
-        parameters_of(choices, wish, public_key=public_key_of(self._context.options))
+        parameters_of(choices, desired, public_key=public_key_of(self._context.options))
         self._check_region(choices.region)
         self._group.check(choices.region)
         existing = scale_sets.scale_sets(self._group)
-        _check_what_stays(choices, existing)
-        missing = {role: count_of(wish, role) - _capacity(existing.get(role)) for role in Role}
+        _check_immutable_settings(choices, existing)
+        missing = {role: count_of(desired, role) - _capacity(existing.get(role)) for role in Role}
         resized = {role for role, each in existing.items() if at(each, "sku", "name") != choices.size_of(role)}
         new = {role: max(count, 0) for role, count in missing.items() if count > 0 or role in resized}
-        warnings = self._check_capacity(choices, wish, new) if new else []
-        if wish.managers > 1 and len(choices.zones) < 3:
+        warnings = self._check_capacity(choices, desired, new) if new else []
+        if desired.managers > 1 and len(choices.zones) < 3:
             warnings.append("with fewer than three zones, the outage of one can stop a majority of the managers")
         return [*warnings, *_address_warnings(self._rest.token(MANAGEMENT), choices.access.admin_from)]
 
     def _check_region(self, region: str) -> None:
-        listed = self._rest.listed("list the regions", f"{self._group.subscription}/locations")
+        listed = self._rest.list_all("list the regions", f"{self._group.subscription}/locations")
         regions = sorted(each["name"] for each in listed if at(each, "metadata", "regionType") != "Logical")
         if region not in regions:
             raise DeployError(f"Azure has no region {region}", remedy=f"Give --region one of: {', '.join(regions)}.")
 
-    def _check_capacity(self, choices: Choices, wish: Wish, new: Mapping[Role, int]) -> list[str]:
-        assert wish.artefact is not None
+    def _check_capacity(self, choices: Choices, desired: DesiredCluster, new: Mapping[Role, int]) -> list[str]:
+        assert desired.artefact is not None
         compute = f"{self._group.subscription}/providers/Microsoft.Compute"
         here = {"$filter": f"location eq '{choices.region}'"}
-        sizes = capacity.sizes_in(self._rest.listed("list the sizes of machines", f"{compute}/skus", here))
+        sizes = capacity.sizes_in(self._rest.list_all("list the sizes of machines", f"{compute}/skus", here))
         for role in new:
-            capacity.check_size(sizes, choices, role, package_name=wish.artefact.name)
+            capacity.check_size(sizes, choices, role, package_name=desired.artefact.name)
         try:
-            usages = self._rest.listed("read the quota", f"{compute}/locations/{choices.region}/usages")
-        except Refused as error:
+            usages = self._rest.list_all("read the quota", f"{compute}/locations/{choices.region}/usages")
+        except AzureError as error:
             # This happens in a subscription that has never had a machine. The deployment registers it, and checks
             # again.
             return [error.message]
         capacity.check_quota(usages, sizes, choices, new)
         return []
 
-    def price(self, wish: Wish) -> Price:
-        return prices.price_of(self._rest, choices_of(self._context.options), wish)
+    def price(self, desired: DesiredCluster) -> Price:
+        return prices.price_of(self._rest, choices_of(self._context.options), desired)
 
-    def plan(self, wish: Wish) -> Sequence[str]:
-        assert wish.artefact is not None
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
+        assert desired.artefact is not None
         choices, group = choices_of(self._context.options), self._group
         access, existing = choices.access, scale_sets.scale_sets(group)
         lines = [
@@ -76,37 +76,37 @@ class AzureProvider:
         for each in access.published:
             ports = each.first if each.first == each.last else f"{each.first}-{each.last}"
             lines.append(f"let in {ports}/{each.protocol} from {', '.join(access.publish_from)}")
-        if wish.artefact.file and not package.is_uploaded(group, wish.artefact):
-            lines.append(f"upload {wish.artefact.name} to a private blob")
+        if desired.artefact.file and not package.is_uploaded(group, desired.artefact):
+            lines.append(f"upload {desired.artefact.name} to a private blob")
         where = f"zones {', '.join(choices.zones)}" if choices.zones else "no zone"
         for role in Role:
-            if (more := count_of(wish, role) - _capacity(existing.get(role))) > 0:
+            if (more := count_of(desired, role) - _capacity(existing.get(role))) > 0:
                 spot = " (spot)" if choices.is_spot and role is Role.WORKER else ""
                 lines.append(
-                    f"add {more} {choices.size_of(role)}{spot} to the scale set {wish.name}-{role}s, in {where}"
+                    f"add {more} {choices.size_of(role)}{spot} to the scale set {desired.name}-{role}s, in {where}"
                 )
         return lines
 
-    def apply(self, wish: Wish) -> None:
-        assert wish.artefact is not None
+    def apply(self, desired: DesiredCluster) -> None:
+        assert desired.artefact is not None
         choices, group = choices_of(self._context.options), self._group
         public_key = public_key_of(self._context.options)
         generation = group.ensure(choices.region)
-        deployment.wait_for_the_last(group)
+        deployment.wait_for_previous(group)
         scale_sets.delete_failed(group)
         # With a lower capacity, Azure would choose which machines to delete. That is left to `remove`.
         existing = scale_sets.scale_sets(group)
-        counts = {f"{role}s": max(count_of(wish, role), _capacity(existing.get(role))) for role in Role}
-        parameters = {**parameters_of(choices, wish, public_key=public_key), **counts, "generation": generation}
-        if wish.artefact.file and not package.is_uploaded(group, wish.artefact):
+        counts = {f"{role}s": max(count_of(desired, role), _capacity(existing.get(role))) for role in Role}
+        parameters = {**parameters_of(choices, desired, public_key=public_key), **counts, "generation": generation}
+        if desired.artefact.file and not package.is_uploaded(group, desired.artefact):
             outputs = deployment.deploy(group, {**parameters, "withMachines": False})
-            package.upload(group, wish.artefact, blobs=outputs["blobs"])
+            package.upload(group, desired.artefact, blobs=outputs["blobs"])
         deployment.deploy(group, parameters)
 
     def machines(self) -> Sequence[Machine]:
         return scale_sets.machines(self._group)
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:  # noqa: ARG002
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:  # noqa: ARG002
         for role in sorted({machine.role for machine in machines}):
             scale_sets.delete(self._group, role, [machine.id for machine in machines if machine.role is role])
 
@@ -128,21 +128,21 @@ def _capacity(scale_set: Any) -> int:
     return int(at(scale_set, "sku", "capacity") or 0)
 
 
-def _check_what_stays(choices: Choices, existing: Mapping[Role, Any]) -> None:
+def _check_immutable_settings(choices: Choices, existing: Mapping[Role, Any]) -> None:
     """Raise for what Azure cannot change in a scale set."""
-    anew = "or make a new cluster under another --name"
+    alternative = "or make a new cluster under another --name"
     for role, scale_set in existing.items():
         zones = tuple(sorted(at(scale_set, "zones") or ()))
         if zones != choices.zones:
             raise DeployError(
                 "the zones of a scale set cannot be changed",
-                remedy=f"Give --zones {','.join(zones) or 'none'}, {anew}.",
+                remedy=f"Give --zones {','.join(zones) or 'none'}, {alternative}.",
             )
         is_spot = at(scale_set, "properties", "virtualMachineProfile", "priority") == "Spot"
         if role is Role.WORKER and is_spot != choices.is_spot:
             raise DeployError(
                 f"the workers are {'' if is_spot else 'no '}spot machines, and that cannot be changed",
-                remedy=f"Give {'--spot' if is_spot else '--no-spot'}, {anew}.",
+                remedy=f"Give {'--spot' if is_spot else '--no-spot'}, {alternative}.",
             )
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from pyswarm.deploy.machines.port import DeployError
 
 LOG_IN = "Run `az login`, or set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET for a service principal."
-AGAIN = "Run the same command again: it goes on."
+RETRY_REMEDY = "Run the same command again: it goes on."
 MORE_QUOTA = "Ask for more under Quotas in Azure's portal, or take fewer machines or another size."
 
 _RIGHTS = (
@@ -18,15 +18,15 @@ _RIGHTS = (
     "A new role takes up to 10 minutes to hold."
 )
 _OTHER_SIZE = "Take another --manager-size or --worker-size, or try later. `pyswarm deploy up azure` goes on."
-_LOOK = "`pyswarm deploy logs` shows what the machine said. The same command again replaces it and goes on."
+_SEE_LOGS = "`pyswarm deploy logs` shows what the machine said. The same command again replaces it and goes on."
 _REMEDIES = (
     ("RequestDisallowedByPolicy", "A policy forbids it. Ask the subscription's owner for an exemption."),
     ("RequestDisallowedByAzure", "The subscription may not use this region. Take another --region."),
     ("InvalidAuthenticationToken", f"{LOG_IN} Name the subscription's tenant with `az login --tenant`."),
     ("ExpiredAuthenticationToken", LOG_IN),
     ("SubscriptionNotFound", "`az account list --output table` shows the subscriptions of your login."),
-    ("VMExtension", _LOOK),
-    ("OSProvisioning", _LOOK),
+    ("VMExtension", _SEE_LOGS),
+    ("OSProvisioning", _SEE_LOGS),
     ("AuthorizationFailed", _RIGHTS),
     ("Authorization failed", _RIGHTS),
     ("AuthorizationPermissionMismatch", _RIGHTS),
@@ -45,17 +45,17 @@ _DEPTH_MAX = 10
 _CHARACTERS_MAX = 1500
 
 
-class Refused(DeployError):
+class AzureError(DeployError):
     """An error response from Azure."""
 
     def __init__(self, what: str, error: Any) -> None:
         causes = list(dict.fromkeys(_causes(error, _DEPTH_MAX))) or ["Azure gives no reason"]
-        said = "\n  ".join(_shown(cause) for cause in causes[:_CAUSES_MAX])
+        summary = "\n  ".join(_sanitized(cause) for cause in causes[:_CAUSES_MAX])
         if len(causes) > _CAUSES_MAX:
-            said += f"\n  and {len(causes) - _CAUSES_MAX} more"
+            summary += f"\n  and {len(causes) - _CAUSES_MAX} more"
         whole = " ".join(causes).lower()
-        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {AGAIN}")
-        super().__init__(f"cannot {what}: {said}", remedy=remedy)
+        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {RETRY_REMEDY}")
+        super().__init__(f"cannot {what}: {summary}", remedy=remedy)
 
 
 def at(value: Any, *path: str | int) -> Any:
@@ -88,7 +88,7 @@ def _as_json(text: str) -> Any:
         return None
 
 
-def _shown(cause: str) -> str:
+def _sanitized(cause: str) -> str:
     """A cause may quote what a machine has printed: it becomes one line without control characters."""
     line = " ".join("".join(each if each.isprintable() else " " for each in cause).split())
     half = _CHARACTERS_MAX // 2

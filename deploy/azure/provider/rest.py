@@ -15,7 +15,7 @@ from email.message import Message
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from pyswarm.deploy.azure.provider.refusals import AGAIN, Refused, at
+from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, AzureError, at
 from pyswarm.deploy.machines.port import DeployError
 
 MANAGEMENT = "https://management.azure.com"
@@ -33,7 +33,7 @@ _RESOURCES_VERSION = "2022-09-01"
 POLL_SECONDS = 5.0
 _ATTEMPTS = 5
 _PAGES_MAX = 1000
-_PASSING = (408, 429, 500, 502, 503, 504)
+_TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Endpoints:
 
 
 @dataclass(frozen=True)
-class Answer:
+class AzureResponse:
     status: int
     headers: Message
     body: bytes
@@ -62,15 +62,15 @@ class Answer:
         except ValueError:
             return None
 
-    def checked(self, what: str) -> "Answer":
+    def checked(self, what: str) -> "AzureResponse":
         if self.status >= 300:
             code = self.headers.get("x-ms-error-code") or f"HTTP {self.status}"
-            raise Refused(what, self.json or {"code": code})
+            raise AzureError(what, self.json or {"code": code})
         return self
 
 
 @dataclass(frozen=True)
-class Rest:
+class RestClient:
     endpoints: Endpoints
     token: Callable[[str], str]
     """Returns a token for an OAuth audience."""
@@ -79,39 +79,39 @@ class Rest:
 
     def find(self, what: str, path: str) -> Any:
         """Return a resource, or None if it or its group is not there."""
-        answer = self.manage("GET", path)
-        return None if _is_absent(answer) else answer.checked(what).json
+        response = self.manage("GET", path)
+        return None if _is_absent(response) else response.checked(what).json
 
-    def listed(self, what: str, path: str, query: Mapping[str, str] | None = None) -> list[Any]:
+    def list_all(self, what: str, path: str, query: Mapping[str, str] | None = None) -> list[Any]:
         """Return all pages' items; none if the group is not there."""
-        answer = self.manage("GET", path, query=query)
-        if _is_absent(answer):
+        response = self.manage("GET", path, query=query)
+        if _is_absent(response):
             return []
         items: list[Any] = []
         for _ in range(_PAGES_MAX):
-            page = answer.checked(what).json
+            page = response.checked(what).json
             items += at(page, "value") or []
             if not at(page, "nextLink"):
                 return items
-            answer = self._follow(page["nextLink"])
-        raise DeployError(f"cannot {what}: Azure's list does not end", remedy=AGAIN)
+            response = self._follow(page["nextLink"])
+        raise DeployError(f"cannot {what}: Azure's list does not end", remedy=RETRY_REMEDY)
 
     def operate(self, what: str, method: str, path: str, *, minutes: int, **more: Any) -> None:
         """Request a change, and return when Azure has completed it."""
-        answer = self.manage(method, path, **more).checked(what)
-        operation = answer.headers.get("Azure-AsyncOperation")
-        url = operation or (answer.headers.get("Location") if answer.status == 202 else None)
+        response = self.manage(method, path, **more).checked(what)
+        operation = response.headers.get("Azure-AsyncOperation")
+        url = operation or (response.headers.get("Location") if response.status == 202 else None)
         if url is None:
             return
-        for _ in self.rounds(what, minutes=minutes):
-            answer = self._follow(url).checked(what)
-            status = at(answer.json, "status") if operation else "Running" if answer.status == 202 else "Succeeded"
+        for _ in self.poll(what, minutes=minutes):
+            response = self._follow(url).checked(what)
+            status = at(response.json, "status") if operation else "Running" if response.status == 202 else "Succeeded"
             if status in ("Failed", "Canceled"):
-                raise Refused(what, answer.json)
+                raise AzureError(what, response.json)
             if status == "Succeeded":
                 return
 
-    def rounds(self, what: str, *, minutes: int, remedy: str = AGAIN) -> Iterator[None]:
+    def poll(self, what: str, *, minutes: int, remedy: str = RETRY_REMEDY) -> Iterator[None]:
         """Yield immediately and then every few seconds, since Azure sends no events. Raise on timeout."""
         deadline = self.monotonic() + minutes * 60
         while self.monotonic() < deadline:
@@ -119,16 +119,18 @@ class Rest:
             self.pause(POLL_SECONDS)
         raise DeployError(f"cannot {what}: Azure has not finished in {minutes} minutes", remedy=remedy)
 
-    def manage(self, method: str, path: str, *, body: Any = None, query: Mapping[str, str] | None = None) -> Answer:
-        asked = urlencode({"api-version": _version_for(path), **(query or {})}, quote_via=quote, safe="$")
-        url = f"{self.endpoints.management}{quote(path)}?{asked}"
+    def manage(
+        self, method: str, path: str, *, body: Any = None, query: Mapping[str, str] | None = None
+    ) -> AzureResponse:
+        query_string = urlencode({"api-version": _version_for(path), **(query or {})}, quote_via=quote, safe="$")
+        url = f"{self.endpoints.management}{quote(path)}?{query_string}"
         content = None if method in ("GET", "DELETE") else b"" if body is None else json.dumps(body).encode()
         return self.send(method, url, audience=MANAGEMENT, body=content, headers={"Content-Type": "application/json"})
 
-    def _follow(self, url: str) -> Answer:
-        asked, ours = urlsplit(url), urlsplit(self.endpoints.management)
-        if (asked.scheme, asked.netloc.removesuffix(":443")) != (ours.scheme, ours.netloc.removesuffix(":443")):
-            raise DeployError(f"Azure refers to {asked.netloc}, which gets no token", remedy="Check your proxy.")
+    def _follow(self, url: str) -> AzureResponse:
+        target, ours = urlsplit(url), urlsplit(self.endpoints.management)
+        if (target.scheme, target.netloc.removesuffix(":443")) != (ours.scheme, ours.netloc.removesuffix(":443")):
+            raise DeployError(f"Azure refers to {target.netloc}, which gets no token", remedy="Check your proxy.")
         return self.send("GET", url.replace(" ", "%20"), audience=MANAGEMENT)
 
     def send(
@@ -140,7 +142,7 @@ class Rest:
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
         attempts: int = _ATTEMPTS,
-    ) -> Answer:
+    ) -> AzureResponse:
         """Return Azure's final response after retries. All requests made here are idempotent."""
         while True:
             attempts -= 1
@@ -148,37 +150,37 @@ class Rest:
             if audience:
                 request.add_unredirected_header("Authorization", f"Bearer {self.token(audience)}")
             try:
-                answer = _answer_to(request)
+                response = _urlopen(request)
             except (OSError, http.client.HTTPException) as error:
                 if not attempts:
                     raise DeployError(
                         f"cannot reach {urlsplit(url).netloc}: {getattr(error, 'reason', error)}",
-                        remedy=f"Check this machine's network and HTTPS_PROXY. {AGAIN}",
+                        remedy=f"Check this machine's network and HTTPS_PROXY. {RETRY_REMEDY}",
                     ) from error
                 self.pause(2.0)
                 continue
-            if answer.status not in _PASSING or not attempts:
-                return answer
-            asked = answer.headers.get("Retry-After", "")
-            self.pause(min(float(asked), 60.0) if asked.isdecimal() else POLL_SECONDS)
+            if response.status not in _TRANSIENT_STATUSES or not attempts:
+                return response
+            retry_after = response.headers.get("Retry-After", "")
+            self.pause(min(float(retry_after), 60.0) if retry_after.isdecimal() else POLL_SECONDS)
 
 
-def _answer_to(request: urllib.request.Request) -> Answer:
+def _urlopen(request: urllib.request.Request) -> AzureResponse:
     # The timeout covers the whole upload: a package may go over a 20 kB/s link.
     seconds = 60 + int(len(request.data) if isinstance(request.data, bytes) else 0) / 20_000
     try:
-        with urllib.request.urlopen(request, timeout=seconds) as answer:
-            return Answer(answer.status, answer.headers, answer.read())
-    except urllib.error.HTTPError as refusal:
-        with refusal:
-            return Answer(refusal.code, refusal.headers, refusal.read())
+        with urllib.request.urlopen(request, timeout=seconds) as response:
+            return AzureResponse(response.status, response.headers, response.read())
+    except urllib.error.HTTPError as error:
+        with error:
+            return AzureResponse(error.code, error.headers, error.read())
 
 
-def _is_absent(answer: Answer) -> bool:
+def _is_absent(response: AzureResponse) -> bool:
     """Return whether a resource is missing. A subscription that this login cannot see must not look like an
     empty one.
     """
-    return answer.status == 404 and at(answer.json, "error", "code") != "SubscriptionNotFound"
+    return response.status == 404 and at(response.json, "error", "code") != "SubscriptionNotFound"
 
 
 def _version_for(path: str) -> str:

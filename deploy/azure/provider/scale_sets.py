@@ -6,8 +6,8 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.deploy.azure.provider.group import Group
-from pyswarm.deploy.azure.provider.refusals import Refused, at
+from pyswarm.deploy.azure.provider.group import ResourceGroup
+from pyswarm.deploy.azure.provider.refusals import AzureError, at
 from pyswarm.deploy.machines.port import Machine, MachineState, Role
 
 _COMPUTE = "providers/Microsoft.Compute"
@@ -16,38 +16,38 @@ _NOT_JOINED = "exit status="
 """Appears in the extension's error if its command ran and failed, but not if the machine's agent is unresponsive."""
 
 
-def scale_sets(group: Group) -> dict[Role, Any]:
+def scale_sets(group: ResourceGroup) -> dict[Role, Any]:
     """Return those that exist."""
-    listed = group.rest.listed("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
+    listed = group.rest.list_all("list scale sets", f"{group.path}/{_COMPUTE}/virtualMachineScaleSets")
     by_name = {each["name"]: each for each in listed}
     return {role: by_name[name] for role in Role if (name := _name(group, role)) in by_name}
 
 
-def machines(group: Group) -> list[Machine]:
-    found = _virtual_machines(group)
-    if not found:
+def machines(group: ResourceGroup) -> list[Machine]:
+    vms = _virtual_machines(group)
+    if not vms:
         return []
     # Azure is inconsistent about the case of ids.
     network = {
         each["id"].lower(): each
         for kind in ("networkInterfaces", "publicIPAddresses")
-        for each in group.rest.listed("list addresses", f"{group.path}/providers/Microsoft.Network/{kind}")
+        for each in group.rest.list_all("list addresses", f"{group.path}/providers/Microsoft.Network/{kind}")
     }
-    return sorted((_machine(role, each, network) for role, each in found), key=lambda each: (each.role, each.id))
+    return sorted((_machine(role, each, network) for role, each in vms), key=lambda each: (each.role, each.id))
 
 
-def _machine(role: Role, found: Any, network: Mapping[str, Any]) -> Machine:
-    properties = found["properties"]
+def _machine(role: Role, vm: Any, network: Mapping[str, Any]) -> Machine:
+    properties = vm["properties"]
     interface = network.get(str(at(properties, "networkProfile", "networkInterfaces", 0, "id")).lower())
     private = at(interface, "properties", "ipConfigurations", 0, "properties")
     public = network.get(str(at(private, "publicIPAddress", "id")).lower())
     return Machine(
-        id=found["name"],
+        id=vm["name"],
         role=role,
         state=_state(properties),
         address=at(private, "privateIPAddress") or "",
         public_address=at(public, "properties", "ipAddress") or "",
-        zone="-".join([found["location"], *(found.get("zones") or [])]).lower(),
+        zone="-".join([vm["location"], *(vm.get("zones") or [])]).lower(),
         size=at(properties, "hardwareProfile", "vmSize") or "",
         is_spot=at(properties, "priority") == "Spot",
     )
@@ -64,16 +64,16 @@ def _state(properties: Any) -> MachineState:
     return MachineState.STOPPED
 
 
-def delete(group: Group, role: Role, names: Sequence[str]) -> None:
+def delete(group: ResourceGroup, role: Role, names: Sequence[str]) -> None:
     """Delete machines through the scale set, which lowers its capacity accordingly."""
     present = {each["name"] for its_role, each in _virtual_machines(group) if its_role is role}
     if left := sorted(present.intersection(names)):
-        group.say(f"deleting {', '.join(left)}")
+        group.report(f"deleting {', '.join(left)}")
         path = f"{group.path}/{_COMPUTE}/virtualMachineScaleSets/{_name(group, role)}/delete"
         group.rest.operate("delete machines", "POST", path, body={"instanceIds": left}, minutes=30)
 
 
-def delete_failed(group: Group) -> None:
+def delete_failed(group: ResourceGroup) -> None:
     """Delete the machines that have never become nodes, so that the next deployment makes others."""
     failed = [(role, each) for role, each in _virtual_machines(group) if _provisioning(each) == "Failed"]
     lost = [(role, each["name"]) for role, each in failed if _has_never_joined(group, each)]
@@ -81,7 +81,7 @@ def delete_failed(group: Group) -> None:
         delete(group, role, [name for its_role, name in lost if its_role is role])
 
 
-def _has_never_joined(group: Group, machine: Any) -> bool:
+def _has_never_joined(group: ResourceGroup, machine: Any) -> bool:
     """Check again whether a failed machine has joined: it keeps trying after failing the deployment, and may be a
     manager now.
     """
@@ -94,14 +94,14 @@ def _has_never_joined(group: Group, machine: Any) -> bool:
     if extension is None:
         # Either Azure had no capacity for it, or the extension was removed from a running machine.
         return _state(machine["properties"]) is not MachineState.RUNNING
-    group.say(f"asking {machine['name']}, which had failed, whether it has joined since")
+    group.report(f"asking {machine['name']}, which had failed, whether it has joined since")
     body = {"properties": {"forceUpdateTag": secrets.token_hex(4)}}
     try:
         group.rest.operate(f"ask {machine['name']}", "PATCH", path, body=body, minutes=30)
-    except Refused as error:
+    except AzureError as error:
         if _NOT_JOINED in error.message:
             return True
-        raise Refused(
+        raise AzureError(
             f"tell whether {machine['name']} is a node",
             {"message": f"{error.message} If `pyswarm deploy status` shows none: az vm delete --ids {machine['id']}"},
         ) from error
@@ -113,11 +113,11 @@ def _has_not_booted(machine: Any) -> bool:
     return any(code.startswith("ProvisioningState/failed/OSProvisioning") for code in codes)
 
 
-def console(group: Group, name: str) -> str:
+def console(group: ResourceGroup, name: str) -> str:
     what = f"read the console of {name}"
-    answer = group.rest.manage("POST", f"{group.path}/{_COMPUTE}/virtualMachines/{name}/retrieveBootDiagnosticsData")
+    response = group.rest.manage("POST", f"{group.path}/{_COMPUTE}/virtualMachines/{name}/retrieveBootDiagnosticsData")
     # A machine that was never started has none.
-    url = None if answer.status in (404, 409) else at(answer.checked(what).json, "serialConsoleLogBlobUri")
+    url = None if response.status in (404, 409) else at(response.checked(what).json, "serialConsoleLogBlobUri")
     if not url:
         return ""
     log = group.rest.send("GET", url)
@@ -125,12 +125,12 @@ def console(group: Group, name: str) -> str:
     return "" if log.status == 404 else log.checked(what).body.replace(b"\0", b"").decode(errors="replace")
 
 
-def _virtual_machines(group: Group) -> list[tuple[Role, Any]]:
+def _virtual_machines(group: ResourceGroup) -> list[tuple[Role, Any]]:
     # Azure only reports their power state with this filter.
     return [
         (role, each)
         for role, scale_set in scale_sets(group).items()
-        for each in group.rest.listed(
+        for each in group.rest.list_all(
             "list machines",
             f"{group.path}/{_COMPUTE}/virtualMachines",
             {"$filter": f"'virtualMachineScaleSet/id' eq '{scale_set['id']}'", "$expand": "instanceView"},
@@ -142,5 +142,5 @@ def _provisioning(resource: Any) -> Any:
     return at(resource, "properties", "provisioningState")
 
 
-def _name(group: Group, role: Role) -> str:
+def _name(group: ResourceGroup, role: Role) -> str:
     return f"{group.cluster}-{role}s"

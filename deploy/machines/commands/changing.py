@@ -10,13 +10,13 @@ from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.commands import shared
 from pyswarm.deploy.machines.offers import offer_of
 from pyswarm.deploy.machines.port import DeployError, Machine, Options, Role
-from pyswarm.deploy.machines.records import Record
+from pyswarm.deploy.machines.records import DeploymentRecord
 from pyswarm.deploy.machines.steps import ending, upgrading
 from pyswarm.deploy.machines.steps.changing import change
-from pyswarm.deploy.machines.steps.choices import staying
+from pyswarm.deploy.machines.steps.choices import active_members
 from pyswarm.deploy.machines.steps.cluster import machine_named
 from pyswarm.deploy.machines.steps.deployment import Deployment
-from pyswarm.deploy.machines.steps.picture import picture_of
+from pyswarm.deploy.machines.steps.picture import cluster_state_of
 
 
 @click.command(
@@ -47,38 +47,43 @@ def scale(
     has_numbers = managers is not None or workers is not None
     if not (has_numbers or add_manager or add_worker or remove):
         raise click.UsageError("Say what is to change: --managers, --workers, --add-manager, --add-worker or --remove.")
-    before, manner = records.existing(name), shared.manner_of(yes=yes, timeout=timeout)
-    machines = Deployment(before, manner).provider.machines() if remove else ()
-    going = list(dict.fromkeys(machine_named(machines, each) for each in remove))
+    before, interaction = records.existing(name), shared.interaction_of(yes=yes, timeout=timeout)
+    machines = Deployment(before, interaction).provider.machines() if remove else ()
+    to_remove = list(dict.fromkeys(machine_named(machines, each) for each in remove))
     if offer_of(before.provider).names_machines:
         if has_numbers:
             raise click.UsageError("These machines have names: use --add-manager, --add-worker and --remove.")
-        record, going = _with_names(before, {Role.MANAGER: add_manager, Role.WORKER: add_worker}, going), []
+        record, to_remove = _with_names(before, {Role.MANAGER: add_manager, Role.WORKER: add_worker}, to_remove), []
     elif add_manager or add_worker:
         raise click.UsageError(f"The provider {before.provider} makes its machines: use --managers and --workers.")
-    elif going:
+    elif to_remove:
         if has_numbers:
             raise click.UsageError("Give numbers or --remove, not both.")
-        rest = picture_of([machine for machine in machines if machine not in going], []).members
-        left = {role: len(staying(rest, role)) for role in {machine.role for machine in going}}
+        rest = cluster_state_of([machine for machine in machines if machine not in to_remove], []).members
+        left = {role: len(active_members(rest, role)) for role in {machine.role for machine in to_remove}}
         record = _with_numbers(before, left.get(Role.MANAGER), left.get(Role.WORKER))
     else:
         record = _with_numbers(before, managers, workers)
-    if picture := change(Deployment(record, manner), before=before, remove=going, is_dry_run=dry_run):
-        shared.echo_picture(picture)
+    if cluster_state := change(Deployment(record, interaction), before=before, remove=to_remove, is_dry_run=dry_run):
+        shared.echo_cluster_state(cluster_state)
 
 
-def _with_numbers(record: Record, managers: int | None, workers: int | None) -> Record:
-    wish = record.wish
-    managers, workers = wish.managers if managers is None else managers, wish.workers if workers is None else workers
-    return replace(record, wish=replace(wish, managers=managers, workers=workers))
+def _with_numbers(record: DeploymentRecord, managers: int | None, workers: int | None) -> DeploymentRecord:
+    desired = record.wish
+    managers, workers = (
+        desired.managers if managers is None else managers,
+        desired.workers if workers is None else workers,
+    )
+    return replace(record, wish=replace(desired, managers=managers, workers=workers))
 
 
-def _with_names(record: Record, added: dict[Role, Sequence[str]], going: Sequence[Machine]) -> Record:
-    gone = {machine.id for machine in going}
+def _with_names(
+    record: DeploymentRecord, added: dict[Role, Sequence[str]], to_remove: Sequence[Machine]
+) -> DeploymentRecord:
+    removed_ids = {machine.id for machine in to_remove}
     lists = {}
     for role in Role:
-        kept = [text for text in record.options.texts(role) if text.partition("=")[0] not in gone]
+        kept = [text for text in record.options.texts(role) if text.partition("=")[0] not in removed_ids]
         lists[str(role)] = tuple(dict.fromkeys([*kept, *added[role]]))
     record = replace(record, options=Options({**record.options.values, **lists}))
     return _with_numbers(record, len(lists[Role.MANAGER]), len(lists[Role.WORKER]))
@@ -99,14 +104,14 @@ def _with_names(record: Record, added: dict[Role, Sequence[str]], going: Sequenc
 def upgrade(
     name: str | None, package: str | None, sha256: str, workers_at_once: int, dry_run: bool, yes: bool, timeout: float
 ) -> None:
-    deployment = Deployment(records.existing(name), shared.manner_of(yes=yes, timeout=timeout))
+    deployment = Deployment(records.existing(name), shared.interaction_of(yes=yes, timeout=timeout))
     if deployment.offer.needs_package and package is None:
         raise click.UsageError("Missing option '--package'.")
     if not deployment.offer.needs_package and package is not None:
         raise click.UsageError("These machines take no --package: they are restarted from this installation.")
     artefact = shared.given_artefact(package, sha256)
-    if picture := upgrading.upgrade(deployment, artefact, workers_at_once=workers_at_once, is_dry_run=dry_run):
-        shared.echo_picture(picture)
+    if cluster_state := upgrading.upgrade(deployment, artefact, workers_at_once=workers_at_once, is_dry_run=dry_run):
+        shared.echo_cluster_state(cluster_state)
 
 
 @click.command(
@@ -124,21 +129,21 @@ def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
     record = records.existing(name)
     name = record.wish.name
     # --forget must work without the provider, whose account may be gone.
-    deployment = None if forget else Deployment(record, shared.manner_of())
+    deployment = None if forget else Deployment(record, shared.interaction_of())
     if deployment is None:
-        shared.say(f"{name} is forgotten here. Whatever exists of it stays.")
+        shared.echo_progress(f"{name} is forgotten here. Whatever exists of it stays.")
     else:
         machines = deployment.provider.machines()
-        shared.say(f"The cluster {name} ends, with its services and secrets, on {len(machines)} machine(s).")
+        shared.echo_progress(f"The cluster {name} ends, with its services and secrets, on {len(machines)} machine(s).")
         for line in deployment.provider.leftovers() if dry_run else ():
-            shared.say(f"  {line}")
+            shared.echo_progress(f"  {line}")
     if dry_run:
-        shared.say("Nothing was changed.")
+        shared.echo_progress("Nothing was changed.")
         return
-    if not yes and shared.answer_to("Type its name to go on:") != name:
+    if not yes and shared.prompt("Type its name to go on:") != name:
         raise DeployError("that is not its name, so nothing was changed", remedy="")
     if deployment is None:
-        with records.held(folder := records.folder_of(name), seen=record):
+        with records.locked(folder := records.folder_of(name), seen=record):
             records.forget(folder)
         click.echo(f"{name} is forgotten")
     else:

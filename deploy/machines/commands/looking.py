@@ -14,7 +14,7 @@ from pyswarm.cli.view.table import column
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.commands import shared
 from pyswarm.deploy.machines.port import DeployError, Role
-from pyswarm.deploy.machines.steps.choices import must_be_possible, staying, wanted
+from pyswarm.deploy.machines.steps.choices import active_members, desired_count, must_be_possible
 from pyswarm.deploy.machines.steps.cluster import Cluster, first_manager, machine_named, no_answer
 from pyswarm.deploy.machines.steps.deployment import on_each
 from pyswarm.deploy.machines.steps.prices import price_text
@@ -48,14 +48,16 @@ def ls(format_: str, quiet: bool) -> None:
 @format_option
 @quiet_option
 def status(name: str | None, format_: str, quiet: bool) -> None:
-    deployment = shared.opened(name)
-    picture, record = Cluster(deployment).picture(), deployment.record
-    shared.echo_picture(picture, format_=format_, quiet=quiet)
-    if picture.members and picture.silence:
-        raise no_answer(picture)
-    ready = {role: sum(each.is_ready for each in staying(picture.members, role)) for role in Role}
+    deployment = shared.open_deployment(name)
+    cluster_state, record = Cluster(deployment).state(), deployment.record
+    shared.echo_cluster_state(cluster_state, format_=format_, quiet=quiet)
+    if cluster_state.members and cluster_state.query_error:
+        raise no_answer(cluster_state)
+    ready = {role: sum(each.is_ready for each in active_members(cluster_state.members, role)) for role in Role}
     if short := [
-        f"{n} of {wanted(record.wish, role)} {role}s" for role, n in ready.items() if n < wanted(record.wish, role)
+        f"{n} of {desired_count(record.wish, role)} {role}s"
+        for role, n in ready.items()
+        if n < desired_count(record.wish, role)
     ]:
         raise DeployError(
             f"only {' and '.join(short)} are ready",
@@ -74,13 +76,15 @@ def status(name: str | None, format_: str, quiet: bool) -> None:
 @click.option("--boot", is_flag=True, help="Show the console output from the provider, without logging in.")
 @click.argument("names", metavar="[MACHINE...]", nargs=-1)
 def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
-    deployment = shared.opened(name)
+    deployment = shared.open_deployment(name)
     if names:
-        there = deployment.provider.machines()
-        machines = [machine_named(there, each) for each in names]
+        all_machines = deployment.provider.machines()
+        machines = [machine_named(all_machines, each) for each in names]
     else:
-        members = Cluster(deployment).picture().members
-        machines = [each.machine for each in [m for m in members if not m.is_ready] or staying(members, Role.MANAGER)]
+        members = Cluster(deployment).state().members
+        machines = [
+            each.machine for each in [m for m in members if not m.is_ready] or active_members(members, Role.MANAGER)
+        ]
     if not machines:
         raise DeployError(f"{deployment.name} has no machines", remedy="`pyswarm deploy up` makes them.")
     if boot:
@@ -88,7 +92,7 @@ def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
     else:
         texts = on_each(machines, lambda machine: log_of(deployment, machine, lines=tail))
     for machine, text in zip(machines, texts, strict=True):
-        click.echo(shared.plain(f"--- the log of {machine.id}\n{text or '(the provider has none)'}"))
+        click.echo(shared.strip_control_characters(f"--- the log of {machine.id}\n{text or '(the provider has none)'}"))
 
 
 @click.command(
@@ -101,12 +105,12 @@ def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
 @click.option("--workers", type=int, metavar="N", help="Suppose there were so many.")
 @click.option("--format", "format_", type=click.Choice(["json"]), help="Print each item as a line of JSON.")
 def cost(name: str | None, managers: int | None, workers: int | None, format_: str | None) -> None:
-    deployment = shared.opened(name)
-    wish = deployment.record.wish
-    wish = wish if managers is None else replace(wish, managers=managers)
-    wish = wish if workers is None else replace(wish, workers=workers)
-    must_be_possible(wish)
-    price = deployment.provider.price(wish)
+    deployment = shared.open_deployment(name)
+    desired = deployment.record.wish
+    desired = desired if managers is None else replace(desired, managers=managers)
+    desired = desired if workers is None else replace(desired, workers=workers)
+    must_be_possible(desired)
+    price = deployment.provider.price(desired)
     if format_ is None:
         click.echo(price_text(price))
         return
@@ -125,7 +129,7 @@ def cost(name: str | None, managers: int | None, workers: int | None, format_: s
 @click.option("--machine", metavar="MACHINE", help="On this machine instead.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def execute(name: str | None, machine: str | None, command: Sequence[str]) -> None:
-    deployment = shared.opened(name)
+    deployment = shared.open_deployment(name)
     provider = deployment.provider
     machines = provider.machines()
     shell = provider.shell(first_manager(deployment, machines) if machine is None else machine_named(machines, machine))

@@ -13,13 +13,13 @@ from pyswarm.cli.view.table import Row, column
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.artefacts import artefact_of
 from pyswarm.deploy.machines.port import Artefact, DeployError
-from pyswarm.deploy.machines.steps.deployment import Deployment, Manner
-from pyswarm.deploy.machines.steps.picture import Member, Picture
+from pyswarm.deploy.machines.steps.deployment import Deployment, Interaction
+from pyswarm.deploy.machines.steps.picture import ClusterState, Member
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-_TROUBLES_SHOWN = 10
+_WARNINGS_SHOWN = 10
 _COLUMNS = (
     column("MACHINE", "Machine"),
     column("ROLE", "Role"),
@@ -54,16 +54,16 @@ def example(words: str) -> str:
     return f"\b\nExample:\n  pyswarm deploy {words}"
 
 
-def plain(text: str) -> str:
+def strip_control_characters(text: str) -> str:
     """Remove control characters, with which a machine's console output could control the user's terminal."""
     return _CONTROLS.sub("", text)
 
 
-def say(text: str) -> None:
-    click.echo(plain(text), err=True)
+def echo_progress(text: str) -> None:
+    click.echo(strip_control_characters(text), err=True)
 
 
-def answer_to(question: str) -> str:
+def prompt(question: str) -> str:
     click.echo(f"{question} ", err=True, nl=False)
     line = sys.stdin.readline()
     if not sys.stdin.isatty():
@@ -73,16 +73,16 @@ def answer_to(question: str) -> str:
     return line.strip()
 
 
-def manner_of(*, yes: bool = False, timeout: float = Manner.patience_seconds) -> Manner:
+def interaction_of(*, yes: bool = False, timeout: float = Interaction.timeout_seconds) -> Interaction:
     def confirm(question: str) -> None:
-        if not yes and answer_to(f"{question} [y/N]").lower() not in ("y", "yes"):
+        if not yes and prompt(f"{question} [y/N]").lower() not in ("y", "yes"):
             raise DeployError("nothing was changed", remedy="")
 
-    return Manner(say, confirm, timeout)
+    return Interaction(echo_progress, confirm, timeout)
 
 
-def opened(name: str | None, *, timeout: float = Manner.patience_seconds) -> Deployment:
-    return Deployment(records.existing(name), manner_of(timeout=timeout))
+def open_deployment(name: str | None, *, timeout: float = Interaction.timeout_seconds) -> Deployment:
+    return Deployment(records.existing(name), interaction_of(timeout=timeout))
 
 
 def given_artefact(package: str | None, sha256: str) -> Artefact | None:
@@ -91,21 +91,21 @@ def given_artefact(package: str | None, sha256: str) -> Artefact | None:
     return None if package is None else artefact_of(package, sha256)
 
 
-def echo_picture(picture: Picture, *, format_: str = "", quiet: bool = False) -> None:
-    rows = [_row(each, is_known=not picture.silence) for each in picture.members]
+def echo_cluster_state(cluster_state: ClusterState, *, format_: str = "", quiet: bool = False) -> None:
+    rows = [_row(each, is_known=not cluster_state.query_error) for each in cluster_state.members]
     columns = [each for each in _COLUMNS if format_ or not rows or any(row[each.key] for row in rows)]
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="Machine")
-    warnings = [f"{m.machine.id}: {trouble}" for m in picture.members if m.node for trouble in m.node.troubles]
-    warnings += [f"node {n.hostname} ({n.id}, {n.state}) is on none of these machines" for n in picture.strays]
-    for warning in warnings[:_TROUBLES_SHOWN]:
-        say(f"Warning: {warning}")
-    if len(warnings) > _TROUBLES_SHOWN:
-        say(f"Warning: and {len(warnings) - _TROUBLES_SHOWN} more")
+    warnings = [f"{m.machine.id}: {problem}" for m in cluster_state.members if m.node for problem in m.node.problems]
+    warnings += [f"node {n.hostname} ({n.id}, {n.state}) is on none of these machines" for n in cluster_state.strays]
+    for warning in warnings[:_WARNINGS_SHOWN]:
+        echo_progress(f"Warning: {warning}")
+    if len(warnings) > _WARNINGS_SHOWN:
+        echo_progress(f"Warning: and {len(warnings) - _WARNINGS_SHOWN} more")
 
 
 def _row(member: Member, *, is_known: bool) -> Row:
     machine, node = member.machine, member.node
-    status = member.lack or "ready"
+    status = member.not_ready_reason or "ready"
     if node is not None and node.availability != "active":
         status += f", {node.availability}"
     return {

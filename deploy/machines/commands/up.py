@@ -12,11 +12,11 @@ from pyswarm.cli.noun import Command
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.commands import shared
 from pyswarm.deploy.machines.offers import PROVIDERS, offer_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, Offer, Option, Options, Role, Wish
-from pyswarm.deploy.machines.records import Record
+from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Offer, Option, Options, Role
+from pyswarm.deploy.machines.records import DeploymentRecord
 from pyswarm.deploy.machines.steps.changing import change
 from pyswarm.deploy.machines.steps.deployment import Deployment
-from pyswarm.deploy.machines.steps.picture import Picture
+from pyswarm.deploy.machines.steps.picture import ClusterState
 
 _NAME, _MANAGERS, _WORKERS = "pyswarm", 3, 2
 _REMEMBERED = "Run it again to go on after a failure: what you leave out stays as it was."
@@ -94,16 +94,16 @@ def _up(provider: str, offer: Offer, given: Mapping[str, Any]) -> None:
         managers, workers = (before.wish.managers, before.wish.workers) if before else (_MANAGERS, _WORKERS)
         managers = managers if given["managers"] is None else given["managers"]
         workers = workers if given["workers"] is None else given["workers"]
-    wish = Wish(name, managers, workers, _artefact(given, before) if offer.needs_package else None)
-    record = Record(provider, wish, options, before.cluster_id if before else "")
-    deployment = Deployment(record, shared.manner_of(yes=given["yes"], timeout=given["timeout"]))
-    if picture := change(deployment, before=before, is_dry_run=given["dry_run"]):
-        shared.echo_picture(picture)
+    desired = DesiredCluster(name, managers, workers, _artefact(given, before) if offer.needs_package else None)
+    record = DeploymentRecord(provider, desired, options, before.cluster_id if before else "")
+    deployment = Deployment(record, shared.interaction_of(yes=given["yes"], timeout=given["timeout"]))
+    if cluster_state := change(deployment, before=before, is_dry_run=given["dry_run"]):
+        shared.echo_cluster_state(cluster_state)
         click.echo(f"\n{name} is up ({time.monotonic() - started:.0f} s). What to type next:")
-        click.echo(_what_next(deployment, picture))
+        click.echo(_what_next(deployment, cluster_state))
 
 
-def _options(offer: Offer, given: Mapping[str, Any], before: Record | None) -> Options:
+def _options(offer: Offer, given: Mapping[str, Any], before: DeploymentRecord | None) -> Options:
     values = {}
     for option in offer.options:
         earlier = before.options.values.get(option.name) if before else None
@@ -132,7 +132,7 @@ def _value(option: Option, given: str | bool | tuple[str, ...] | None) -> tuple[
     return tuple(str(Path(text).expanduser().absolute()) if option.metavar == "FILE" else text for text in texts)
 
 
-def _artefact(given: Mapping[str, Any], before: Record | None) -> Artefact:
+def _artefact(given: Mapping[str, Any], before: DeploymentRecord | None) -> Artefact:
     artefact = shared.given_artefact(given["package"], given["sha256"])
     earlier = before.wish.artefact if before else None
     if artefact is None:
@@ -151,8 +151,8 @@ def _artefact(given: Mapping[str, Any], before: Record | None) -> Artefact:
     return artefact
 
 
-def _what_next(deployment: Deployment, picture: Picture) -> str:
-    manager = next((each.machine for each in picture.members if each.machine.role is Role.MANAGER), None)
+def _what_next(deployment: Deployment, cluster_state: ClusterState) -> str:
+    manager = next((each.machine for each in cluster_state.members if each.machine.role is Role.MANAGER), None)
     name = f"--name {deployment.name}"
     lines = [
         f"pyswarm deploy exec {name} pyswarm node ls",

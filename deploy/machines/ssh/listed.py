@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pyswarm.deploy.machines.port import DeployError, Options, Role
-from pyswarm.deploy.machines.steps.facts import Facts
+from pyswarm.deploy.machines.steps.facts import MachineInfo
 
 _DESTINATION = re.compile(r"(?:ssh://)?[A-Za-z0-9_\[][A-Za-z0-9_.@:\[\]-]{0,300}")
 
@@ -48,34 +48,34 @@ def node_address(destination: str, text: str) -> str:
 
 
 def must_differ(hosts: Sequence[Host]) -> None:
-    seen: dict[tuple[str, str], Host] = {}
+    hosts_by_key: dict[tuple[str, str], Host] = {}
     for host in hosts:
         for key in (("destination", host.destination), ("address", host.address)):
-            if key[1] and (first := seen.setdefault(key, host)) is not host:
+            if key[1] and (first := hosts_by_key.setdefault(key, host)) is not host:
                 raise DeployError(
                     f"{first.destination} and {host.destination} are one machine, or have one address",
                     remedy="Name each machine once. Managers run tasks, too.",
                 )
 
 
-def must_be_free(destination: str, facts: Facts, *, owner: str, cluster_id: str) -> None:
+def must_be_free(destination: str, info: MachineInfo, *, owner: str, cluster_id: str) -> None:
     """Raise unless the machine is unclaimed or already belongs to this deployment."""
-    if facts.owner not in ("", owner):
+    if info.owner not in ("", owner):
         raise DeployError(
-            f"{destination} belongs to another deployment, {facts.owner.rpartition(' ')[0]}",
+            f"{destination} belongs to another deployment, {info.owner.rpartition(' ')[0]}",
             remedy="Take it out of that one. If that is gone, delete /var/lib/pyswarm-deploy on the machine.",
         )
-    if is_elsewhere(facts, owner=owner, cluster_id=cluster_id):
+    if is_in_other_cluster(info, owner=owner, cluster_id=cluster_id):
         raise DeployError(
-            f"{destination} is a node of another cluster, {facts.cluster_id}",
+            f"{destination} is a node of another cluster, {info.cluster_id}",
             remedy="Take another machine, or run `pyswarm leave` there, which ends its tasks.",
         )
 
 
-def is_elsewhere(facts: Facts, *, owner: str, cluster_id: str) -> bool:
+def is_in_other_cluster(info: MachineInfo, *, owner: str, cluster_id: str) -> bool:
     """Return whether it is a node of another cluster. Until our cluster id is recorded, a machine with our mark counts
     as ours.
     """
-    if not facts.cluster_id:
+    if not info.cluster_id:
         return False
-    return facts.cluster_id != cluster_id if cluster_id else not owner or facts.owner != owner
+    return info.cluster_id != cluster_id if cluster_id else not owner or info.owner != owner

@@ -9,96 +9,109 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from pyswarm.deploy.machines import records
-from pyswarm.deploy.machines.port import Context, DeployError, Machine, MachineState, Price, Wish
+from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Machine, MachineState, Price, ProviderContext
 from pyswarm.deploy.machines.shells import SshShell, run_script
-from pyswarm.deploy.machines.ssh.listed import Host, hosts_of, is_elsewhere, must_be_free, must_differ, node_address
-from pyswarm.deploy.machines.steps.deployment import look, on_each, succeeded
-from pyswarm.deploy.machines.steps.facts import Facts, must_fit
+from pyswarm.deploy.machines.ssh.listed import (
+    Host,
+    hosts_of,
+    is_in_other_cluster,
+    must_be_free,
+    must_differ,
+    node_address,
+)
+from pyswarm.deploy.machines.steps.deployment import checked_output, inspect_machine, on_each
+from pyswarm.deploy.machines.steps.facts import MachineInfo, must_fit
 from pyswarm.proto.errors import Unreachable
 
 _RELEASE_SECONDS = 1800.0
-_SIGN = "connection="
+_OUTPUT_PREFIX = "connection="
 
 
 @dataclass(frozen=True)
-class Taken:
+class ClaimedHosts:
     owner: str = ""
     hosts: tuple[Host, ...] = ()
 
 
 class SshProvider:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ProviderContext) -> None:
         self._context = context
         self._file = context.folder / "machines.json"
-        self._taken = records.read_file(self._file, Taken) or Taken()
-        self._checked: dict[Host, Facts] = {}
+        self._claimed = records.read_file(self._file, ClaimedHosts) or ClaimedHosts()
+        self._checked: dict[Host, MachineInfo] = {}
         self._left: list[str] = []
 
-    def check(self, wish: Wish) -> Sequence[str]:
-        known = {host.destination: host for host in self._taken.hosts}
+    def check(self, desired: DesiredCluster) -> Sequence[str]:
+        known = {host.destination: host for host in self._claimed.hosts}
         hosts = hosts_of(self._context.options)
-        self._checked = dict(on_each(hosts, lambda host: self._fit(host, known.get(host.destination), wish)))
-        must_differ([*self._taken.hosts, *(host for host in self._checked if host.destination not in known)])
+        self._checked = dict(on_each(hosts, lambda host: self._check_host(host, known.get(host.destination), desired)))
+        must_differ([*self._claimed.hosts, *(host for host in self._checked if host.destination not in known)])
         return [
-            f"{host.destination} has pyswarm {facts.version} already. It gets this package, and keeps it after `down`."
-            for host, facts in self._checked.items()
-            if facts.version and not facts.owner
+            f"{host.destination} has pyswarm {info.version} already. It gets this package, and keeps it after `down`."
+            for host, info in self._checked.items()
+            if info.version and not info.owner
         ]
 
-    def _fit(self, host: Host, known: Host | None, wish: Wish) -> tuple[Host, Facts]:
+    def _check_host(self, host: Host, known: Host | None, desired: DesiredCluster) -> tuple[Host, MachineInfo]:
         name, shell = host.destination, self._shell(host.destination)
         if known and (host.role is not known.role or host.address not in ("", known.address)):
             raise DeployError(
                 f"{name} is the deployment's {known.role} at {known.address}",
                 remedy="To change that, take it out with `pyswarm deploy scale --remove`, and add it again.",
             )
-        if (done := shell.run("true")).status:
+        if (result := shell.run("true")).status:
             raise DeployError(
-                f"the user of {name} does not get root: {done.complaint}",
+                f"the user of {name} does not get root: {result.error_summary}",
                 remedy="Log in as root, or install sudo there and allow it without a password: USER ALL=NOPASSWD: ALL",
             )
-        facts = look(shell, name)
-        must_be_free(name, facts, owner=self._taken.owner, cluster_id=self._cluster_id())
-        assert wish.artefact is not None
-        must_fit(name, facts, wish.artefact)
-        return known or replace(host, address=host.address or self._address(shell)), facts
+        info = inspect_machine(shell, name)
+        must_be_free(name, info, owner=self._claimed.owner, cluster_id=self._cluster_id())
+        assert desired.artefact is not None
+        must_fit(name, info, desired.artefact)
+        return known or replace(host, address=host.address or self._address(shell)), info
 
     def _address(self, shell: SshShell) -> str:
         """Return the machine's end of the ssh connection. This runs without sudo, which would drop the variable."""
-        said = shell.run_as_user("sh", "-c", f'echo "{_SIGN}$SSH_CONNECTION"').output.rpartition(_SIGN)[2].split()
-        return node_address(shell.destination, said[2] if len(said) > 2 else "")
+        output = (
+            shell.run_as_user("sh", "-c", f'echo "{_OUTPUT_PREFIX}$SSH_CONNECTION"')
+            .output.rpartition(_OUTPUT_PREFIX)[2]
+            .split()
+        )
+        return node_address(shell.destination, output[2] if len(output) > 2 else "")
 
     def _cluster_id(self) -> str:
         record = records.read(self._context.folder)
         return record.cluster_id if record else ""
 
-    def price(self, wish: Wish) -> Price:
-        return Price(note=f"The machines of {wish.name} are your own: pyswarm does not know what they cost.")
+    def price(self, desired: DesiredCluster) -> Price:
+        return Price(note=f"The machines of {desired.name} are your own: pyswarm does not know what they cost.")
 
-    def plan(self, wish: Wish) -> Sequence[str]:
-        assert wish.artefact is not None
+    def plan(self, desired: DesiredCluster) -> Sequence[str]:
+        assert desired.artefact is not None
         return [
-            f"install {wish.artefact.name} on {host.destination}, and make it a {host.role} at {host.address}"
-            for host, facts in self._checked.items()
-            if not facts.cluster_id
+            f"install {desired.artefact.name} on {host.destination}, and make it a {host.role} at {host.address}"
+            for host, info in self._checked.items()
+            if not info.cluster_id
         ]
 
-    def apply(self, wish: Wish) -> None:
-        owner = self._taken.owner or f"{wish.name} {secrets.token_hex(8)}"
-        self._save(Taken(owner, tuple(dict.fromkeys([*self._taken.hosts, *self._checked]))))
+    def apply(self, desired: DesiredCluster) -> None:
+        owner = self._claimed.owner or f"{desired.name} {secrets.token_hex(8)}"
+        self._save(ClaimedHosts(owner, tuple(dict.fromkeys([*self._claimed.hosts, *self._checked]))))
         on_each(
-            [host.destination for host, facts in self._checked.items() if not facts.owner],
-            lambda name: succeeded(run_script(self._shell(name), "claim", owner), f"{name} cannot be taken"),
+            [host.destination for host, info in self._checked.items() if not info.owner],
+            lambda name: checked_output(run_script(self._shell(name), "claim", owner), f"{name} cannot be taken"),
         )
 
     def machines(self) -> Sequence[Machine]:
-        return [Machine(host.destination, host.role, MachineState.RUNNING, host.address) for host in self._taken.hosts]
+        return [
+            Machine(host.destination, host.role, MachineState.RUNNING, host.address) for host in self._claimed.hosts
+        ]
 
-    def remove(self, machines: Sequence[Machine], wish: Wish) -> None:  # noqa: ARG002
+    def remove(self, machines: Sequence[Machine], desired: DesiredCluster) -> None:  # noqa: ARG002
         """Release machines. An unreachable one is dropped with a warning: that may be why it is being removed."""
         names = [machine.id for machine in machines]
         for failure in filter(None, on_each(names, self._release)):
-            self._context.say(f"Warning: pyswarm stays on {failure}")
+            self._context.report(f"Warning: pyswarm stays on {failure}")
         self._keep_all_but(names)
 
     def shell(self, machine: Machine) -> SshShell:
@@ -108,32 +121,34 @@ class SshProvider:
         return ""
 
     def destroy(self) -> None:
-        names = [host.destination for host in self._taken.hosts]
+        names = [host.destination for host in self._claimed.hosts]
         failures = on_each(names, self._release)
         self._left = list(filter(None, failures))
         self._keep_all_but([name for name, failure in zip(names, failures, strict=True) if not failure])
 
     def leftovers(self) -> Sequence[str]:
-        return [f"pyswarm on {each}" for each in self._left or (host.destination for host in self._taken.hosts)]
+        return [f"pyswarm on {each}" for each in self._left or (host.destination for host in self._claimed.hosts)]
 
     def _release(self, name: str) -> str:
         """Release a machine. Return the reason for a failure, or "" on success."""
-        shell, owner = self._shell(name), self._taken.owner
+        shell, owner = self._shell(name), self._claimed.owner
         try:
-            facts = look(shell, name)
-            if facts.owner != owner:
-                self._context.say(f"{name}: has nothing of this deployment")
+            info = inspect_machine(shell, name)
+            if info.owner != owner:
+                self._context.report(f"{name}: has nothing of this deployment")
                 return ""
-            if is_elsewhere(facts, owner=owner, cluster_id=self._cluster_id()):
-                succeeded(run_script(shell, "disown"), "its mark stays")
-                self._context.say(f"{name}: has joined another cluster since, and is left as it is")
+            if is_in_other_cluster(info, owner=owner, cluster_id=self._cluster_id()):
+                checked_output(run_script(shell, "disown"), "its mark stays")
+                self._context.report(f"{name}: has joined another cluster since, and is left as it is")
                 return ""
-            self._context.say(f"{name}: removing pyswarm")
-            said = succeeded(run_script(shell, "release", owner, timeout_seconds=_RELEASE_SECONDS), "removing failed")
+            self._context.report(f"{name}: removing pyswarm")
+            output = checked_output(
+                run_script(shell, "release", owner, timeout_seconds=_RELEASE_SECONDS), "removing failed"
+            )
         except (Unreachable, DeployError) as error:
             return f"{name}: {error.message}"
-        if note := said.partition("note=")[2].strip():
-            self._context.say(f"{name}: {note}")
+        if note := output.partition("note=")[2].strip():
+            self._context.report(f"{name}: {note}")
         return ""
 
     def _shell(self, destination: str) -> SshShell:
@@ -142,8 +157,8 @@ class SshProvider:
 
     def _keep_all_but(self, names: Sequence[str]) -> None:
         gone = set(names)
-        self._save(replace(self._taken, hosts=tuple(h for h in self._taken.hosts if h.destination not in gone)))
+        self._save(replace(self._claimed, hosts=tuple(h for h in self._claimed.hosts if h.destination not in gone)))
 
-    def _save(self, taken: Taken) -> None:
-        records.write_file(self._file, taken)
-        self._taken = taken
+    def _save(self, claimed: ClaimedHosts) -> None:
+        records.write_file(self._file, claimed)
+        self._claimed = claimed

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.deploy.machines.port import DeployError, MachineState, Role, Wish
+from pyswarm.deploy.machines.port import DeployError, DesiredCluster, MachineState, Role
 from pyswarm.deploy.machines.steps.picture import Member
 
 MANAGERS = (1, 3, 5, 7)
@@ -14,47 +14,51 @@ _LAG_MAX = 1000
 """How many log entries a manager of a busy cluster may lag behind the leader and still count as caught up."""
 
 
-def must_be_possible(wish: Wish) -> None:
-    if wish.managers not in MANAGERS:
+def must_be_possible(desired: DesiredCluster) -> None:
+    if desired.managers not in MANAGERS:
         raise DeployError(
-            f"that makes {wish.managers} managers, and a deployment has 1, 3, 5 or 7",
+            f"that makes {desired.managers} managers, and a deployment has 1, 3, 5 or 7",
             remedy="Take 3 to bear the loss of one, 5 for two: an even number bears no more than the one below it.",
         )
-    if not 0 <= wish.workers <= WORKERS_MAX:
-        raise DeployError(f"that makes {wish.workers} workers", remedy=f"Take 0 to {WORKERS_MAX}.")
+    if not 0 <= desired.workers <= WORKERS_MAX:
+        raise DeployError(f"that makes {desired.workers} workers", remedy=f"Take 0 to {WORKERS_MAX}.")
 
 
-def wanted(wish: Wish, role: Role) -> int:
-    return wish.managers if role is Role.MANAGER else wish.workers
+def desired_count(desired: DesiredCluster, role: Role) -> int:
+    return desired.managers if role is Role.MANAGER else desired.workers
 
 
-def staying(members: Sequence[Member], role: Role) -> list[Member]:
+def active_members(members: Sequence[Member], role: Role) -> list[Member]:
     """Return the members of a role that the provider is not already terminating."""
     return [m for m in members if m.machine.role is role and m.machine.state is not MachineState.LEAVING]
 
 
-def surplus(members: Sequence[Member], wish: Wish) -> list[Member]:
+def surplus(members: Sequence[Member], desired: DesiredCluster) -> list[Member]:
     """Return the members to remove in order to reach the desired counts."""
-    return [each for role in Role for each in _fewest_missed(staying(members, role), keep=wanted(wish, role))]
+    return [
+        each
+        for role in Role
+        for each in _least_needed(active_members(members, role), keep=desired_count(desired, role))
+    ]
 
 
-def _fewest_missed(members: Sequence[Member], *, keep: int) -> list[Member]:
+def _least_needed(members: Sequence[Member], *, keep: int) -> list[Member]:
     """Pick idle members first, so that an interrupted command picks the same ones again; then from the fullest zone."""
     idle = [each for each in reversed(members) if _is_idle(each)]
-    going = sorted(idle, key=lambda each: each.is_ready)[: max(len(members) - keep, 0)]
+    to_remove = sorted(idle, key=lambda each: each.is_ready)[: max(len(members) - keep, 0)]
     zones: dict[str, list[tuple[int, Member]]] = defaultdict(list)
-    for place, each in enumerate(sorted(members, key=lambda each: not _leads(each))):
+    for position, each in enumerate(sorted(members, key=lambda each: not _leads(each))):
         if not _is_idle(each):
-            zones[each.machine.zone].append((place, each))
-    fullest = [(-len(there), -there[-1][0], zone) for zone, there in zones.items()]
+            zones[each.machine.zone].append((position, each))
+    fullest = [(-len(zone_members), -zone_members[-1][0], zone) for zone, zone_members in zones.items()]
     heapq.heapify(fullest)
-    while len(members) - len(going) > keep:
+    while len(members) - len(to_remove) > keep:
         zone = heapq.heappop(fullest)[2]
-        there = zones[zone]
-        going.append(there.pop()[1])
-        if there:
-            heapq.heappush(fullest, (-len(there), -there[-1][0], zone))
-    return going
+        zone_members = zones[zone]
+        to_remove.append(zone_members.pop()[1])
+        if zone_members:
+            heapq.heappush(fullest, (-len(zone_members), -zone_members[-1][0], zone))
+    return to_remove
 
 
 def _is_idle(member: Member) -> bool:
@@ -70,7 +74,7 @@ def is_manager(member: Member) -> bool:
     return member.machine.role is Role.MANAGER if member.node is None else member.node.is_manager
 
 
-def in_turn(members: Sequence[Member]) -> list[Member]:
+def in_upgrade_order(members: Sequence[Member]) -> list[Member]:
     """Order managers before workers. Unhealthy managers come first, and the leader last so that there is only one
     election.
     """

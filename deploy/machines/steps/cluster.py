@@ -4,9 +4,9 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from pyswarm.deploy.machines.port import DeployError, Machine, MachineState, Role
-from pyswarm.deploy.machines.shells import COMMAND_SECONDS, Done
-from pyswarm.deploy.machines.steps.deployment import Deployment, succeeded
-from pyswarm.deploy.machines.steps.picture import Picture, node_of, objects_in, picture_of
+from pyswarm.deploy.machines.shells import COMMAND_SECONDS, CommandResult
+from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output
+from pyswarm.deploy.machines.steps.picture import ClusterState, cluster_state_of, node_of, objects_in
 from pyswarm.proto.errors import SwarmError, Unreachable
 
 _NAMES_AT_ONCE = 1000
@@ -24,48 +24,50 @@ class Cluster:
         assert self._answered is not None, "no manager has answered"
         return self._answered
 
-    def picture(self, *, not_through: Collection[str] = ()) -> Picture:
+    def state(self, *, not_through: Collection[str] = ()) -> ClusterState:
         machines = self._deployment.provider.machines()
         managers = [
             each
             for each in machines
             if each.role is Role.MANAGER and each.state is MachineState.RUNNING and each.id not in not_through
         ]
-        silence = ""
+        query_error = ""
         for machine in sorted(managers, key=lambda each: each != self._answered):
             try:
                 nodes = self._nodes(machine)
             except (DeployError, Unreachable) as error:
-                silence = silence or str(error).strip()
+                query_error = query_error or str(error).strip()
             else:
                 self._answered = machine
-                return picture_of(machines, [node_of(each) for each in nodes])
+                return cluster_state_of(machines, [node_of(each) for each in nodes])
         self._answered = None
-        return picture_of(machines, [], silence=silence or "no manager's machine runs")
+        return cluster_state_of(machines, [], query_error=query_error or "no manager's machine runs")
 
     def _nodes(self, machine: Machine) -> list[Any]:
-        listed = succeeded(self._on(machine, "node", "ls", "--format", "json"), machine.id, remedy="")
+        listed = checked_output(self._on(machine, "node", "ls", "--format", "json"), machine.id, remedy="")
         ids = [each["ID"] for each in objects_in(listed)]
         nodes: list[Any] = []
         for start in range(0, len(ids), _NAMES_AT_ONCE):
-            done = self._on(machine, "node", "inspect", "--format", "{{json .}}", *ids[start : start + _NAMES_AT_ONCE])
-            nodes += objects_in(succeeded(done, machine.id, remedy=""))
+            result = self._on(
+                machine, "node", "inspect", "--format", "{{json .}}", *ids[start : start + _NAMES_AT_ONCE]
+            )
+            nodes += objects_in(checked_output(result, machine.id, remedy=""))
         return nodes
 
     def raft(self, machine: Machine) -> Mapping[str, Any] | None:
         """Return `raft status` as this manager sees it; None while it knows of no quorum."""
-        done = self._on(machine, "raft", "status", "--format", "json")
-        return next(iter(objects_in(done.output)), None) if done.status == 0 else None
+        result = self._on(machine, "raft", "status", "--format", "json")
+        return next(iter(objects_in(result.output)), None) if result.status == 0 else None
 
     def run(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> str:
         """Run a command on the manager that last answered, and return its last line of output."""
-        done = self.attempt(*arguments, timeout_seconds=timeout_seconds)
-        return last_line(succeeded(done, f"{self.manager.id}: {' '.join(('pyswarm', *arguments))} has failed"))
+        result = self.attempt(*arguments, timeout_seconds=timeout_seconds)
+        return last_line(checked_output(result, f"{self.manager.id}: {' '.join(('pyswarm', *arguments))} has failed"))
 
-    def attempt(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> Done:
+    def attempt(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> CommandResult:
         return self._on(self.manager, *arguments, timeout_seconds=timeout_seconds)
 
-    def _on(self, machine: Machine, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> Done:
+    def _on(self, machine: Machine, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> CommandResult:
         return self._deployment.provider.shell(machine).run("pyswarm", *arguments, timeout_seconds=timeout_seconds)
 
 
@@ -76,11 +78,11 @@ def first_manager(deployment: Deployment, machines: Sequence[Machine]) -> Machin
     for machine in machines:
         if machine.role is Role.MANAGER and machine.state is MachineState.RUNNING:
             try:
-                done = deployment.provider.shell(machine).run("pyswarm", "info", "--format", "json")
+                result = deployment.provider.shell(machine).run("pyswarm", "info", "--format", "json")
             except Unreachable as error:
                 failure = error
                 continue
-            if any(info.get("LeaderNodeID") for info in objects_in(done.output)):
+            if any(info.get("LeaderNodeID") for info in objects_in(result.output)):
                 return machine
             reached.append(machine)
     if not reached:
@@ -92,9 +94,9 @@ def last_line(output: str) -> str:
     return output.strip().rpartition("\n")[2]
 
 
-def no_answer(picture: Picture) -> DeployError:
+def no_answer(cluster_state: ClusterState) -> DeployError:
     return DeployError(
-        f"no manager answers: {picture.silence}",
+        f"no manager answers: {cluster_state.query_error}",
         remedy="`pyswarm deploy logs` shows their logs; docs/guides/operating-managers.md has the ways back.",
     )
 

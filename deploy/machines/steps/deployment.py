@@ -8,44 +8,46 @@ from typing import TypeVar
 
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.offers import offer_of, open_provider
-from pyswarm.deploy.machines.port import Context, DeployError, Machine, Say
-from pyswarm.deploy.machines.records import Record
-from pyswarm.deploy.machines.shells import Done, Shell, run_script
-from pyswarm.deploy.machines.steps.facts import Facts, facts_of
+from pyswarm.deploy.machines.port import DeployError, Machine, ProviderContext, Report
+from pyswarm.deploy.machines.records import DeploymentRecord
+from pyswarm.deploy.machines.shells import CommandResult, Shell, run_script
+from pyswarm.deploy.machines.steps.facts import MachineInfo, parse_machine_info
 from pyswarm.proto.errors import SwarmError
 
 T = TypeVar("T")
 R = TypeVar("R")
 
-AGAIN = "Fix that and run the same command again: it resumes."
-_AT_ONCE = 8
+RETRY_REMEDY = "Fix that and run the same command again: it resumes."
+_MAX_PARALLEL = 8
 """Maximum concurrent logins. On a shared jump host, sshd rejects connections beyond ten."""
 
 
 @dataclass(frozen=True)
-class Manner:
+class Interaction:
     """A command's user interaction, timeout and clock."""
 
-    say: Say
+    report: Report
     confirm: Callable[[str], None]
     """Asks the question, and raises unless the answer is yes."""
-    patience_seconds: float = 900.0
+    timeout_seconds: float = 900.0
     """How long the command waits without progress before it gives up."""
     now: Callable[[], float] = time.monotonic
     pause: Callable[[float], None] = time.sleep
 
 
 class Deployment:
-    def __init__(self, record: Record, manner: Manner) -> None:
+    def __init__(self, record: DeploymentRecord, interaction: Interaction) -> None:
         self.record = record
-        self.manner = manner
-        self.say = manner.say
+        self.interaction = interaction
+        self.report = interaction.report
         self.name = record.wish.name
         self.folder = records.folder_of(self.name)
         self.offer = offer_of(record.provider)
-        self.provider = open_provider(record.provider, Context(self.name, record.options, self.folder, manner.say))
+        self.provider = open_provider(
+            record.provider, ProviderContext(self.name, record.options, self.folder, interaction.report)
+        )
 
-    def save(self, record: Record) -> None:
+    def save(self, record: DeploymentRecord) -> None:
         records.write(self.folder, record)
         self.record = record
 
@@ -53,33 +55,33 @@ class Deployment:
         if cluster_id != self.record.cluster_id:
             self.save(replace(self.record, cluster_id=cluster_id))
 
-    def facts(self, machine: Machine) -> Facts:
-        return look(self.provider.shell(machine), machine.id)
+    def machine_info(self, machine: Machine) -> MachineInfo:
+        return inspect_machine(self.provider.shell(machine), machine.id)
 
 
-def look(shell: Shell, machine: str) -> Facts:
-    return facts_of(succeeded(run_script(shell, "look"), f"{machine} cannot be looked at"))
+def inspect_machine(shell: Shell, machine: str) -> MachineInfo:
+    return parse_machine_info(checked_output(run_script(shell, "look"), f"{machine} cannot be looked at"))
 
 
-def succeeded(done: Done, failure: str, *, remedy: str = AGAIN) -> str:
+def checked_output(result: CommandResult, failure: str, *, remedy: str = RETRY_REMEDY) -> str:
     """Return a command's output, or raise with its error message."""
-    if done.status:
-        raise DeployError(f"{failure}: {done.complaint.removeprefix('Error: ')}", remedy=remedy)
-    return done.output
+    if result.status:
+        raise DeployError(f"{failure}: {result.error_summary.removeprefix('Error: ')}", remedy=remedy)
+    return result.output
 
 
-def on_each(things: Sequence[T], do: Callable[[T], R], *, at_once: int = _AT_ONCE) -> list[R]:
+def on_each(items: Sequence[T], do: Callable[[T], R], *, at_once: int = _MAX_PARALLEL) -> list[R]:
     """Run `do` for all items in parallel, and raise all failures together, so that the user can fix them in one go."""
 
-    def tried(thing: T) -> R | SwarmError:
+    def tried(item: T) -> R | SwarmError:
         try:
-            return do(thing)
+            return do(item)
         except SwarmError as error:
             return error
 
     pool = ThreadPoolExecutor(at_once)
     try:
-        outcomes = list(pool.map(tried, things))
+        outcomes = list(pool.map(tried, items))
     finally:
         # After Ctrl-C nothing more is begun.
         pool.shutdown(cancel_futures=True)

@@ -6,7 +6,7 @@ from pyswarm.deploy.machines.steps.deployment import Deployment
 
 
 def down(deployment: Deployment) -> None:
-    with records.held(deployment.folder, seen=deployment.record):
+    with records.locked(deployment.folder, seen=deployment.record):
         deployment.provider.destroy()
         if left := deployment.provider.leftovers():
             raise DeployError(

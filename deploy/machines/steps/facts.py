@@ -12,7 +12,7 @@ UNREADABLE = "unreadable"
 
 
 @dataclass(frozen=True)
-class Facts:
+class MachineInfo:
     system: str = "Linux"
     processor: str = ""
     architecture: str = ""
@@ -31,23 +31,23 @@ class Facts:
         return self.installed == f"{artefact.sha256} {self.version}"
 
 
-def facts_of(output: str) -> Facts:
+def parse_machine_info(output: str) -> MachineInfo:
     """Lines printed by the user's login scripts are ignored."""
-    said = {key: value.strip() for key, _, value in (line.partition("=") for line in output.splitlines())}
+    fields = {key: value.strip() for key, _, value in (line.partition("=") for line in output.splitlines())}
     try:
-        node = json.loads(said.get("node", '{"cluster_id": "", "role": ""}'))
+        node = json.loads(fields.get("node", '{"cluster_id": "", "role": ""}'))
         cluster_id, role = str(node["cluster_id"]), node["role"]
     except (ValueError, KeyError, TypeError, RecursionError):
         cluster_id, role = UNREADABLE, ""
-    return Facts(
-        system=said.get("system", ""),
-        processor=said.get("processor", ""),
-        architecture=said.get("architecture", ""),
-        pythons=tuple(said.get("pythons", "").split()),
-        kind=said.get("kind", ""),
-        version=said.get("version", ""),
-        owner=said.get("owner", ""),
-        installed=said.get("installed", ""),
+    return MachineInfo(
+        system=fields.get("system", ""),
+        processor=fields.get("processor", ""),
+        architecture=fields.get("architecture", ""),
+        pythons=tuple(fields.get("pythons", "").split()),
+        kind=fields.get("kind", ""),
+        version=fields.get("version", ""),
+        owner=fields.get("owner", ""),
+        installed=fields.get("installed", ""),
         cluster_id=cluster_id,
         is_manager=role == "manager",
     )
@@ -57,29 +57,29 @@ def kind_of(artefact: Artefact) -> str:
     return "deb" if artefact.is_deb else "tarball"
 
 
-def must_fit(machine: str, facts: Facts, artefact: Artefact) -> None:
+def must_fit(machine: str, info: MachineInfo, artefact: Artefact) -> None:
     """Raise if the package cannot be installed there. A renamed package file can only be checked by its installer."""
-    if facts.system != "Linux":
-        raise DeployError(f"{machine} runs {facts.system or 'no known system'}", remedy="Nodes need Linux.")
-    if artefact.is_deb and not facts.architecture:
+    if info.system != "Linux":
+        raise DeployError(f"{machine} runs {info.system or 'no known system'}", remedy="Nodes need Linux.")
+    if artefact.is_deb and not info.architecture:
         raise DeployError(f"{machine} has no apt, so it takes no .deb", remedy="Give the tarball as --package.")
-    if facts.kind not in ("", kind_of(artefact)):
+    if info.kind not in ("", kind_of(artefact)):
         raise DeployError(
-            f"{machine} has pyswarm from the {facts.kind}, and to change the kind would end its containers",
-            remedy=f"Give the {facts.kind} as --package.",
+            f"{machine} has pyswarm from the {info.kind}, and to change the kind would end its containers",
+            remedy=f"Give the {info.kind} as --package.",
         )
     if (built := _BUILT_FOR.search(artefact.name)) is None:
         return
-    processor = facts.architecture if artefact.is_deb else facts.processor
+    processor = info.architecture if artefact.is_deb else info.processor
     if built[2] != processor:
         raise DeployError(
             f"the package is for {built[2]}, and {machine} is {processor}",
             remedy="Run `make package` on a machine with that kind of processor.",
         )
-    if built[1] not in facts.pythons:
-        usable = [each for each in facts.pythons if each != "3.10"]
+    if built[1] not in info.pythons:
+        usable = [each for each in info.pythons if each != "3.10"]
         raise DeployError(
-            f"the package is for Python {built[1]}, and {machine} has {', '.join(facts.pythons) or 'none'} in /usr/bin",
+            f"the package is for Python {built[1]}, and {machine} has {', '.join(info.pythons) or 'none'} in /usr/bin",
             remedy=f"Build one with `make package PYTHONS=python{usable[-1]}`."
             if usable
             else f"Install python{built[1]} there.",

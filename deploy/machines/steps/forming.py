@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pyswarm.deploy.machines.port import Artefact, DeployError, Machine, Role
 from pyswarm.deploy.machines.shells import run_script
 from pyswarm.deploy.machines.steps.cluster import Cluster
-from pyswarm.deploy.machines.steps.deployment import AGAIN, Deployment, on_each, succeeded
-from pyswarm.deploy.machines.steps.facts import Facts, kind_of
-from pyswarm.deploy.machines.steps.waiting import Lacks, until
+from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment, checked_output, on_each
+from pyswarm.deploy.machines.steps.facts import MachineInfo, kind_of
+from pyswarm.deploy.machines.steps.waiting import Pending, wait_until
 
 INSTALL_SECONDS = 1800.0
 JOIN_SECONDS = 1500.0
@@ -15,34 +15,34 @@ JOIN_SECONDS = 1500.0
 
 
 def form(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]) -> None:
-    facts = dict(zip(machines, on_each(machines, deployment.facts), strict=True))
-    _must_be_one_cluster(deployment, facts)
+    info = dict(zip(machines, on_each(machines, deployment.machine_info), strict=True))
+    _must_be_one_cluster(deployment, info)
     if artefact := deployment.record.wish.artefact:
-        on_each(machines, lambda machine: _provide(deployment, machine, facts[machine], artefact))
-    outside = [machine for machine in machines if not facts[machine].cluster_id]
+        on_each(machines, lambda machine: _ensure_installed(deployment, machine, info[machine], artefact))
+    outside = [machine for machine in machines if not info[machine].cluster_id]
     if not deployment.record.cluster_id:
         first = next(machine for machine in machines if machine.role is Role.MANAGER)
         outside.remove(first)
-        deployment.say(f"{first.id}: beginning the cluster")
-        done = deployment.provider.shell(first).run(
+        deployment.report(f"{first.id}: beginning the cluster")
+        result = deployment.provider.shell(first).run(
             "pyswarm", "init", "--if-needed", "--quiet", "--advertise-addr", first.address, timeout_seconds=JOIN_SECONDS
         )
-        succeeded(done, f"{first.id} cannot begin the cluster", remedy=_ask_doctor(deployment, first))
-        deployment.note_cluster(deployment.facts(first).cluster_id)
+        checked_output(result, f"{first.id} cannot begin the cluster", remedy=_doctor_remedy(deployment, first))
+        deployment.note_cluster(deployment.machine_info(first).cluster_id)
     for role in Role:
         if joining := [machine for machine in outside if machine.role is role]:
             _join(deployment, cluster, joining, role, not_through=[machine.id for machine in outside])
             outside = [machine for machine in outside if machine.role is not role]
 
 
-def _must_be_one_cluster(deployment: Deployment, facts: dict[Machine, Facts]) -> None:
+def _must_be_one_cluster(deployment: Deployment, info: dict[Machine, MachineInfo]) -> None:
     # An `up` may have been interrupted between starting the first manager and recording its cluster id.
-    ours = deployment.record.cluster_id or next((each.cluster_id for each in facts.values() if each.cluster_id), "")
-    if others := [machine.id for machine, each in facts.items() if each.cluster_id not in ("", ours)]:
+    ours = deployment.record.cluster_id or next((each.cluster_id for each in info.values() if each.cluster_id), "")
+    if others := [machine.id for machine, each in info.items() if each.cluster_id not in ("", ours)]:
         raise DeployError(
             f"part of another cluster: {', '.join(others)}", remedy="Run `pyswarm leave` there, if it is to be ours."
         )
-    if ours and len(facts) == len(deployment.provider.machines()) and not any(f.is_manager for f in facts.values()):
+    if ours and len(info) == len(deployment.provider.machines()) and not any(f.is_manager for f in info.values()):
         raise DeployError(
             "none of the machines is a manager of the cluster any more",
             remedy="Bring it back on one with `pyswarm restore`, or begin anew after `pyswarm deploy down`.",
@@ -50,27 +50,27 @@ def _must_be_one_cluster(deployment: Deployment, facts: dict[Machine, Facts]) ->
     deployment.note_cluster(ours)
 
 
-def _provide(deployment: Deployment, machine: Machine, facts: Facts, artefact: Artefact) -> None:
-    if facts.has(artefact) or (facts.cluster_id and facts.kind):
+def _ensure_installed(deployment: Deployment, machine: Machine, info: MachineInfo, artefact: Artefact) -> None:
+    if info.has(artefact) or (info.cluster_id and info.kind):
         # Only `upgrade` changes a node's package. Without systemd, nothing has started its daemons after a boot.
-        done = run_script(deployment.provider.shell(machine), "start", timeout_seconds=JOIN_SECONDS)
-        succeeded(done, f"the daemons of {machine.id} do not start")
+        result = run_script(deployment.provider.shell(machine), "start", timeout_seconds=JOIN_SECONDS)
+        checked_output(result, f"the daemons of {machine.id} do not start")
     else:
         install(deployment, machine, artefact)
 
 
 def install(deployment: Deployment, machine: Machine, artefact: Artefact) -> None:
     """Install it, or restart a node's daemons as those of this package."""
-    deployment.say(f"{machine.id}: installing {artefact.name}")
+    deployment.report(f"{machine.id}: installing {artefact.name}")
     shell = deployment.provider.shell(machine)
     if artefact.file is None:
-        done = run_script(shell, "fetch", artefact.url, artefact.sha256, timeout_seconds=INSTALL_SECONDS)
+        result = run_script(shell, "fetch", artefact.url, artefact.sha256, timeout_seconds=INSTALL_SECONDS)
     else:
         arguments = (kind_of(artefact), artefact.sha256)
-        done = run_script(shell, "install", *arguments, input=artefact.file, timeout_seconds=INSTALL_SECONDS)
-    succeeded(done, f"{machine.id} cannot install the package")
-    done = run_script(shell, "start", artefact.sha256, timeout_seconds=JOIN_SECONDS)
-    succeeded(done, f"the daemons of {machine.id} do not start")
+        result = run_script(shell, "install", *arguments, input=artefact.file, timeout_seconds=INSTALL_SECONDS)
+    checked_output(result, f"{machine.id} cannot install the package")
+    result = run_script(shell, "start", artefact.sha256, timeout_seconds=JOIN_SECONDS)
+    checked_output(result, f"the daemons of {machine.id} do not start")
 
 
 def _join(
@@ -78,22 +78,22 @@ def _join(
 ) -> None:
     managers: list[str] = []
 
-    def lacking() -> Lacks:
-        picture = cluster.picture(not_through=not_through)
-        nodes = [each.node for each in picture.members if each.node]
+    def lacking() -> Pending:
+        cluster_state = cluster.state(not_through=not_through)
+        nodes = [each.node for each in cluster_state.members if each.node]
         managers[:] = [node.address for node in nodes if node.reachability == "reachable"]
-        return {} if managers else {"a manager": picture.silence or "none is in reach"}
+        return {} if managers else {"a manager": cluster_state.query_error or "none is in reach"}
 
-    until(deployment, lacking)
+    wait_until(deployment, lacking)
     token = cluster.run("join-token", "--quiet", role)
 
     def join(machine: Machine) -> None:
-        deployment.say(f"{machine.id}: joining as a {role}")
+        deployment.report(f"{machine.id}: joining as a {role}")
         options = ("--if-needed", "--token-file", "-", "--wait", "30s", "--advertise-addr", machine.address)
-        done = deployment.provider.shell(machine).run(
+        result = deployment.provider.shell(machine).run(
             "pyswarm", "join", *options, *managers, input=token.encode(), timeout_seconds=JOIN_SECONDS
         )
-        succeeded(done, f"{machine.id} cannot join", remedy=_ask_doctor(deployment, machine, managers[0]))
+        checked_output(result, f"{machine.id} cannot join", remedy=_doctor_remedy(deployment, machine, managers[0]))
 
     if role is Role.MANAGER:
         # Consensus admits one member at a time, and none after one that has failed.
@@ -103,6 +103,6 @@ def _join(
         on_each(machines, join)
 
 
-def _ask_doctor(deployment: Deployment, machine: Machine, *manager: str) -> str:
+def _doctor_remedy(deployment: Deployment, machine: Machine, *manager: str) -> str:
     doctor = " ".join(("pyswarm doctor", *manager))
-    return f"`pyswarm deploy exec --name {deployment.name} --machine {machine.id} {doctor}` checks it. {AGAIN}"
+    return f"`pyswarm deploy exec --name {deployment.name} --machine {machine.id} {doctor}` checks it. {RETRY_REMEDY}"

@@ -20,7 +20,7 @@ class Node:
     """Empty while the node is not a member of the Raft group."""
     is_leader: bool = False
     version: str = ""
-    troubles: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -30,10 +30,10 @@ class Member:
 
     @property
     def is_ready(self) -> bool:
-        return not self.lack
+        return not self.not_ready_reason
 
     @property
-    def lack(self) -> str:
+    def not_ready_reason(self) -> str:
         """Why it is not ready, or "" if it is."""
         if self.machine.state is not MachineState.RUNNING:
             return f"the machine is {self.machine.state}"
@@ -47,15 +47,15 @@ class Member:
 
 
 @dataclass(frozen=True)
-class Picture:
+class ClusterState:
     members: tuple[Member, ...]
     strays: tuple[Node, ...] = ()
     """Nodes on none of the deployment's machines."""
-    silence: str = ""
+    query_error: str = ""
     """Why no manager could list the nodes. If this is set, no member has a node."""
 
 
-def picture_of(machines: Sequence[Machine], nodes: Sequence[Node], *, silence: str = "") -> Picture:
+def cluster_state_of(machines: Sequence[Machine], nodes: Sequence[Node], *, query_error: str = "") -> ClusterState:
     # An address may have been a dead node's before: the one that is ready comes last, and wins.
     by_address = {node.address: node for node in sorted(nodes, key=lambda node: node.state == "ready") if node.address}
     ordered = sorted(machines, key=lambda machine: (machine.role, len(machine.id), machine.id))
@@ -65,7 +65,7 @@ def picture_of(machines: Sequence[Machine], nodes: Sequence[Node], *, silence: s
         Member(each, by_address.get(each.address) if holder[each.address] == each.id else None) for each in ordered
     )
     placed = {member.node.id for member in members if member.node}
-    return Picture(members, tuple(node for node in nodes if node.id not in placed), silence)
+    return ClusterState(members, tuple(node for node in nodes if node.id not in placed), query_error)
 
 
 def objects_in(output: str) -> list[Any]:
@@ -78,18 +78,18 @@ def objects_in(output: str) -> list[Any]:
         ) from error
 
 
-def node_of(told: Mapping[str, Any]) -> Node:
+def node_of(inspected: Mapping[str, Any]) -> Node:
     """Parse one object of `node inspect`, whose keys are Docker's and stable."""
-    status, manager = told["Status"], told.get("ManagerStatus", {})
+    status, manager = inspected["Status"], inspected.get("ManagerStatus", {})
     return Node(
-        id=told["ID"],
-        hostname=told["Description"]["Hostname"],
+        id=inspected["ID"],
+        hostname=inspected["Description"]["Hostname"],
         address=status.get("Addr", ""),
         state=status.get("State", "unknown"),
-        availability=told["Spec"]["Availability"],
-        is_manager=told["Spec"]["Role"] == "manager",
+        availability=inspected["Spec"]["Availability"],
+        is_manager=inspected["Spec"]["Role"] == "manager",
         reachability=manager.get("Reachability", ""),
         is_leader=manager.get("Leader", False),
-        version=told["Description"].get("Engine", {}).get("EngineVersion", ""),
-        troubles=tuple(f"{each['What']}. {each['Remedy']}" for each in status.get("NetworkTroubles", ())),
+        version=inspected["Description"].get("Engine", {}).get("EngineVersion", ""),
+        problems=tuple(f"{each['What']}. {each['Remedy']}" for each in status.get("NetworkTroubles", ())),
     )

@@ -5,11 +5,11 @@ them.
 from collections.abc import Sequence
 
 from pyswarm.deploy.machines.port import DeployError, Machine
-from pyswarm.deploy.machines.steps.choices import in_turn, keeps_quorum_without, missing_managers
+from pyswarm.deploy.machines.steps.choices import in_upgrade_order, keeps_quorum_without, missing_managers
 from pyswarm.deploy.machines.steps.cluster import Cluster
-from pyswarm.deploy.machines.steps.deployment import Deployment, succeeded
+from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output
 from pyswarm.deploy.machines.steps.picture import Member, Node
-from pyswarm.deploy.machines.steps.waiting import Lacks, until
+from pyswarm.deploy.machines.steps.waiting import Pending, wait_until
 from pyswarm.proto.errors import Unreachable
 
 _DRAIN_SECONDS = 3600.0
@@ -21,16 +21,16 @@ def retire(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]
     ids = {machine.id for machine in machines}
     members: list[Member] = []
 
-    def no_manager() -> Lacks:
-        picture = cluster.picture(not_through=ids)
-        members[:] = [each for each in picture.members if each.machine.id in ids]
-        return {"a manager that stays": picture.silence} if picture.silence else {}
+    def no_manager() -> Pending:
+        cluster_state = cluster.state(not_through=ids)
+        members[:] = [each for each in cluster_state.members if each.machine.id in ids]
+        return {"a manager that stays": cluster_state.query_error} if cluster_state.query_error else {}
 
-    until(deployment, no_manager)
-    nodes = [(each, each.node) for each in in_turn(members) if each.node]
+    wait_until(deployment, no_manager)
+    nodes = [(each, each.node) for each in in_upgrade_order(members) if each.node]
     # Drain all of them first, or tasks would move to the node that is removed next.
     for member, node in nodes:
-        deployment.say(f"{member.machine.id}: draining")
+        deployment.report(f"{member.machine.id}: draining")
         cluster.run("node", "update", "--availability", "drain", node.id)
     for _, node in nodes:
         cluster.run("node", "update", "--availability", "drain", "--wait", node.id, timeout_seconds=_DRAIN_SECONDS)
@@ -40,11 +40,11 @@ def retire(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]
         if member.is_ready:
             _leave(deployment, member.machine)
         cluster.run("node", "rm", "--force", node.id)
-        deployment.say(f"{member.machine.id}: has left the cluster")
+        deployment.report(f"{member.machine.id}: has left the cluster")
 
 
 def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: Node) -> None:
-    def too_few() -> Lacks:
+    def too_few() -> Pending:
         raft = cluster.raft(cluster.manager)
         if raft is None:
             return {"the managers": "they have no quorum"}
@@ -52,23 +52,23 @@ def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: No
             return {}
         return dict.fromkeys(missing_managers(raft, but=node.id), f"it is needed once {machine.id} is gone")
 
-    def still_votes() -> Lacks:
-        picture = cluster.picture(not_through=[machine.id])
-        if picture.silence:
-            return {"a manager that stays": picture.silence}
-        votes = any(each.node and each.node.id == node.id and each.node.reachability for each in picture.members)
+    def still_votes() -> Pending:
+        cluster_state = cluster.state(not_through=[machine.id])
+        if cluster_state.query_error:
+            return {"a manager that stays": cluster_state.query_error}
+        votes = any(each.node and each.node.id == node.id and each.node.reachability for each in cluster_state.members)
         return {machine.id: "it is still one of the managers"} if votes else {}
 
-    until(deployment, too_few)
-    deployment.say(f"{machine.id}: no longer a manager")
+    wait_until(deployment, too_few)
+    deployment.report(f"{machine.id}: no longer a manager")
     cluster.run("node", "demote", node.id)
-    until(deployment, still_votes)
+    wait_until(deployment, still_votes)
 
 
 def _leave(deployment: Deployment, machine: Machine) -> None:
     """Ask the node to leave. A failure is only a warning: its certificate is void once its node is removed."""
     try:
-        done = deployment.provider.shell(machine).run("pyswarm", "leave", "--force", timeout_seconds=_LEAVE_SECONDS)
-        succeeded(done, f"{machine.id} has not left by itself")
+        result = deployment.provider.shell(machine).run("pyswarm", "leave", "--force", timeout_seconds=_LEAVE_SECONDS)
+        checked_output(result, f"{machine.id} has not left by itself")
     except (Unreachable, DeployError) as error:
-        deployment.say(f"Warning: {error.message}")
+        deployment.report(f"Warning: {error.message}")

@@ -15,7 +15,7 @@ Json = dict[str, Any]
 _INFO_SECONDS: Final = 3.0
 """Short, because `docker info` is the first thing that users run when the managers have lost their quorum."""
 
-_LOOK_SECONDS: Final = 1.0
+_POLL_SECONDS: Final = 1.0
 """How often an event stream checks whether its node has become a manager: there is no notification for that."""
 
 _KINDS: Final = ("node", "service", "secret", "config", "network")
@@ -23,7 +23,7 @@ _KINDS: Final = ("node", "service", "secret", "config", "network")
 
 async def swarm_info(node: Node) -> tuple[Json, list[str]]:
     """Return the `Swarm` field, and warnings. A failure to reach the managers is reported in its `Error`."""
-    found: Json = {
+    swarm: Json = {
         "NodeID": "",
         "NodeAddr": "",
         "LocalNodeState": "inactive",
@@ -33,24 +33,24 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
     }
     try:
         if (record := node.record()) is None:
-            return found, []
-        found |= {
+            return swarm, []
+        swarm |= {
             "NodeID": record.node_id,
             "NodeAddr": record.advertise_addr,
             "LocalNodeState": "pending" if record.bootstrap is not None else "active",
             "ControlAvailable": record.is_manager and record.bootstrap is None,
             "RemoteManagers": [{"NodeID": each.node_id, "Addr": each.addr} for each in record.managers],
         }
-        return found, await _add_cluster(node, found) if found["ControlAvailable"] else []
+        return swarm, await _add_cluster(node, swarm) if swarm["ControlAvailable"] else []
     except Locked as error:
-        return found | {"LocalNodeState": "locked", "ControlAvailable": False, "Error": error.message}, []
+        return swarm | {"LocalNodeState": "locked", "ControlAvailable": False, "Error": error.message}, []
     except SwarmError as error:
-        return found | {"Error": escape_message(error.message)} | (
-            {} if found["NodeID"] else {"LocalNodeState": "error"}
+        return swarm | {"Error": escape_message(error.message)} | (
+            {} if swarm["NodeID"] else {"LocalNodeState": "error"}
         ), []
 
 
-async def _add_cluster(node: Node, found: Json) -> list[str]:
+async def _add_cluster(node: Node, swarm: Json) -> list[str]:
     # Imported late: a node outside a cluster does not need the cluster's model.
     from pyswarm.engine.routes.cluster.managers import manager
     from pyswarm.proto.codec.docker.cluster.certificate import tls_info
@@ -61,9 +61,9 @@ async def _add_cluster(node: Node, found: Json) -> list[str]:
 
     async with manager(node) as control:
         info = await control.GetInfo(pb.GetInfoRequest(), timeout=_INFO_SECONDS)
-        found |= {"Nodes": info.nodes, "Managers": info.managers}
+        swarm |= {"Nodes": info.nodes, "Managers": info.managers}
         cluster = from_message(await control.GetCluster(pb.GetClusterRequest(), timeout=_INFO_SECONDS), Cluster)
-    found["Cluster"] = cluster_json(cluster, tls_info(cluster.root_ca.certificate_pem))
+    swarm["Cluster"] = cluster_json(cluster, tls_info(cluster.root_ca.certificate_pem))
     return cluster_warnings(cluster.spec)
 
 
@@ -77,7 +77,7 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
     while True:
         call = None
         try:
-            call = _ask_for_events(node, since, until)
+            call = _subscribe(node, since, until)
             async for event in call:
                 # Container connect and disconnect events come from the container's node.
                 if event.action not in ("", "connect", "disconnect"):
@@ -91,10 +91,10 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
                 call.cancel()
         if is_past:
             return
-        await asyncio.sleep(_LOOK_SECONDS)
+        await asyncio.sleep(_POLL_SECONDS)
 
 
-def _ask_for_events(node: Node, since: float, until: float) -> Any:
+def _subscribe(node: Node, since: float, until: float) -> Any:
     control = node.control
     from pyswarm.proto.v1 import control_pb2 as pb
 

@@ -9,10 +9,10 @@ from pyswarm.proto.image_offers import ImageOffers
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-ASK_SECONDS = 10.0
+RESOLVE_TIMEOUT_SECONDS = 10.0
 
 
-async def with_clusters_image(
+async def resolve_cluster_image(
     node: Node, spec: ServiceSpec, login: pb.RegistryLogin, *, before: str = ""
 ) -> tuple[ServiceSpec, list[str]]:
     """Return the spec with the cluster image of that name, which may be added now, and notes for the client.
@@ -25,18 +25,18 @@ async def with_clusters_image(
         return spec, []
     runtime, manager = node.channel(node.paths.runtime_socket), node.channel(node.paths.manager_socket)
     offers = ImageOffers(runtime=runtime, manager=manager, node_id=record.node_id)
-    found = await offers.look(name)
-    if found == (None, None):
+    candidates = await offers.lookup(name)
+    if candidates == (None, None):
         return spec, []
 
     async def ask_registry() -> str | SwarmError:
         try:
-            asked = pb.ResolveImageRequest(reference=name, login=login)
-            return pinned(name, (await node.runtime.ResolveImage(asked, timeout=ASK_SECONDS)).digest)
+            rpc_request = pb.ResolveImageRequest(reference=name, login=login)
+            return pinned(name, (await node.runtime.ResolveImage(rpc_request, timeout=RESOLVE_TIMEOUT_SECONDS)).digest)
         except SwarmError as error:
             return error
 
-    resolved = await offers.resolve(name, found, ask_registry)
+    resolved = await offers.resolve(name, candidates, ask_registry)
     if resolved.note and isinstance(resolved.image, str):
         container = replace(template.container_spec, image=resolved.image)
         spec = replace(spec, task_template=replace(template, container_spec=container))

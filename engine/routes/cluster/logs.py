@@ -4,14 +4,14 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from pyswarm.engine.http.answers import Answer, log_answer
+from pyswarm.engine.http.answers import Response, log_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import list_services
 from pyswarm.engine.routes.cluster.tasks import one_task
 from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, frame
 from pyswarm.proto.codec.docker.times import rfc3339
-from pyswarm.proto.codec.told_lines import pieces_of
+from pyswarm.proto.codec.told_lines import chunks_of
 from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.rpc.log_following import follow_logs
@@ -32,31 +32,34 @@ class _Source:
 
 
 @routes.on("GET", "/services/{name}/logs")
-async def of_service(request: Request) -> Answer:
+async def of_service(request: Request) -> Response:
     request.node.must_be_manager()
     service = (await list_services(request.node, request.name)).services[0]
-    return _answer(request, _Source(service.id, service.spec.task_template.container_spec.tty))
+    return _response(request, _Source(service.id, service.spec.task_template.container_spec.tty))
 
 
 @routes.on("GET", "/tasks/{name}/logs")
-async def of_task(request: Request) -> Answer:
+async def of_task(request: Request) -> Response:
     request.node.must_be_manager()
     listed = await one_task(request.node, request.name)
     tty = any(revision.task_template.container_spec.tty for revision in listed.revisions)
-    return _answer(request, _Source(listed.tasks[0].service_id, tty, listed.tasks[0].id))
+    return _response(request, _Source(listed.tasks[0].service_id, tty, listed.tasks[0].id))
 
 
-def _answer(request: Request, source: _Source) -> Answer:
+def _response(request: Request, source: _Source) -> Response:
     if not (request.flag("stdout") or request.flag("stderr")):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     tail = whole_number(request.text("tail"), most=2**62)
     options = LogOptions(
-        follow=request.flag("follow"), tail=-1 if tail is None else tail, since=request.moment("since"), in_pieces=True
+        follow=request.flag("follow"),
+        tail=-1 if tail is None else tail,
+        since=request.timestamp("since"),
+        in_pieces=True,
     )
-    return log_answer(_pieces(request, source, options), request.version, tty=source.tty, follow=options.follow)
+    return log_response(_chunks(request, source, options), request.version, tty=source.tty, follow=options.follow)
 
 
-async def _pieces(request: Request, source: _Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
+async def _chunks(request: Request, source: _Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
     logs = LogsStub(request.node.channel(request.node.paths.manager_socket))
     named = {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
     calls: list[Any] = []
@@ -79,8 +82,8 @@ async def _pieces(request: Request, source: _Source, options: LogOptions) -> Asy
         for call in calls:
             call.cancel()
     if missing and not options.follow:
-        words = "warning: incomplete log stream. some logs could not be retrieved for the following reasons"
-        raise Unavailable(f"{words}: {', '.join(missing)}")
+        warning = "warning: incomplete log stream. some logs could not be retrieved for the following reasons"
+        raise Unavailable(f"{warning}: {', '.join(missing)}")
 
 
 def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
@@ -91,10 +94,10 @@ def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
         pairs = [*(f"com.docker.swarm.{kind}.id={id}" for kind, id in ids.items()), *message.details.split(",")]
         details = ",".join(sorted(filter(None, pairs))) + " "
     lines = []
-    for piece in pieces_of(message):
-        if request.flag(piece.stream):
-            head = (f"{rfc3339(piece.timestamp)} {details}" if request.flag("timestamps") else details).encode()
-            stream = STDERR if piece.stream == "stderr" else STDOUT
-            whole = (head + line + b"\n" for line in piece.data.split(b"\n"))
+    for chunk in chunks_of(message):
+        if request.flag(chunk.stream):
+            head = (f"{rfc3339(chunk.timestamp)} {details}" if request.flag("timestamps") else details).encode()
+            stream = STDERR if chunk.stream == "stderr" else STDOUT
+            whole = (head + line + b"\n" for line in chunk.data.split(b"\n"))
             lines += list(whole) if source.tty else [frame(stream, line) for line in whole]
     return b"".join(lines)

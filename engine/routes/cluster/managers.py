@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from pyswarm.engine.http.failures import Refused
+from pyswarm.engine.http.failures import HttpError
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.node import WORKERS_CANNOT, Node
+from pyswarm.engine.node import WORKER_NOT_MANAGER_MESSAGE, Node
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -38,7 +38,7 @@ LOCKED: Final = (
 @asynccontextmanager
 async def manager(node: Node) -> AsyncIterator["ControlAsyncStub"]:
     """Yield the local manager's stub. Raises NotAManager, and Locked if a call fails because the manager is locked."""
-    await node.try_manager_anew()
+    await node.reset_manager_channel()
     try:
         yield node.control
     except Unreachable as error:
@@ -47,24 +47,24 @@ async def manager(node: Node) -> AsyncIterator["ControlAsyncStub"]:
         raise
 
 
-def is_told_all(node: Node) -> bool:
+def has_full_view(node: Node) -> bool:
     record = node.record()
     return record is not None and record.is_manager
 
 
 async def list_services(node: Node, *ids: str, stack: str = "") -> pb.ListServicesResponse:
-    with called("service", *ids):
-        asked = pb.ListServicesRequest(ids=ids, stack=stack)
-        return cast(pb.ListServicesResponse, await _read(node, "ListServices", asked))
+    with docker_not_found("service", *ids):
+        rpc_request = pb.ListServicesRequest(ids=ids, stack=stack)
+        return cast(pb.ListServicesResponse, await _read(node, "ListServices", rpc_request))
 
 
-async def list_tasks(node: Node, asked: pb.ListTasksRequest) -> pb.ListTasksResponse:
-    with called("service", *asked.service_ids):
-        return cast(pb.ListTasksResponse, await _read(node, "ListTasks", asked))
+async def list_tasks(node: Node, rpc_request: pb.ListTasksRequest) -> pb.ListTasksResponse:
+    with docker_not_found("service", *rpc_request.service_ids):
+        return cast(pb.ListTasksResponse, await _read(node, "ListTasks", rpc_request))
 
 
 async def list_nodes(node: Node, *ids: str) -> pb.ListNodesResponse:
-    with called("node", *ids):
+    with docker_not_found("node", *ids):
         return cast(pb.ListNodesResponse, await _read(node, "ListNodes", pb.ListNodesRequest(ids=ids)))
 
 
@@ -73,25 +73,25 @@ async def find_cluster_task(node: Node, reference: str, *, docker_slots: bool = 
     return await find_task(reference, read_tasks, read_nodes, docker_slots=docker_slots)
 
 
-async def _read(node: Node, method: str, asked: object) -> Any:
+async def _read(node: Node, method: str, rpc_request: object) -> Any:
     record = node.record()
     if record is None or record.is_manager or not record.managers:
         async with manager(node) as control:
-            return await getattr(control, method)(asked)
+            return await getattr(control, method)(rpc_request)
     pool = await node.managers(record)
     try:
-        return await pool.call(lambda channel: getattr(DiscoveryStub(channel), method)(asked))
+        return await pool.call(lambda channel: getattr(DiscoveryStub(channel), method)(rpc_request))
     except ResourceExhausted as error:
-        raise Refused(503, error.message, remedy=error.remedy) from error
+        raise HttpError(503, error.message, remedy=error.remedy) from error
     except (PermissionDenied, FailedPrecondition) as error:
         # Clients continue only on exactly this message. Managers of the first release do not have this method.
         raise NotAManager(
-            WORKERS_CANNOT, remedy=f"The managers say: {error.message}. {error.remedy}".strip()
+            WORKER_NOT_MANAGER_MESSAGE, remedy=f"The managers say: {error.message}. {error.remedy}".strip()
         ) from error
 
 
 @contextmanager
-def called(kind: str, *names: str) -> Iterator[None]:
+def docker_not_found(kind: str, *names: str) -> Iterator[None]:
     """Reword a NotFound for one of these names as Docker words it."""
     try:
         yield
@@ -106,7 +106,7 @@ def version_in(request: Request, kind: str) -> int:
     """Return the version that an update is based on. To the managers 0 means any version; to Docker, an
     outdated one.
     """
-    version = request.whole("version")
+    version = request.integer("version")
     if version is None or version < 0:
         raise InvalidArgument(
             f"invalid {kind} version '{request.text('version')}'", remedy="Give its Version.Index as version=."
@@ -116,6 +116,6 @@ def version_in(request: Request, kind: str) -> int:
     return version
 
 
-def check_version(present: int, asked: int) -> None:
-    if present != asked:
-        raise OutOfSequence(f"it is at version {present}, not {asked}")
+def check_version(current: int, requested: int) -> None:
+    if current != requested:
+        raise OutOfSequence(f"it is at version {current}, not {requested}")

@@ -1,14 +1,14 @@
 """`/nodes`: list, inspect, update, remove."""
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
+from pyswarm.engine.http.answers import Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.routes.cluster.managers import called, check_version, list_nodes, manager, version_in
-from pyswarm.proto.codec.docker.cluster.answers import node_answer
+from pyswarm.engine.routes.cluster.managers import check_version, docker_not_found, list_nodes, manager, version_in
+from pyswarm.proto.codec.docker.cluster.answers import node_response
 from pyswarm.proto.codec.docker.cluster.certificate import tls_info
 from pyswarm.proto.codec.docker.cluster.forms import Json
-from pyswarm.proto.codec.docker.cluster.reading import Reading
-from pyswarm.proto.codec.docker.cluster.selection import NODE_FILTERS, check_words, is_node_kept
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
+from pyswarm.proto.codec.docker.cluster.selection import NODE_FILTERS, check_filter_values, node_matches
 from pyswarm.proto.codec.docker.cluster.swarm_json import read_node
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import Node
@@ -20,34 +20,34 @@ routes = Routes()
 
 
 @routes.on("GET", "/nodes")
-async def nodes(request: Request) -> Answer:
+async def nodes(request: Request) -> Response:
     filters = request.filters(*NODE_FILTERS)
-    check_words(filters)
-    found = (from_message(each, Node) for each in (await list_nodes(request.node)).nodes)
+    check_filter_values(filters)
+    all_nodes = (from_message(each, Node) for each in (await list_nodes(request.node)).nodes)
     trusted = _trusted(request)
-    return json_answer([node_answer(node, trusted) for node in found if is_node_kept(node, filters)])
+    return json_response([node_response(node, trusted) for node in all_nodes if node_matches(node, filters)])
 
 
 @routes.on("GET", "/nodes/{name}")
-async def inspect(request: Request) -> Answer:
-    return json_answer(node_answer(await _named(request), _trusted(request)))
+async def inspect(request: Request) -> Response:
+    return json_response(node_response(await _named(request), _trusted(request)))
 
 
 @routes.on("POST", "/nodes/{name}/update", precondition=400)
-async def update(request: Request) -> Answer:
+async def update(request: Request) -> Response:
     async with manager(request.node) as control:
-        version, said = version_in(request, "node"), Reading((await request.json()).sent)
+        version, body = version_in(request, "node"), RecordingObject((await request.json()).sent)
         node = await _named(request)
         check_version(node.version, version)
-        spec = to_message(read_node(said, node.spec), types_pb2.NodeSpec)
+        spec = to_message(read_node(body, node.spec), types_pb2.NodeSpec)
         await control.UpdateNode(pb.UpdateNodeRequest(id=node.id, version=version, spec=spec))
     return empty(200)
 
 
 @routes.on("DELETE", "/nodes/{name}", precondition=400)
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     async with manager(request.node) as control:
-        with called("node", request.name):
+        with docker_not_found("node", request.name):
             await control.RemoveNode(pb.RemoveNodeRequest(id=request.name, force=request.flag("force")))
     return empty(200)
 

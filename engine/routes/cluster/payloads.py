@@ -4,13 +4,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
+from pyswarm.engine.http.answers import Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.routes.cluster.managers import called, check_version, manager, version_in
+from pyswarm.engine.routes.cluster.managers import check_version, docker_not_found, manager, version_in
 from pyswarm.proto.codec.docker.cluster.payload_json import payload_json, read_payload
-from pyswarm.proto.codec.docker.cluster.reading import Reading
-from pyswarm.proto.codec.docker.cluster.selection import PAYLOAD_FILTERS, is_payload_kept
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
+from pyswarm.proto.codec.docker.cluster.selection import PAYLOAD_FILTERS, payload_matches
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, Config, Secret
@@ -21,33 +21,36 @@ from pyswarm.proto.v1 import types_pb2
 routes = Routes()
 
 
-async def _list(kind: str, request: Request) -> Answer:
+async def _list(kind: str, request: Request) -> Response:
     filters = request.filters(*PAYLOAD_FILTERS)
-    return json_answer([payload_json(each) for each in await _found(kind, request) if is_payload_kept(each, filters)])
+    return json_response([payload_json(each) for each in await _fetch(kind, request) if payload_matches(each, filters)])
 
 
-async def _inspect(kind: str, request: Request) -> Answer:
-    return json_answer(payload_json((await _found(kind, request, request.name))[0]))
+async def _inspect(kind: str, request: Request) -> Response:
+    return json_response(payload_json((await _fetch(kind, request, request.name))[0]))
 
 
-async def _create(kind: str, request: Request) -> Answer:
+async def _create(kind: str, request: Request) -> Response:
     async with manager(request.node) as control:
-        said = Reading((await request.json()).sent)
-        with _in_dockers_words(kind, said.text("Name")):
+        body = RecordingObject((await request.json()).sent)
+        with _docker_errors(kind, body.text("Name")):
             if kind == "secret":
-                secret = read_payload(said, SecretSpec)
-                asked = pb.CreateSecretRequest(spec=to_message(secret, types_pb2.SecretSpec), data=secret.data)
-                id = (await control.CreateSecret(asked)).id
+                secret = read_payload(body, SecretSpec)
+                rpc_request = pb.CreateSecretRequest(spec=to_message(secret, types_pb2.SecretSpec), data=secret.data)
+                id = (await control.CreateSecret(rpc_request)).id
             else:
-                config = to_message(read_payload(said, ConfigSpec), types_pb2.ConfigSpec)
+                config = to_message(read_payload(body, ConfigSpec), types_pb2.ConfigSpec)
                 id = (await control.CreateConfig(pb.CreateConfigRequest(spec=config))).id
-    return json_answer({"ID": id}, 201)
+    return json_response({"ID": id}, 201)
 
 
-async def _update(kind: str, request: Request) -> Answer:
+async def _update(kind: str, request: Request) -> Response:
     async with manager(request.node) as control:
-        version, sent = version_in(request, kind), read_payload(Reading((await request.json()).sent), ConfigSpec)
-        (payload,) = await _found(kind, request, request.name)
+        version, sent = (
+            version_in(request, kind),
+            read_payload(RecordingObject((await request.json()).sent), ConfigSpec),
+        )
+        (payload,) = await _fetch(kind, request, request.name)
         check_version(payload.version, version)
         spec = payload.spec
         is_other = isinstance(payload, Config) and sent.data not in (b"", spec.data)
@@ -56,16 +59,16 @@ async def _update(kind: str, request: Request) -> Answer:
         labels = {**sent.labels, **{k: v for k, v in spec.labels.items() if k in (VERSION_OF_LABEL, VERSION_LABEL)}}
         # Only the managers can compare a secret's data with what was sent.
         if isinstance(payload, Secret) and (sent.data or labels != spec.labels):
-            asked = pb.UpdateSecretRequest(id=payload.id, version=version, labels=labels, same_data=sent.data)
-            await control.UpdateSecret(asked)
+            rpc_request = pb.UpdateSecretRequest(id=payload.id, version=version, labels=labels, same_data=sent.data)
+            await control.UpdateSecret(rpc_request)
         elif labels != spec.labels:
             await control.UpdateConfig(pb.UpdateConfigRequest(id=payload.id, version=version, labels=labels))
     return empty(200)
 
 
-async def _remove(kind: str, request: Request) -> Answer:
+async def _remove(kind: str, request: Request) -> Response:
     async with manager(request.node) as control:
-        with called(kind, request.name), _in_dockers_words(kind, request.name):
+        with docker_not_found(kind, request.name), _docker_errors(kind, request.name):
             if kind == "secret":
                 await control.RemoveSecret(pb.RemoveSecretRequest(id=request.name))
             else:
@@ -73,9 +76,9 @@ async def _remove(kind: str, request: Request) -> Answer:
     return empty()
 
 
-async def _found(kind: str, request: Request, *ids: str) -> list[Secret | Config]:
+async def _fetch(kind: str, request: Request, *ids: str) -> list[Secret | Config]:
     async with manager(request.node) as control:
-        with called(kind, *ids):
+        with docker_not_found(kind, *ids):
             if kind == "secret":
                 secrets = await control.ListSecrets(pb.ListSecretsRequest(ids=ids))
                 return [from_message(each, Secret) for each in secrets.secrets]
@@ -84,18 +87,18 @@ async def _found(kind: str, request: Request, *ids: str) -> list[Secret | Config
 
 
 @contextmanager
-def _in_dockers_words(kind: str, name: str) -> Iterator[None]:
+def _docker_errors(kind: str, name: str) -> Iterator[None]:
     try:
         yield
     except AlreadyExists as error:
-        words = f"rpc error: code = AlreadyExists desc = {kind} {name} already exists"
-        raise AlreadyExists(words, remedy=error.remedy) from error
+        message = f"rpc error: code = AlreadyExists desc = {kind} {name} already exists"
+        raise AlreadyExists(message, remedy=error.remedy) from error
     except FailedPrecondition as error:
         what, is_in_use, users = error.message.partition(" is in use by the following services: ")
         if not is_in_use:
             raise
-        words = f"{kind} '{what.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
-        raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {words}", remedy=error.remedy) from error
+        message = f"{kind} '{what.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
+        raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {message}", remedy=error.remedy) from error
 
 
 for _kind in ("secret", "config"):

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.managers import list_nodes, manager
-from pyswarm.engine.routes.cluster.places import places_of
+from pyswarm.engine.routes.cluster.places import parse_addresses
 from pyswarm.proto.addresses import machine_addresses, with_port
-from pyswarm.proto.codec.docker.cluster.read_service import read_word
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.read_service import read_enum
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.docker.cluster.swarm_json import check_recovery, read_recovered_cluster
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.data_path_options import data_path_address
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
@@ -28,7 +28,7 @@ _DEFAULT_LISTEN_ADDRESSES: Final = ("", "0.0.0.0", "0.0.0.0:2377")
 """What Docker's CLI and docker-py send when the user has given none."""
 
 
-async def force_new_cluster(node: Node, record: NodeRecord, body: Reading, *, timeout_seconds: float) -> str:
+async def force_new_cluster(node: Node, record: NodeRecord, body: RecordingObject, *, timeout_seconds: float) -> str:
     """Return the node's id. The cluster keeps the settings, and the node the addresses, that the request leaves out."""
     check_recovery(body)
     addresses = _addresses(body, record)
@@ -37,27 +37,27 @@ async def force_new_cluster(node: Node, record: NodeRecord, body: Reading, *, ti
             "the managers have a quorum: no new cluster is needed",
             remedy="Remove lost managers with `docker node demote` and `docker node rm --force`.",
         )
-    answer = await node.ask_supervisor("force-new-cluster", timeout_seconds=timeout_seconds, **addresses)
+    reply = await node.ask_supervisor("force-new-cluster", timeout_seconds=timeout_seconds, **addresses)
     try:
-        await _apply_settings(node, answer["node_id"], body)
+        await _apply_settings(node, reply["node_id"], body)
     except SwarmError as error:
         raise Unavailable(
             f"the cluster is recovered, but its new settings were not all applied: {error.message}",
             remedy="Set them with `docker swarm update` and `docker node update`.",
         ) from error
-    return str(answer["node_id"])
+    return str(reply["node_id"])
 
 
-def _addresses(body: Reading, record: NodeRecord) -> dict[str, Any]:
+def _addresses(body: RecordingObject, record: NodeRecord) -> dict[str, Any]:
     addresses, current = machine_addresses(), with_port(record.listen_addr, record.port)
     listen = current if body.text("ListenAddr") in _DEFAULT_LISTEN_ADDRESSES else body.text("ListenAddr")
-    wanted = Members({"ListenAddr": listen, "AdvertiseAddr": body.text("AdvertiseAddr")})
-    places = places_of(wanted, addresses, usual=record.advertise_addr)
-    if (places["listen_addr"], places["port"]) != (record.listen_addr, record.port):
+    wanted = JsonObject({"ListenAddr": listen, "AdvertiseAddr": body.text("AdvertiseAddr")})
+    parsed = parse_addresses(wanted, addresses, default_address=record.advertise_addr)
+    if (parsed["listen_addr"], parsed["port"]) != (record.listen_addr, record.port):
         raise InvalidArgument(
             f"ListenAddr cannot be changed with ForceNewCluster: this node listens on {current}", remedy="Leave it out."
         )
-    advertised = places["advertise_addr"] if body.text("AdvertiseAddr") else ""
+    advertised = parsed["advertise_addr"] if body.text("AdvertiseAddr") else ""
     return {"advertise_addr": advertised, **data_path_address(body.text("DataPathAddr"), addresses)}
 
 
@@ -71,13 +71,13 @@ async def _has_quorum_with_others(node: Node) -> bool:
     return info.managers > 1
 
 
-async def _apply_settings(node: Node, node_id: str, body: Reading) -> None:
+async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> None:
     """The writes name no version: the new leader is still updating both objects, though not their specs."""
     async with manager(node) as control:
         stored = from_message(await control.GetCluster(pb.GetClusterRequest()), objects.Cluster).spec
         if (spec := read_recovered_cluster(body, stored)) != stored:
             await control.UpdateCluster(pb.UpdateClusterRequest(spec=to_message(spec, types_pb2.ClusterSpec)))
         if body.text("Availability"):
-            own = from_message((await list_nodes(node, node_id)).nodes[0], objects.Node).spec
-            own = replace(own, availability=read_word(body, "Availability", own.availability))
-            await control.UpdateNode(pb.UpdateNodeRequest(id=node_id, spec=to_message(own, types_pb2.NodeSpec)))
+            node_spec = from_message((await list_nodes(node, node_id)).nodes[0], objects.Node).spec
+            node_spec = replace(node_spec, availability=read_enum(body, "Availability", node_spec.availability))
+            await control.UpdateNode(pb.UpdateNodeRequest(id=node_id, spec=to_message(node_spec, types_pb2.NodeSpec)))

@@ -5,25 +5,25 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
+from pyswarm.engine.http.answers import Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.routes.cluster.images import with_clusters_image
+from pyswarm.engine.routes.cluster.images import resolve_cluster_image
 from pyswarm.engine.routes.cluster.managers import (
-    called,
     check_version,
-    is_told_all,
+    docker_not_found,
+    has_full_view,
     list_services,
     manager,
     version_in,
 )
-from pyswarm.proto.codec.docker.cluster.answers import service_answer
-from pyswarm.proto.codec.docker.cluster.changed_spec import changed_spec
-from pyswarm.proto.codec.docker.cluster.docker_form import OURS, as_sent_of, at
+from pyswarm.proto.codec.docker.cluster.answers import service_response
+from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
+from pyswarm.proto.codec.docker.cluster.docker_form import PYSWARM_FIELDS, as_sent_of, at
 from pyswarm.proto.codec.docker.cluster.forms import Json
 from pyswarm.proto.codec.docker.cluster.read_service import read_service
-from pyswarm.proto.codec.docker.cluster.reading import Reading
-from pyswarm.proto.codec.docker.cluster.selection import SERVICE_FILTERS, check_words, is_service_kept, stack_in
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
+from pyswarm.proto.codec.docker.cluster.selection import SERVICE_FILTERS, check_filter_values, service_matches, stack_in
 from pyswarm.proto.codec.docker.image_login import login_of
 from pyswarm.proto.codec.messages import NOT_UNDERSTOOD, from_message, to_message
 from pyswarm.proto.codec.validate import validate_service_spec
@@ -41,106 +41,106 @@ W = TypeVar("W", pb.CreateServiceRequest, pb.UpdateServiceRequest)
 
 _WARNINGS_SECONDS: Final = 5.0
 
-_LOGIN_STAYS: Final = (
+_LOGIN_NOT_FORWARDED: Final = (
     "the registry login is not handed on to the nodes: each pulls with its own, which `pyswarm login` gives it"
 )
 
 
 @routes.on("GET", "/services")
-async def services(request: Request) -> Answer:
+async def services(request: Request) -> Response:
     filters = request.filters(*SERVICE_FILTERS)
-    check_words(filters)
+    check_filter_values(filters)
     listed = await list_services(request.node, stack=stack_in(filters))
-    networks, with_status, is_whole = _networks(listed), request.flag("status"), is_told_all(request.node)
-    found = []
+    networks, with_status, is_whole = _networks(listed), request.flag("status"), has_full_view(request.node)
+    results = []
     for message, status in zip(listed.services, listed.statuses, strict=True):
-        if is_service_kept(service := from_message(message, Service), filters):
+        if service_matches(service := from_message(message, Service), filters):
             counts = {
                 "RunningTasks": status.running,
                 "DesiredTasks": status.desired,
                 "CompletedTasks": status.completed,
             }
-            answer = service_answer(service, networks, is_whole=is_whole)
-            found.append(answer | ({"ServiceStatus": counts} if with_status else {}))
-    return json_answer(found)
+            result = service_response(service, networks, is_whole=is_whole)
+            results.append(result | ({"ServiceStatus": counts} if with_status else {}))
+    return json_response(results)
 
 
 @routes.on("GET", "/services/{name}")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     listed = await list_services(request.node, request.name)
     service = from_message(listed.services[0], Service)
-    defaults, is_whole = request.flag("insertDefaults"), is_told_all(request.node)
-    return json_answer(service_answer(service, _networks(listed), insert_defaults=defaults, is_whole=is_whole))
+    defaults, is_whole = request.flag("insertDefaults"), has_full_view(request.node)
+    return json_response(service_response(service, _networks(listed), insert_defaults=defaults, is_whole=is_whole))
 
 
 @routes.on("POST", "/services/create", precondition=400)
-async def create(request: Request) -> Answer:
+async def create(request: Request) -> Response:
     async with manager(request.node) as control:
-        said = Reading((await request.json()).sent)
-        spec = read_service(said)
+        body = RecordingObject((await request.json()).sent)
+        spec = read_service(body)
         spec = replace(spec, name=spec.name or f"service_{SYSTEM_ENTROPY.new_id()[:8]}")
         validate_service_spec(spec)
-        spec, notes = await with_clusters_image(request.node, spec, _login(request))
+        spec, notes = await resolve_cluster_image(request.node, spec, _login(request))
         notes += await _volume_warnings(request, spec)
         try:
-            made = await _write(control.CreateService, pb.CreateServiceRequest(), spec, said)
+            created = await _write(control.CreateService, pb.CreateServiceRequest(), spec, body)
         except AlreadyExists as error:
             if not error.message.startswith("a service called"):
                 raise
-            words = f"name conflicts with an existing object: service {spec.name} already exists"
-            raise AlreadyExists(f"rpc error: code = AlreadyExists desc = {words}") from error
-    warnings = [*_warnings(request, said), *notes]
-    return json_answer({"ID": made.id, **({"Warnings": warnings} if warnings else {})}, 201)
+            conflict = f"name conflicts with an existing object: service {spec.name} already exists"
+            raise AlreadyExists(f"rpc error: code = AlreadyExists desc = {conflict}") from error
+    warnings = [*_warnings(request, body), *notes]
+    return json_response({"ID": created.id, **({"Warnings": warnings} if warnings else {})}, 201)
 
 
 @routes.on("POST", "/services/{name}/update", precondition=400)
-async def update(request: Request) -> Answer:
+async def update(request: Request) -> Response:
     async with manager(request.node) as control:
         version, rollback = version_in(request, "service"), request.text("rollback", "none")
         if rollback not in ("none", "previous"):
             raise InvalidArgument(f"unrecognized rollback option {rollback}", remedy="Write rollback=previous.")
-        said = Reading((await request.json()).sent)
+        body = RecordingObject((await request.json()).sent)
         service = from_message((await list_services(request.node, request.name)).services[0], Service)
         check_version(service.version, version)
-        asked = pb.UpdateServiceRequest(id=service.id, version=version, rollback=rollback == "previous")
-        if asked.rollback:
-            await control.UpdateService(asked)
-            return json_answer({"Warnings": None})
-        spec = changed_spec(service.spec, said, version=request.version)
+        rpc_request = pb.UpdateServiceRequest(id=service.id, version=version, rollback=rollback == "previous")
+        if rpc_request.rollback:
+            await control.UpdateService(rpc_request)
+            return json_response({"Warnings": None})
+        spec = merge_service_update(service.spec, body, version=request.version)
         before = service.spec.task_template.container_spec.image
-        spec, notes = await with_clusters_image(request.node, spec, _login(request), before=before)
+        spec, notes = await resolve_cluster_image(request.node, spec, _login(request), before=before)
         if spec != service.spec:
             notes += await _volume_warnings(request, spec)
-            await _write(control.UpdateService, asked, spec, said)
+            await _write(control.UpdateService, rpc_request, spec, body)
         elif service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
             # This is how Docker resumes a paused update.
-            asked.hold = pb.UPDATE_RESUME
-            await control.UpdateService(asked)
-    return json_answer({"Warnings": [*_warnings(request, said), *notes] or None})
+            rpc_request.hold = pb.UPDATE_RESUME
+            await control.UpdateService(rpc_request)
+    return json_response({"Warnings": [*_warnings(request, body), *notes] or None})
 
 
 @routes.on("DELETE", "/services/{name}")
-async def remove(request: Request) -> Answer:
+async def remove(request: Request) -> Response:
     async with manager(request.node) as control:
-        with called("service", request.name):
+        with docker_not_found("service", request.name):
             await control.RemoveService(pb.RemoveServiceRequest(id=request.name))
     return empty(200)
 
 
 async def _write(
-    call: Callable[[W], Awaitable[types_pb2.Service]], asked: W, spec: ServiceSpec, said: Reading
+    call: Callable[[W], Awaitable[types_pb2.Service]], rpc_request: W, spec: ServiceSpec, body: RecordingObject
 ) -> types_pb2.Service:
     validate_service_spec(spec)
-    asked.spec.CopyFrom(to_message(spec, types_pb2.ServiceSpec))
-    asked.as_sent.CopyFrom(to_message(as_sent_of(said.said, spec), types_pb2.AsSent))
+    rpc_request.spec.CopyFrom(to_message(spec, types_pb2.ServiceSpec))
+    rpc_request.as_sent.CopyFrom(to_message(as_sent_of(body.said, spec), types_pb2.AsSent))
     try:
-        return await call(asked)
+        return await call(rpc_request)
     except InvalidArgument as error:
         if NOT_UNDERSTOOD not in error.message:
             raise
     # The leader runs the first release, and has written nothing.
-    asked.ClearField("as_sent")
-    return await call(asked)
+    rpc_request.ClearField("as_sent")
+    return await call(rpc_request)
 
 
 async def _volume_warnings(request: Request, spec: ServiceSpec) -> list[str]:
@@ -149,17 +149,17 @@ async def _volume_warnings(request: Request, spec: ServiceSpec) -> list[str]:
         return []
     channel = request.node.channel(request.node.paths.manager_socket)
     stub = needs_pb2_grpc.NeedsStub(channel)
-    asked = needs_pb2.ListUnmetNeedsRequest(services=[to_message(spec, types_pb2.ServiceSpec)], only_volumes=True)
+    rpc_request = needs_pb2.ListUnmetNeedsRequest(services=[to_message(spec, types_pb2.ServiceSpec)], only_volumes=True)
     try:
-        return list((await stub.ListUnmetNeeds(asked, timeout=_WARNINGS_SECONDS)).warnings)
+        return list((await stub.ListUnmetNeeds(rpc_request, timeout=_WARNINGS_SECONDS)).warnings)
     except SwarmError:
         return []
 
 
-def _warnings(request: Request, said: Reading) -> list[str]:
-    sent: Json = dict(said.sent)
-    ours = [f"{path} is ignored: only pyswarm's own command line sets it" for path in OURS if at(sent, path)]
-    return [*ours, _LOGIN_STAYS] if _login(request).ByteSize() else ours
+def _warnings(request: Request, body: RecordingObject) -> list[str]:
+    sent: Json = dict(body.sent)
+    ours = [f"{path} is ignored: only pyswarm's own command line sets it" for path in PYSWARM_FIELDS if at(sent, path)]
+    return [*ours, _LOGIN_NOT_FORWARDED] if _login(request).ByteSize() else ours
 
 
 def _login(request: Request) -> runtime_pb2.RegistryLogin:

@@ -1,11 +1,11 @@
 """`/swarm`: the cluster's settings, join tokens and unlock key. Only on managers."""
 
-from pyswarm.engine.http.answers import Answer, empty, json_answer
+from pyswarm.engine.http.answers import Response, empty, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import check_version, manager, version_in
 from pyswarm.proto.codec.docker.cluster.certificate import tls_info
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.docker.cluster.swarm_json import cluster_json, read_cluster
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument
@@ -18,21 +18,21 @@ routes = Routes()
 
 
 @routes.on("GET", "/swarm")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     async with manager(request.node) as control:
         cluster = from_message(await control.GetCluster(pb.GetClusterRequest()), Cluster)
     tokens = cluster.root_ca.join_tokens
-    found = cluster_json(cluster, tls_info(cluster.root_ca.certificate_pem))
-    return json_answer({**found, "JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}})
+    result = cluster_json(cluster, tls_info(cluster.root_ca.certificate_pem))
+    return json_response({**result, "JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}})
 
 
 @routes.on("POST", "/swarm/update", precondition=400)
-async def update(request: Request) -> Answer:
+async def update(request: Request) -> Response:
     async with manager(request.node) as control:
-        version, said = version_in(request, "swarm"), Reading((await request.json()).sent)
+        version, body = version_in(request, "swarm"), RecordingObject((await request.json()).sent)
         cluster = from_message(await control.GetCluster(pb.GetClusterRequest()), Cluster)
         check_version(cluster.version, version)
-        spec = read_cluster(said, cluster.spec)
+        spec = read_cluster(body, cluster.spec)
         if request.flag("rotateManagerUnlockKey") and not spec.autolock:
             raise InvalidArgument(
                 "rotateManagerUnlockKey needs autolock: without it there is no unlock key",
@@ -53,7 +53,7 @@ async def update(request: Request) -> Answer:
 
 
 @routes.on("GET", "/swarm/unlockkey")
-async def unlock_key(request: Request) -> Answer:
+async def unlock_key(request: Request) -> Response:
     async with manager(request.node) as control:
         key = (await control.GetUnlockKey(pb.GetUnlockKeyRequest())).key
-    return json_answer({"UnlockKey": format_unlock_key(key) if key else ""})
+    return json_response({"UnlockKey": format_unlock_key(key) if key else ""})

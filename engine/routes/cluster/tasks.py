@@ -6,13 +6,19 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.engine.http.answers import JSON, Answer, Streamed, json_answer
+from pyswarm.engine.http.answers import JSON, Response, Streamed, json_response
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import Node
-from pyswarm.engine.routes.cluster.managers import find_cluster_task, is_told_all, list_nodes, list_services, list_tasks
-from pyswarm.proto.codec.docker.cluster.answers import TaskAnswers
-from pyswarm.proto.codec.docker.cluster.selection import TASK_FILTERS, check_words, is_task_kept, stack_in
+from pyswarm.engine.routes.cluster.managers import (
+    find_cluster_task,
+    has_full_view,
+    list_nodes,
+    list_services,
+    list_tasks,
+)
+from pyswarm.proto.codec.docker.cluster.answers import TaskResponses
+from pyswarm.proto.codec.docker.cluster.selection import TASK_FILTERS, check_filter_values, stack_in, task_matches
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import NotFound
@@ -21,51 +27,51 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 routes = Routes()
 
-_TASKS_IN_A_PIECE: Final = 200
+_TASKS_PER_CHUNK: Final = 200
 """A large cluster's tasks are a hundred megabytes of JSON: too much to hold, or to encode without yielding."""
 
 
 @routes.on("GET", "/tasks")
-async def tasks(request: Request) -> Answer:
+async def tasks(request: Request) -> Response:
     filters = request.filters(*TASK_FILTERS)
-    check_words(filters)
+    check_filter_values(filters)
     named = await list_nodes(request.node, *filters.values("node")) if "node" in filters else None
     node_ids = {node.id for node in named.nodes} if named is not None else set()
     services = list(filters.values("service"))
     if len(services) > 1:
         # Deduplicate, so that a service given by both name and id has its tasks listed once.
         services = sorted({service.id for service in (await list_services(request.node, *services)).services})
-    asked = pb.ListTasksRequest(
+    rpc_request = pb.ListTasksRequest(
         service_ids=services, node_ids=sorted(node_ids), ids=filters.values("id"), stack=stack_in(filters)
     )
-    listed = await list_tasks(request.node, asked)
-    return Streamed(_pieces(listed, _answers(request, listed), filters, node_ids), JSON)
+    listed = await list_tasks(request.node, rpc_request)
+    return Streamed(_chunks(listed, _answers(request, listed), filters, node_ids), JSON)
 
 
-async def _pieces(
-    listed: pb.ListTasksResponse, answers: TaskAnswers, filters: Filters, node_ids: set[str]
+async def _chunks(
+    listed: pb.ListTasksResponse, answers: TaskResponses, filters: Filters, node_ids: set[str]
 ) -> AsyncGenerator[bytes, None]:
     alike = frozenset(listed.alike_revisions)
     before = b"["
-    for first in range(0, len(listed.tasks), _TASKS_IN_A_PIECE):
-        some = (from_message(each, Task) for each in listed.tasks[first : first + _TASKS_IN_A_PIECE])
-        kept = [
+    for first in range(0, len(listed.tasks), _TASKS_PER_CHUNK):
+        batch = (from_message(each, Task) for each in listed.tasks[first : first + _TASKS_PER_CHUNK])
+        matching = [
             answers.of(task)
-            for task in some
+            for task in batch
             if (not node_ids or task.node_id in node_ids)
-            and is_task_kept(task, *answers.origin_of(task), filters, is_alike=task.revision_id in alike)
+            and task_matches(task, *answers.origin_of(task), filters, is_alike=task.revision_id in alike)
         ]
-        if kept:
-            yield before + msgspec.json.encode(kept)[1:-1]
+        if matching:
+            yield before + msgspec.json.encode(matching)[1:-1]
             before = b","
         await asyncio.sleep(0)
     yield b"[]\n" if before == b"[" else b"]\n"
 
 
 @routes.on("GET", "/tasks/{name}")
-async def inspect(request: Request) -> Answer:
+async def inspect(request: Request) -> Response:
     listed = await one_task(request.node, request.name)
-    return json_answer(_answers(request, listed).of(from_message(listed.tasks[0], Task)))
+    return json_response(_answers(request, listed).of(from_message(listed.tasks[0], Task)))
 
 
 async def one_task(node: Node, name: str) -> pb.ListTasksResponse:
@@ -77,10 +83,10 @@ async def one_task(node: Node, name: str) -> pb.ListTasksResponse:
     return listed
 
 
-def _answers(request: Request, listed: pb.ListTasksResponse) -> TaskAnswers:
-    return TaskAnswers(
+def _answers(request: Request, listed: pb.ListTasksResponse) -> TaskResponses:
+    return TaskResponses(
         {each.id: from_message(each, Service) for each in listed.services},
         {each.id: from_message(each, Revision) for each in listed.revisions},
         {each.id: from_message(each, Network) for each in listed.networks},
-        is_whole=is_told_all(request.node),
+        is_whole=has_full_view(request.node),
     )

@@ -12,7 +12,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.model.conditions import CLOCK_SKEW
 from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.silence import OUTAGE_RETURN_SECONDS
+from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS
 
 
 class ClockWatch:
@@ -63,7 +63,7 @@ class ClockWatch:
             for node_id, condition in self._tracker.update({**self.offsets, **managers}, reference, now=now).items():
                 self._node_writer.observe_condition(node_id, CLOCK_SKEW, condition)
 
-    def excuses_silence(self, node_id: str) -> bool:
+    def excuses_timeout(self, node_id: str) -> bool:
         """Return whether a timed-out node may be alive, but locked out by clock skew or its expired certificate.
 
         A failed TLS handshake does not identify the node, so this is inferred. Where the node itself has to act, it
@@ -79,5 +79,5 @@ class ClockWatch:
             return True  # Raft, which goes by the cluster time, still hears the machine
         if is_skewed or not begins <= now <= ends:
             monotonic = self._clock.monotonic()
-            return monotonic < self._excused_until.setdefault(node_id, monotonic + OUTAGE_RETURN_SECONDS)
+            return monotonic < self._excused_until.setdefault(node_id, monotonic + OUTAGE_RECONNECT_SECONDS)
         return False

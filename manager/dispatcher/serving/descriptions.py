@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import fields, replace
 
 from pyswarm.manager.dispatcher.conditions import Conditions, sanitize_conditions
-from pyswarm.manager.dispatcher.data_paths import checked_path
+from pyswarm.manager.dispatcher.data_paths import sanitize_data_path
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
@@ -13,7 +13,7 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.v1 import ca_pb2, dispatcher_pb2
 
-SAID_BYTES_MAX: Final = 64 * 1024
+DESCRIPTION_BYTES_MAX: Final = 64 * 1024
 """Managers rewrite it with each change of the node, so one too large for a Raft entry would bring down every leader."""
 
 _NEWER_FIELDS: Final = tuple(
@@ -24,25 +24,25 @@ _NEWER_FIELDS: Final = tuple(
 """Name, format and default of each field that the first stored format did not have."""
 
 
-def description_in(said: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
+def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
     """Return the description in a request. Raises InvalidArgument when the request is too large.
 
     Fields that the first stored format did not have count only in a session: the node gets its number then, and what
     older managers could not read is kept for later.
     """
-    size = said.ByteSize()
-    if isinstance(said, dispatcher_pb2.OpenSessionRequest):
-        size -= said.conditions.ByteSize()  # they are truncated instead: a broken node must be able to report
-    if size > SAID_BYTES_MAX:
+    size = request.ByteSize()
+    if isinstance(request, dispatcher_pb2.OpenSessionRequest):
+        size -= request.conditions.ByteSize()  # they are truncated instead: a broken node must be able to report
+    if size > DESCRIPTION_BYTES_MAX:
         raise InvalidArgument(
-            f"the node describes itself in {size:,} bytes, and managers keep {SAID_BYTES_MAX:,} at most",
+            f"the node describes itself in {size:,} bytes, and managers keep {DESCRIPTION_BYTES_MAX:,} at most",
             remedy="Give the node fewer, or shorter, labels and generic resources in its config.toml.",
         )
-    description = from_message(said.description, NodeDescription)
-    if not isinstance(said, dispatcher_pb2.OpenSessionRequest):
+    description = from_message(request.description, NodeDescription)
+    if not isinstance(request, dispatcher_pb2.OpenSessionRequest):
         return description_for_format(description, 1)
     path = description.data_path
-    return description if path is None else replace(description, data_path=checked_path(path))
+    return description if path is None else replace(description, data_path=sanitize_data_path(path))
 
 
 def description_for_format(description: NodeDescription, stored_format: int) -> NodeDescription:

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from pyswarm.manager.api.turns import in_turns
-from pyswarm.manager.dispatcher.assignments import is_told, replaces_in_place
-from pyswarm.manager.dispatcher.network_table import changes_places
+from pyswarm.manager.api.turns import in_batches
+from pyswarm.manager.dispatcher.assignments import affects_assignments, replaces_in_place
+from pyswarm.manager.dispatcher.network_table import changes_data_path_roles
 from pyswarm.manager.dispatcher.reports import shut_all
 from pyswarm.manager.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.dispatcher.serving.messages import EncodedSpecs
-from pyswarm.manager.dispatcher.serving.network_watch import Cause, NetworkWatch
+from pyswarm.manager.dispatcher.serving.network_watch import NetworkWatch, WakeReason
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch
 from pyswarm.manager.dispatcher.serving.report_writer import ReportWriter
 from pyswarm.manager.orchestrator.departures import drain_itself, tasks_left_on
@@ -36,21 +36,21 @@ log = get_logger(__name__)
 
 T = TypeVar("T")
 
-EVENTS_IN_A_TURN = 500
+EVENTS_PER_YIELD = 500
 """Events routed before yielding to the event loop."""
 
 FEW_NODES = 2
 """With no more sessions than that, a node that comes or goes may decide whether another is alone."""
 
-SESSIONS_IN_A_TURN = 8
+CONCURRENT_ASSIGNERS_MAX = 8
 """Sessions that compute their assignments concurrently. A commit may concern all nodes, and heartbeats must be answered
 meanwhile.
 """
 
-SESSIONS_TOLD_IN_A_TURN = 100
+SESSIONS_NOTIFIED_PER_YIELD = 100
 """Sessions notified of a changed manager list before yielding to the event loop. Each then writes to its agent."""
 
-SESSIONS_ENDED_IN_A_TURN = 50
+SESSIONS_ENDED_PER_YIELD = 50
 """Sessions ended before yielding to the event loop, when leadership is lost."""
 
 ASSIGNMENTS_PER_SECOND_MAX = 2_000
@@ -64,7 +64,7 @@ larger batches.
 """
 
 
-class DispatcherEdge:
+class Dispatcher:
     """Everything of the dispatcher that lives while this manager leads."""
 
     def __init__(
@@ -78,11 +78,11 @@ class DispatcherEdge:
         self._clock = clock
         self.networks = NetworkWatch(clock=clock, wake=self._wake)
         self.images = ImageWatch(store=store, writer=writer, clock=clock, wake=self._wake)
-        self._by_node: dict[str, set[Callable[[Cause], None]]] = {}
-        self._hearers: dict[str, set[Callable[[], None]]] = {}
+        self._by_node: dict[str, set[Callable[[WakeReason], None]]] = {}
+        self._session_listeners: dict[str, set[Callable[[], None]]] = {}
         """By node: the callbacks that notify its sessions of a changed role or manager list."""
-        self._is_news_for_all = asyncio.Event()
-        self.turns = asyncio.Semaphore(SESSIONS_IN_A_TURN)
+        self._must_notify_all = asyncio.Event()
+        self.assigner_slots = asyncio.Semaphore(CONCURRENT_ASSIGNERS_MAX)
         self.specs = EncodedSpecs()
         self._managers = _managers(store.view)
 
@@ -98,12 +98,12 @@ class DispatcherEdge:
                 group.create_task(self.nodes.run(), name="node-watch")
                 group.create_task(self.reports.run(), name="report-writer")
                 group.create_task(self._route(), name="assignment-router")
-                group.create_task(self._tell_all(), name="news")
+                group.create_task(self._notify_all(), name="news")
                 group.create_task(self.networks.run(), name="network-watch")
                 group.create_task(self.images.run(), name="image-watch")
         finally:
             try:
-                async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_ENDED_IN_A_TURN):
+                async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_ENDED_PER_YIELD):
                     self.nodes.end(node_id)
             finally:
                 self.nodes.close()  # ends those still being opened, and all of them if there is no time for batches
@@ -113,106 +113,106 @@ class DispatcherEdge:
 
     async def _route(self) -> None:
         while True:
-            seen, commits = self.store.view_and_watch()
-            self._managers = _managers(seen)
-            for node in seen.nodes():
+            snapshot, commits = self.store.view_and_watch()
+            self._managers = _managers(snapshot)
+            for node in snapshot.nodes():
                 self.nodes.admitted(node)  # no later than the node watch expects it, if that already knows the node
-            self._is_news_for_all.set()
+            self._must_notify_all.set()
             with commits:
-                await self.networks.begin(seen)
-                self._wake_all(Cause.TASKS)
-                self._look_at_format()
+                await self.networks.begin(snapshot)
+                self._wake_all(WakeReason.TASKS)
+                self._recheck_format()
                 try:
                     events = 0
                     async for commit in commits:
                         events += len(commit.events)
-                        if events >= EVENTS_IN_A_TURN:
+                        if events >= EVENTS_PER_YIELD:
                             events = 0
                             await asyncio.sleep(0)
                         self.networks.follow(commit)
                         for event in commit.events:
-                            self._tell(event, commit.snapshot)
+                            self._route_event(event, commit.snapshot)
                 except Overrun:
                     log.warning("the dispatcher fell behind the store; resyncing every session")
 
-    def _tell(self, event: Event, seen: Snapshot) -> None:
+    def _route_event(self, event: Event, snapshot: Snapshot) -> None:
         """Wake the sessions that an event concerns."""
         if isinstance(event.object, Task):
-            if is_told(event):
+            if affects_assignments(event):
                 self._wake(event.object.node_id)
         elif isinstance(event.object, Service):
-            self.images.look_at_keepers()
+            self.images.recheck_holders()
             if replaces_in_place(event):
-                for task in seen.tasks_of_service(event.object.id):
+                for task in snapshot.tasks_of_service(event.object.id):
                     self._wake(task.node_id)
         elif isinstance(event.object, VolumeHome):
-            for home in (event.old, event.object):
-                if isinstance(home, VolumeHome):
-                    self._wake(home.node_id)
+            for location in (event.old, event.object):
+                if isinstance(location, VolumeHome):
+                    self._wake(location.node_id)
         elif isinstance(event.object, ClusterImage):
-            self.images.look_at_keepers()
+            self.images.recheck_holders()
             for image in (event.old, event.object):
-                for keeper in image.keepers if isinstance(image, ClusterImage) else ():
-                    self._wake(keeper)
+                for holder_id in image.keepers if isinstance(image, ClusterImage) else ():
+                    self._wake(holder_id)
         elif isinstance(event.object, Node):
-            self.images.look_at_keepers()
+            self.images.recheck_holders()
             if event.action != "update" and len(self._by_node) <= FEW_NODES:
-                self._wake_all(Cause.TASKS)  # a single node does not listen for image peers
+                self._wake_all(WakeReason.TASKS)  # a single node does not listen for image peers
             if event.action == "create":
                 self.nodes.admitted(event.object)
             elif event.action == "delete":
                 self.networks.release(self.networks.releases.forget(event.object.id))
                 self.nodes.removed(event.object.id)
-            self._wake(event.object.id, Cause.NETWORKS)
-            if _as_its_sessions_say(event.old) != _as_its_sessions_say(event.object):
-                self._tell_news(event.object.id)
-            if (managers := _managers(seen)) != self._managers:
+            self._wake(event.object.id, WakeReason.NETWORKS)
+            if _role_fields(event.old) != _role_fields(event.object):
+                self._notify(event.object.id)
+            if (managers := _managers(snapshot)) != self._managers:
                 self._managers = managers
-                self._is_news_for_all.set()
+                self._must_notify_all.set()
         elif isinstance(event.object, Cluster):
-            self._look_at_format()
-            if changes_places(event):
-                self._wake_all(Cause.NETWORKS)
+            self._recheck_format()
+            if changes_data_path_roles(event):
+                self._wake_all(WakeReason.NETWORKS)
 
-    def _look_at_format(self) -> None:
+    def _recheck_format(self) -> None:
         """Write what had to wait for the last manager's upgrade, if that has happened."""
-        self.nodes.node_writer.look_again()
-        self.reports.look_again()
+        self.nodes.node_writer.recheck_format()
+        self.reports.recheck_format()
 
-    def _wake(self, node_id: str, cause: Cause = Cause.TASKS) -> None:
-        for hear in self._by_node.get(node_id, ()):
-            hear(cause)
+    def _wake(self, node_id: str, cause: WakeReason = WakeReason.TASKS) -> None:
+        for callback in self._by_node.get(node_id, ()):
+            callback(cause)
 
-    def _wake_all(self, cause: Cause) -> None:
+    def _wake_all(self, cause: WakeReason) -> None:
         for node_id in self._by_node:
             self._wake(node_id, cause)
 
-    def _tell_news(self, node_id: str) -> None:
-        for tell in self._hearers.get(node_id, ()):
-            tell()
+    def _notify(self, node_id: str) -> None:
+        for callback in self._session_listeners.get(node_id, ()):
+            callback()
 
-    async def _tell_all(self) -> None:
+    async def _notify_all(self) -> None:
         while True:
-            await self._is_news_for_all.wait()
-            self._is_news_for_all.clear()
-            async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_TOLD_IN_A_TURN):
-                self._tell_news(node_id)
+            await self._must_notify_all.wait()
+            self._must_notify_all.clear()
+            async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_NOTIFIED_PER_YIELD):
+                self._notify(node_id)
 
-    def listen(self, node_id: str, hear: Callable[[Cause], None]) -> Callable[[], None]:
+    def listen(self, node_id: str, callback: Callable[[WakeReason], None]) -> Callable[[], None]:
         """Call `callback` whenever the node's assignments may have changed; return a function that unsubscribes."""
-        return _add(self._by_node, node_id, hear)
+        return _add(self._by_node, node_id, callback)
 
-    def listen_to_news(self, node_id: str, tell: Callable[[], None]) -> Callable[[], None]:
+    def listen_to_session_updates(self, node_id: str, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` whenever the managers or the node's role change; return a function that unsubscribes."""
-        return _add(self._hearers, node_id, tell)
+        return _add(self._session_listeners, node_id, callback)
 
     @property
-    def assignments_apart_seconds(self) -> float:
+    def assignment_interval_seconds(self) -> float:
         """The minimum interval between two assignment messages to the same node."""
         return len(self._by_node) / ASSIGNMENTS_PER_SECOND_MAX
 
     @property
-    def reports_apart_seconds(self) -> float:
+    def report_interval_seconds(self) -> float:
         """The minimum interval between the response to a report and the node's next report."""
         return len(self._by_node) / REPORTS_PER_SECOND_MAX
 
@@ -225,18 +225,18 @@ class DispatcherEdge:
         await self.reports.write(shut_all(self.store.view, node_id))
         with suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_SECONDS):
-                await self.networks.until_in_force(node_id, self.store.view)
+                await self.networks.until_applied(node_id, self.store.view)
 
     async def drain(self, node_id: str, seconds: float | None) -> pb.DrainResponse:
         """Drain a node at its own request and return the progress. Raises NotFound, and any error of the write."""
         now = self._clock.now()
-        await self._writer.update(lambda seen: drain_itself(seen, node_id, seconds=seconds, now=now))
-        seen = self.store.view
-        node = seen.node(node_id)
+        await self._writer.update(lambda snapshot: drain_itself(snapshot, node_id, seconds=seconds, now=now))
+        snapshot = self.store.view
+        node = snapshot.node(node_id)
         seconds_left = 0.0 if node is None else drained_by(node) - now
-        return pb.DrainResponse(tasks=tasks_left_on(seen, node_id), seconds_left=seconds_left)
+        return pb.DrainResponse(tasks=tasks_left_on(snapshot, node_id), seconds_left=seconds_left)
 
-    def heard(self, caller: Caller, session_id: str) -> None:
+    def count_heartbeat(self, caller: Caller, session_id: str) -> None:
         """Count a message on a stream as a heartbeat of its node.
 
         Raises SessionOver, and PermissionDenied for a caller whose stream is still open but who would no longer be
@@ -251,15 +251,15 @@ class DispatcherEdge:
         self.nodes.beat(caller.node_id, session_id)
 
 
-def _managers(seen: Snapshot) -> tuple[pb.ManagerAddress, ...]:
+def _managers(snapshot: Snapshot) -> tuple[pb.ManagerAddress, ...]:
     return tuple(
         pb.ManagerAddress(node_id=node.id, addr=node.manager_status.addr)
-        for node in seen.managers()
+        for node in snapshot.managers()
         if node.manager_status is not None
     )
 
 
-def _as_its_sessions_say(node: object) -> tuple[object, ...]:
+def _role_fields(node: object) -> tuple[object, ...]:
     """Return the fields of a node that its sessions send to it."""
     return (node.role, node.promotions) if isinstance(node, Node) else ()
 

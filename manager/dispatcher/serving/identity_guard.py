@@ -30,14 +30,14 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY, NodeCondition
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.rpc.identity import Caller, current_caller
-from pyswarm.proto.silence import DUPLICATE_PAUSES, REFUSED_PAUSES
+from pyswarm.proto.silence import DUPLICATE_BACKOFF, REFUSED_BACKOFF
 
 log = get_logger(__name__)
 
-FORGET_SECONDS: Final = 3 * DUPLICATE_PAUSES.cap_seconds
+FORGET_SECONDS: Final = 3 * DUPLICATE_BACKOFF.cap_seconds
 """A duplicate that has not tried again for so long is gone."""
 
-FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_PAUSES.cap_seconds + FORGET_SECONDS
+FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_BACKOFF.cap_seconds + FORGET_SECONDS
 """Older agents take the refusal for their removal, and try more rarely."""
 
 DUPLICATES_MAX: Final = 64

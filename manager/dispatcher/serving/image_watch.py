@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from pyswarm.manager.ca.root import key_from_pem
-from pyswarm.manager.dispatcher.assignments import Assigned, Needed
-from pyswarm.manager.dispatcher.image_needs import ImageNeed, Stand, image_needs, is_digest
+from pyswarm.manager.dispatcher.assignments import AssignedTask, Dependency
+from pyswarm.manager.dispatcher.image_needs import ImageNeed, ImagePresence, image_needs, is_digest
 from pyswarm.manager.dispatcher.image_sources import SOURCES_MAX, SourceTree
-from pyswarm.manager.orchestrator.cluster_images import is_up, keep_images
+from pyswarm.manager.orchestrator.cluster_images import is_up, reconcile_images
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -29,24 +29,24 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 log = get_logger(__name__)
 
-DEALT_AGAIN_SECONDS = 10.0
-KEEPERS_RECHECK_SECONDS = 60.0
+REASSIGN_SECONDS = 10.0
+HOLDERS_RECHECK_SECONDS = 60.0
 """The longest wait for a wall-clock time, because timers do not notice when the clock is set."""
 
-REST_SECONDS = 0.5
+HOLDERS_INTERVAL_SECONDS = 0.5
 """The minimum interval between two checks of the image holders: thousands of nodes may come and go at once."""
 
 _root_key = lru_cache(maxsize=1)(key_from_pem)
 
 
 @dataclass(slots=True, eq=False)
-class Listener:
+class ImageSession:
     """A node's session. `port` is where the node serves images to peers, or 0 if it does not."""
 
     node_id: str
     port: int
     architecture: str
-    told: dict[str, tuple[ImageNeed, bool]] = field(default_factory=dict)
+    sent: dict[str, tuple[ImageNeed, bool]] = field(default_factory=dict)
     """By image: the need, and whether peers may fetch the image from the node."""
     is_due: bool = False
 
@@ -57,139 +57,149 @@ class ImageWatch:
         self._writer = writer
         self._clock = clock
         self._wake = wake
-        self._listeners: dict[str, Listener] = {}
-        self.older: set[str] = set()
+        self._sessions: dict[str, ImageSession] = {}
+        self.legacy_nodes: set[str] = set()
         """Nodes whose last session did not support image assignments."""
         self._trees: dict[tuple[str, str], SourceTree] = {}
-        self._wanting: set[Listener] = set()
+        self._wanting: set[ImageSession] = set()
         self._is_wanted = asyncio.Event()
-        self._keepers_in_doubt = asyncio.Event()
+        self._holders_dirty = asyncio.Event()
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._deal_again(), name="deal-again")
-            group.create_task(self._keep(), name="keepers")
+            group.create_task(self._reassign_sources(), name="deal-again")
+            group.create_task(self._reconcile_holders(), name="keepers")
 
     @property
     def serving(self) -> list[str]:
-        return [listener.node_id for listener in self._listeners.values() if listener.port]
+        return [session.node_id for session in self._sessions.values() if session.port]
 
-    def look_at_keepers(self) -> None:
+    def recheck_holders(self) -> None:
         if self._store.view.count("image"):
-            self._keepers_in_doubt.set()
+            self._holders_dirty.set()
 
     # -- sessions
 
-    def opened(self, node_id: str, port: int) -> Listener:
-        if (before := self._listeners.get(node_id)) is not None:
+    def opened(self, node_id: str, port: int) -> ImageSession:
+        if (before := self._sessions.get(node_id)) is not None:
             self.closed(before)
         node = self._store.view.node(node_id)
         is_reached = node is not None and bool(node.status.addr) and 0 < port < 1 << 16
         architecture = node.description.platform.architecture if node is not None else ""
-        self._listeners[node_id] = listener = Listener(node_id, port if is_reached else 0, architecture)
-        self.older.discard(node_id)
-        self.look_at_keepers()
-        return listener
+        self._sessions[node_id] = session = ImageSession(node_id, port if is_reached else 0, architecture)
+        self.legacy_nodes.discard(node_id)
+        self.recheck_holders()
+        return session
 
-    def closed(self, listener: Listener) -> None:
-        if self._listeners.get(listener.node_id) is listener:
-            del self._listeners[listener.node_id]
-            self._wanting.discard(listener)
-            for key in listener.told:
-                self._leave(listener, key)
+    def closed(self, session: ImageSession) -> None:
+        if self._sessions.get(session.node_id) is session:
+            del self._sessions[session.node_id]
+            self._wanting.discard(session)
+            for key in session.sent:
+                self._leave(session, key)
 
-    def look(
-        self, listener: Listener, seen: Snapshot, tasks: Iterable[Assigned]
-    ) -> tuple[list[Needed], list[tuple[str, str]]]:
+    def next_update(
+        self, session: ImageSession, snapshot: Snapshot, tasks: Iterable[AssignedTask]
+    ) -> tuple[list[Dependency], list[tuple[str, str]]]:
         """Return the image assignments to send to a node and those to withdraw; record them as sent."""
-        if self._listeners.get(listener.node_id) is not listener:
+        if self._sessions.get(session.node_id) is not session:
             return [], []
-        needs, is_shared = image_needs(seen, listener.node_id, tasks), bool(listener.port) and seen.count("node") > 1
-        is_due, listener.is_due = listener.is_due, False
-        news, before, listener.told = [], listener.told, {}
+        needs, is_shared = (
+            image_needs(snapshot, session.node_id, tasks),
+            bool(session.port) and snapshot.count("node") > 1,
+        )
+        is_due, session.is_due = session.is_due, False
+        updates, before, session.sent = [], session.sent, {}
         for key, need in sorted(needs.items()):
-            told = listener.told[key] = need, is_shared and is_digest(key) and need.stand is not Stand.UNKNOWN
-            is_wanted = need.stand is Stand.WANTS_IT and is_digest(key) and seen.count("node") > 1
-            if told == before.get(key) and not (is_due and is_wanted):
+            current = session.sent[key] = (
+                need,
+                is_shared and is_digest(key) and need.presence is not ImagePresence.UNKNOWN,
+            )
+            is_wanted = need.presence is ImagePresence.WANTS_IT and is_digest(key) and snapshot.count("node") > 1
+            if current == before.get(key) and not (is_due and is_wanted):
                 continue
             if is_wanted:
-                news.append(self._with_sources(listener, seen, key, _message(key, *told)))
+                updates.append(self._with_sources(session, snapshot, key, _message(key, *current)))
                 continue
-            if told[1]:
-                self._tree(listener, key).hold(listener.node_id, serves=True)
+            if current[1]:
+                self._tree(session, key).add_holder(session.node_id, serves=True)
             else:
-                self._leave(listener, key)
+                self._leave(session, key)
             # A node need not be informed that its own task has got its image.
-            if key not in before or _said(*before[key]) != _said(*told):
-                news.append(_message(key, *told))
+            if key not in before or _sent_fields(*before[key]) != _sent_fields(*current):
+                updates.append(_message(key, *current))
         gone = sorted(before.keys() - needs.keys())
         for key in gone:
-            self._leave(listener, key)
-        return [Needed("image", each.id, each.SerializeToString()) for each in news], [("image", key) for key in gone]
+            self._leave(session, key)
+        return [Dependency("image", each.id, each.SerializeToString()) for each in updates], [
+            ("image", key) for key in gone
+        ]
 
     def _with_sources(
-        self, listener: Listener, seen: Snapshot, digest: str, told: pb.AssignedImage
+        self, session: ImageSession, snapshot: Snapshot, digest: str, assignment: pb.AssignedImage
     ) -> pb.AssignedImage:
-        tree = self._tree(listener, digest)
-        dealt = tree.deal(listener.node_id, serves=bool(listener.port))
-        kept = seen.found_by(ClusterImage, "digest", digest)
-        keepers = [id for image in kept for id in image.holders if id != listener.node_id and is_up(seen.node(id))]
+        tree = self._tree(session, digest)
+        assigned = tree.assign_sources(session.node_id, serves=bool(session.port))
+        cluster_images = snapshot.found_by(ClusterImage, "digest", digest)
+        holders = [
+            id for image in cluster_images for id in image.holders if id != session.node_id and is_up(snapshot.node(id))
+        ]
         # Always include one image holder: there may be no registry to fall back on.
-        for node_id in dict.fromkeys((*dealt[: SOURCES_MAX - 1], *keepers, *dealt)):
-            node, source = seen.node(node_id), self._listeners.get(node_id)
-            if node is not None and source is not None and source.port and len(told.sources) < SOURCES_MAX:
-                told.sources.add(
+        for node_id in dict.fromkeys((*assigned[: SOURCES_MAX - 1], *holders, *assigned)):
+            node, source = snapshot.node(node_id), self._sessions.get(node_id)
+            if node is not None and source is not None and source.port and len(assignment.sources) < SOURCES_MAX:
+                assignment.sources.add(
                     node_id=node_id,
                     name=node.description.hostname or node_id,
                     host=node.status.addr,
                     port=source.port,
-                    is_new=node_id in keepers or not tree.has_it(node_id),
+                    is_new=node_id in holders or not tree.has_it(node_id),
                 )
-        told.is_of_cluster = bool(kept)
-        assert seen.cluster is not None, "nodes are of a cluster"
-        key = _root_key(seen.cluster.root_ca.key_pem)
-        told.ticket.CopyFrom(make_ticket(key, digest, listener.node_id, now=self._clock.now()))
-        self._wanting.add(listener)
+        assignment.is_of_cluster = bool(cluster_images)
+        assert snapshot.cluster is not None, "nodes are of a cluster"
+        key = _root_key(snapshot.cluster.root_ca.key_pem)
+        assignment.ticket.CopyFrom(make_ticket(key, digest, session.node_id, now=self._clock.now()))
+        self._wanting.add(session)
         self._is_wanted.set()
-        return told
+        return assignment
 
-    def _tree(self, listener: Listener, digest: str) -> SourceTree:
-        key = digest, listener.architecture
+    def _tree(self, session: ImageSession, digest: str) -> SourceTree:
+        key = digest, session.architecture
         if key not in self._trees:
             self._trees[key] = SourceTree()
         return self._trees[key]
 
-    def _leave(self, listener: Listener, digest: str) -> None:
-        tree = self._trees.get((digest, listener.architecture))
+    def _leave(self, session: ImageSession, digest: str) -> None:
+        tree = self._trees.get((digest, session.architecture))
         if tree is not None:
-            tree.leave(listener.node_id)
+            tree.leave(session.node_id)
             if not tree:
-                del self._trees[digest, listener.architecture]
+                del self._trees[digest, session.architecture]
 
-    async def _deal_again(self) -> None:
+    async def _reassign_sources(self) -> None:
         while True:
             await self._is_wanted.wait()
-            await asyncio.sleep(DEALT_AGAIN_SECONDS)
+            await asyncio.sleep(REASSIGN_SECONDS)
             self._is_wanted.clear()
             wanting, self._wanting = self._wanting, set()
-            for listener in sorted(wanting, key=lambda each: each.node_id):
-                listener.is_due = True
-                self._wake(listener.node_id)
+            for session in sorted(wanting, key=lambda each: each.node_id):
+                session.is_due = True
+                self._wake(session.node_id)
 
     # -- image holders
 
-    async def _keep(self) -> None:
+    async def _reconcile_holders(self) -> None:
         wait: float | None = None
-        self.look_at_keepers()
+        self.recheck_holders()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait):
-                    await self._keepers_in_doubt.wait()
-            self._keepers_in_doubt.clear()
+                    await self._holders_dirty.wait()
+            self._holders_dirty.clear()
             now = self._clock.now()
-            plan = keep_images(self._store.view, self.serving, now=now)
-            wait = None if plan.look_again_at is None else min(plan.look_again_at - now, KEEPERS_RECHECK_SECONDS)
+            plan = reconcile_images(self._store.view, self.serving, now=now)
+            wait = None if plan.look_again_at is None else min(plan.look_again_at - now, HOLDERS_RECHECK_SECONDS)
             try:
                 if plan.changes:
                     await self._writer.write_batch(plan.changes)
@@ -198,10 +208,10 @@ class ImageWatch:
                 # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
                 log.warning("failed to write image holders; retrying", reason=error.message)
                 wait = 0.0
-            await asyncio.sleep(REST_SECONDS)
+            await asyncio.sleep(HOLDERS_INTERVAL_SECONDS)
 
 
-def _said(need: ImageNeed, may_be_asked_for: bool) -> tuple[object, ...]:
+def _sent_fields(need: ImageNeed, may_be_asked_for: bool) -> tuple[object, ...]:
     return need.reference, need.why, need.is_confirmed, may_be_asked_for
 
 

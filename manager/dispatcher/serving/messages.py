@@ -10,22 +10,22 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec import Struct
 
-from pyswarm.manager.dispatcher.assignments import Assigned, Difference
-from pyswarm.manager.dispatcher.heard import NOTHING, Untold
+from pyswarm.manager.dispatcher.assignments import AssignedTask, AssignmentDiff
+from pyswarm.manager.dispatcher.heard import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.network_views import MeshNews, NetworkNews
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2, networks_pb2, types_pb2
 
-SPECS_KEPT = 1_024
+SPEC_CACHE_SIZE = 1_024
 """Encoded service specs cached for the next task of the same service: all replicas share one spec."""
 
-TASKS_IN_A_PART = 100
-NEEDS_BYTES_IN_A_PART = 256 * 1024
+TASKS_PER_PART = 100
+DEPENDENCY_BYTES_PER_PART = 256 * 1024
 """The most dependency data sent before another message may pass. A secret or config is never split."""
 
-NEWS_BYTES_IN_A_PART = 32 * 1024
+NETWORK_BYTES_PER_PART = 32 * 1024
 """The same for network updates, which take longer to encode: a few milliseconds."""
 
 PACKED_FROM_BYTES = 512
@@ -34,12 +34,12 @@ to thousands of nodes.
 """
 
 
-class Due(Struct, frozen=True):
+class PendingMessage(Struct, frozen=True):
     """The contents of the message with this sequence number. The first is the COMPLETE set."""
 
     sequence: int
-    changed: Difference
-    networks: Untold = NOTHING
+    changed: AssignmentDiff
+    networks: PendingUpdate = NOTHING
     wants_receipt: bool = False
 
 
@@ -47,22 +47,22 @@ class EncodedSpecs:
     """What is the same for all tasks of a revision, encoded once."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[str, int, tuple[str, ...]], pb.TaskAssignment] = {}
+        self._cache: dict[tuple[str, int, tuple[str, ...]], pb.TaskAssignment] = {}
 
-    def of(self, assigned: Assigned) -> pb.TaskAssignment:
+    def of(self, assigned: AssignedTask) -> pb.TaskAssignment:
         """Return an assignment without its task. Not to be changed."""
         revision = assigned.revision
         key = (revision.id, revision.version, assigned.in_place)
-        found = self._kept.get(key)
-        if found is None:
-            if len(self._kept) >= SPECS_KEPT:
-                del self._kept[next(iter(self._kept))]
-            found = self._kept[key] = pb.TaskAssignment(
+        encoded = self._cache.get(key)
+        if encoded is None:
+            if len(self._cache) >= SPEC_CACHE_SIZE:
+                del self._cache[next(iter(self._cache))]
+            encoded = self._cache[key] = pb.TaskAssignment(
                 spec=to_message(revision.task_template, types_pb2.TaskSpec),
                 ports=[to_message(port, types_pb2.PortConfig) for port in revision.ports],
                 service_name=revision.service_name,
             )
-        return found
+        return encoded
 
 
 def _payload(id: str, held: Secret | Config) -> pb.Payload:
@@ -81,12 +81,14 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {"payload": _payl
 """The encoder for each kind of dependency."""
 
 
-def assignments_messages(due: Due, specs: EncodedSpecs, kinds: Collection[str]) -> Iterator[pb.SessionResponse]:
+def assignments_messages(
+    due: PendingMessage, specs: EncodedSpecs, kinds: Collection[str]
+) -> Iterator[pb.SessionResponse]:
     """Yield the parts of a message, encoding each on demand.
 
     `kinds` are the assignment kinds that the agent supports; empty for an older agent.
     """
-    for part in _parts(due, specs, _Told(frozenset(kinds)) if kinds else _ToldOlder()):
+    for part in _parts(due, specs, _AssignmentWriter(frozenset(kinds)) if kinds else _LegacyAssignmentWriter()):
         message = part.assignments
         message.type = pb.AssignmentsMessage.INCREMENTAL if due.sequence > 1 else pb.AssignmentsMessage.COMPLETE
         message.applies_to, message.results_in = due.sequence - 1, due.sequence
@@ -94,20 +96,20 @@ def assignments_messages(due: Due, specs: EncodedSpecs, kinds: Collection[str]) 
         yield part
 
 
-def _news_message(news: NetworkNews | MeshNews, *, may_pack: bool = True) -> bytes:
+def _encode_network_update(update: NetworkNews | MeshNews, *, may_pack: bool = True) -> bytes:
     """Return a serialized message with only this update. Concatenated, such messages parse as one that has all the
     updates.
     """
-    if isinstance(news, MeshNews):
-        told = pb.Assignment(mesh=to_message(news, networks_pb2.MeshNews))
+    if isinstance(update, MeshNews):
+        assignment = pb.Assignment(mesh=to_message(update, networks_pb2.MeshNews))
     else:
-        told = pb.Assignment(network=to_message(news, networks_pb2.NetworkNews))
-    if may_pack and len(plain := told.SerializeToString()) >= PACKED_FROM_BYTES:
-        told = pb.Assignment(packed=zlib.compress(plain))
-    return pb.AssignmentsMessage(assigned=[told]).SerializeToString()
+        assignment = pb.Assignment(network=to_message(update, networks_pb2.NetworkNews))
+    if may_pack and len(plain := assignment.SerializeToString()) >= PACKED_FROM_BYTES:
+        assignment = pb.Assignment(packed=zlib.compress(plain))
+    return pb.AssignmentsMessage(assigned=[assignment]).SerializeToString()
 
 
-class _Told:
+class _AssignmentWriter:
     """Writes into messages for an agent that knows `kinds`."""
 
     def __init__(self, kinds: Collection[str]) -> None:
@@ -121,7 +123,7 @@ class _Told:
         message.withdrawn.add(kind=kind, id=id)
 
 
-class _ToldOlder:
+class _LegacyAssignmentWriter:
     """The same for an agent that knows no `Assignment`."""
 
     kinds: Collection[str] = ("task", "payload")
@@ -138,32 +140,36 @@ def _continued(part: pb.SessionResponse) -> pb.SessionResponse:
     return part
 
 
-def _parts(due: Due, specs: EncodedSpecs, agent: _Told | _ToldOlder) -> Iterator[pb.SessionResponse]:
+def _parts(
+    due: PendingMessage, specs: EncodedSpecs, agent: _AssignmentWriter | _LegacyAssignmentWriter
+) -> Iterator[pb.SessionResponse]:
     changed, networks = due.changed, due.networks
     part, tasks = pb.SessionResponse(), 0
     if networks.place is not None:
         agent.add(part.assignments, "place").CopyFrom(to_message(networks.place, networks_pb2.OwnPlace))
-    may_pack, news = "packed" in agent.kinds, bytearray()
-    for piece in networks.pieces:
-        if len(news) >= NEWS_BYTES_IN_A_PART:
-            part.assignments.MergeFromString(bytes(news))
-            news.clear()
+    may_pack, buffer = "packed" in agent.kinds, bytearray()
+    for chunk in networks.chunks:
+        if len(buffer) >= NETWORK_BYTES_PER_PART:
+            part.assignments.MergeFromString(bytes(buffer))
+            buffer.clear()
             yield _continued(part)
             part = pb.SessionResponse()
         # Only the packed form is cached: no released agent takes network updates but cannot unpack them.
-        news += piece.encoded(_news_message) if may_pack else _news_message(piece.news(), may_pack=False)
-    size = part.assignments.MergeFromString(bytes(news))
+        buffer += (
+            chunk.encoded(_encode_network_update) if may_pack else _encode_network_update(chunk.news(), may_pack=False)
+        )
+    size = part.assignments.MergeFromString(bytes(buffer))
     for needed in changed.needs:
         if needed.kind not in agent.kinds:
             continue
         encoded = ENCODERS[needed.kind](needed.id, needed.held)
-        if size and size + encoded.ByteSize() > NEEDS_BYTES_IN_A_PART:
+        if size and size + encoded.ByteSize() > DEPENDENCY_BYTES_PER_PART:
             yield _continued(part)
             part, size = pb.SessionResponse(), 0
         agent.add(part.assignments, needed.kind).CopyFrom(encoded)
         size += encoded.ByteSize()
     for assigned in changed.update:
-        if tasks == TASKS_IN_A_PART:
+        if tasks == TASKS_PER_PART:
             yield _continued(part)
             part, tasks = pb.SessionResponse(), 0
         assignment = agent.add(part.assignments, "task")
@@ -172,7 +178,7 @@ def _parts(due: Due, specs: EncodedSpecs, agent: _Told | _ToldOlder) -> Iterator
         tasks += 1
     for task_id in changed.remove:
         agent.withdraw(part.assignments, "task", task_id)
-    for kind, id in (*changed.remove_needs, *networks.gone):
+    for kind, id in (*changed.remove_needs, *networks.withdrawn):
         if kind in agent.kinds:
             agent.withdraw(part.assignments, kind, id)
     yield part

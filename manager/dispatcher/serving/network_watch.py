@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
-from pyswarm.manager.api.turns import in_turns
-from pyswarm.manager.dispatcher.network_table import NetworkTable, Stop
-from pyswarm.manager.dispatcher.news_line import NewsLine
+from pyswarm.manager.api.turns import in_batches
+from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
+from pyswarm.manager.dispatcher.news_line import UpdateThrottle
 from pyswarm.manager.dispatcher.presence import of_task
 from pyswarm.manager.dispatcher.release import Hold, Releases
 from pyswarm.manager.store.snapshot import Snapshot
@@ -17,21 +17,21 @@ from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.silence import RELEASE_SECONDS
 
-OBJECTS_IN_A_TURN = 500
+OBJECTS_PER_YIELD = 500
 """Objects loaded into a new table before yielding to the event loop: a few milliseconds."""
 
-WHOLE_KEPT_SECONDS = 30.0
+FULL_STATE_CACHE_SECONDS = 30.0
 """A full view stays encoded at least this long after a node needed it. After a leader change all nodes need it, one
 after the other.
 """
 
-HURRIED_NODES_MAX = 125
+URGENT_NODES_MAX = 125
 """At most this many nodes are notified immediately that a task is leaving, bypassing the interval between messages.
 More would take the leader's time from heartbeats, so they are notified at their normal pace and the deadline applies.
 """
 
 
-class Cause(Enum):
+class WakeReason(Enum):
     """Why a session must recheck its node's assignments."""
 
     NETWORKS = auto()
@@ -51,64 +51,64 @@ class NetworkWatch:
     its hold.
     """
 
-    def __init__(self, *, clock: Clock, wake: Callable[[str, Cause], None]) -> None:
+    def __init__(self, *, clock: Clock, wake: Callable[[str, WakeReason], None]) -> None:
         self.table = NetworkTable()
         self.releases = Releases()
-        self.line = NewsLine()
+        self.throttle = UpdateThrottle()
         self._clock = clock
         self._wake = wake
         self._timer: asyncio.TimerHandle | None = None
         self._ends: dict[Hold, asyncio.Event] = {}
-        self._moved_on = asyncio.Event()
+        self._advanced = asyncio.Event()
 
     async def run(self) -> None:
         """Evict unused cached state periodically, until cancelled."""
         try:
             while True:
-                await asyncio.sleep(WHOLE_KEPT_SECONDS)
-                self.table.topics.forget_unasked()
+                await asyncio.sleep(FULL_STATE_CACHE_SECONDS)
+                self.table.topics.evict_unused()
         finally:
             self._cancel_timer()
 
-    async def begin(self, seen: Snapshot) -> None:
+    async def begin(self, snapshot: Snapshot) -> None:
         """Load a new table from a snapshot. Sessions use the old table until that is done.
 
         A recently decided stop is held for the rest of its time, because it is not known which nodes have seen it.
         """
         table = NetworkTable()
-        stops = [stop async for stop in in_turns(table.fill(seen), at_once=OBJECTS_IN_A_TURN) if stop is not None]
+        stops = [stop async for stop in in_batches(table.fill(snapshot), at_once=OBJECTS_PER_YIELD) if stop is not None]
         table.topics.take_woken()
         self.table = table
-        by_moment: dict[float, list[Stop]] = {}
+        by_timestamp: dict[float, list[StoppingTask]] = {}
         for stop in stops:
-            by_moment.setdefault(stop.task.updated_at, []).append(stop)
-        for moment, some in sorted(by_moment.items()):
+            by_timestamp.setdefault(stop.task.updated_at, []).append(stop)
+        for timestamp, group in sorted(by_timestamp.items()):
             # The leader before may have had a clock that is ahead.
-            left = RELEASE_SECONDS - max(0.0, self._clock.now() - moment)
+            left = RELEASE_SECONDS - max(0.0, self._clock.now() - timestamp)
             if left > 0:
-                self._hold_stops(some, left)
-        self._move_on()
+                self._hold_stops(group, left)
+        self._notify_advanced()
 
     def follow(self, commit: Commit) -> None:
         """Apply the next commit."""
         stops = self.table.follow(commit.events, commit.snapshot)
         for node_id in sorted(self.table.topics.take_woken()):
-            self._wake(node_id, Cause.NETWORKS)
+            self._wake(node_id, WakeReason.NETWORKS)
         if stops:
             self._hold_stops(stops, RELEASE_SECONDS)
-        self._move_on()
+        self._notify_advanced()
 
-    async def until_in_force(self, node_id: str, seen: Snapshot) -> None:
+    async def until_applied(self, node_id: str, snapshot: Snapshot) -> None:
         """Return once all subscribed nodes have applied the state that a node's tasks have in `snapshot`.
 
         The caller bounds the wait.
         """
-        tasks = seen.tasks_of_node(node_id)
+        tasks = snapshot.tasks_of_node(node_id)
         version = max((task.version for task in tasks), default=0)
-        while self.table.seen.version < version:
-            await self._moved_on.wait()
-        present = filter(None, (of_task(seen, task.id) for task in tasks))
-        hold = self._hold((), {id for each in present for id in each.topics}, RELEASE_SECONDS)
+        while self.table.snapshot.version < version:
+            await self._advanced.wait()
+        contributions = filter(None, (of_task(snapshot, task.id) for task in tasks))
+        hold = self._hold((), {id for each in contributions for id in each.topics}, RELEASE_SECONDS)
         if hold is not None:
             ended = self._ends[hold] = asyncio.Event()
             await ended.wait()
@@ -117,7 +117,7 @@ class NetworkWatch:
         """Wake the sessions and callers that waited for these holds."""
         for hold in ended:
             for node_id, _ in hold.tasks:
-                self._wake(node_id, Cause.RELEASE)
+                self._wake(node_id, WakeReason.RELEASE)
             if hold in self._ends:
                 self._ends.pop(hold).set()
 
@@ -125,11 +125,11 @@ class NetworkWatch:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _move_on(self) -> None:
-        self._moved_on.set()
-        self._moved_on.clear()
+    def _notify_advanced(self) -> None:
+        self._advanced.set()
+        self._advanced.clear()
 
-    def _hold_stops(self, stops: Iterable[Stop], seconds: float) -> None:
+    def _hold_stops(self, stops: Iterable[StoppingTask], seconds: float) -> None:
         by_topics: dict[tuple[str, ...], list[tuple[str, str]]] = {}
         for stop in stops:
             by_topics.setdefault(stop.topics, []).append((stop.task.node_id, stop.task.id))
@@ -138,9 +138,9 @@ class NetworkWatch:
 
     def _hold(self, tasks: Iterable[tuple[str, str]], topics: Iterable[str], seconds: float) -> Hold | None:
         until = asyncio.get_running_loop().time() + seconds
-        hold = self.releases.hold(tasks, self.table.hearers(topics), until=until)
+        hold = self.releases.hold(tasks, self.table.subscribers(topics), until=until)
         if hold is not None:
-            cause = Cause.LEAVING if len(hold.awaited) <= HURRIED_NODES_MAX else Cause.AWAITED
+            cause = WakeReason.LEAVING if len(hold.awaited) <= URGENT_NODES_MAX else WakeReason.AWAITED
             for node_id in sorted(hold.awaited):
                 self._wake(node_id, cause)
             self._set_timer()

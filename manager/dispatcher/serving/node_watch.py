@@ -16,7 +16,7 @@ from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
 from pyswarm.manager.dispatcher.serving.identity_guard import IdentityGuard
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
-from pyswarm.manager.dispatcher.serving.outage import knock_until_heard, mark_unheard
+from pyswarm.manager.dispatcher.serving.outage import mark_unheard, probe_until_connected
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
@@ -29,17 +29,17 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node, NodeDescription
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import LATE_SECONDS, LOOK_SECONDS, NEW_LEADER_SECONDS, grace_seconds
+from pyswarm.proto.silence import NEW_LEADER_SECONDS, STALL_CHECK_SECONDS, STALL_SECONDS, grace_seconds
 
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
 """Pause before nodes are declared down again, when that could not be written."""
 
-DOWN_AT_ONCE = 200
+DOWN_BATCH_SIZE = 200
 """Nodes marked DOWN in one batch."""
 
-OPENINGS_AT_ONCE = 64
+CONCURRENT_OPENS_MAX = 64
 """Session registrations written concurrently. Others queue, and an agent that gives up meanwhile costs no write. A
 leader that started thousands at once would finish none before the agents time out.
 """
@@ -63,7 +63,7 @@ class SessionEnd:
         self._waiting.add(woken)
         return lambda: self._waiting.discard(woken)
 
-    def come(self) -> None:
+    def trigger(self) -> None:
         self.is_over = True
         for woken in self._waiting:
             woken.set()
@@ -93,13 +93,13 @@ class NodeWatch:
         self._writes: set[asyncio.Timeout] = set()
         """The timeouts of session registrations that are being written."""
         self.is_closed = False
-        self._openings = asyncio.Semaphore(OPENINGS_AT_ONCE)
+        self._openings = asyncio.Semaphore(CONCURRENT_OPENS_MAX)
         self._ends: dict[str, SessionEnd] = {}
-        self._held_seconds = 0.0
+        self._stalled_seconds = 0.0
         """The total time for which the event loop was stalled."""
         # Nodes to mark DOWN, in the order in which they timed out; kept until that is written.
-        self._silent: dict[str, None] = {}
-        self._fell_silent = asyncio.Event()
+        self._timed_out_nodes: dict[str, None] = {}
+        self._has_timeouts = asyncio.Event()
         self._after_outage = after_outage
         self._may_open = asyncio.Event()
         """Set once the nodes are stored as UNKNOWN after an outage. A live node must register after that write."""
@@ -128,9 +128,9 @@ class NodeWatch:
             group.create_task(self._declare_down(), name="declare-nodes-down")
             group.create_task(self.node_writer.run(), name="node-writer")
             group.create_task(self.identities.run(), name="identity-guard")
-            await self._find_silent()
+            await self._detect_timeouts()
 
-    async def until_states_hold(self) -> None:
+    async def until_states_valid(self) -> None:
         """Return once no node is READY in the store only because it was before an outage."""
         await self._may_open.wait()
 
@@ -140,15 +140,17 @@ class NodeWatch:
 
         await mark_unheard(node_ids, store=self._store, writer=self._writer, unheard=unheard)
         self._may_open.set()
-        await knock_until_heard(node_ids, store=self._store)
+        await probe_until_connected(node_ids, store=self._store)
 
-    async def _find_silent(self) -> None:
+    async def _detect_timeouts(self) -> None:
         while True:
             self._changed.clear()
-            self._liveness.keep_to(self._wanted_period())
+            self._liveness.set_period(self._wanted_period())
             deadline = self._liveness.next_deadline()
-            wait = LOOK_SECONDS if deadline is None else min(max(0.0, deadline - self._now()), LOOK_SECONDS)
-            if await self._was_held(wait):
+            wait = (
+                STALL_CHECK_SECONDS if deadline is None else min(max(0.0, deadline - self._now()), STALL_CHECK_SECONDS)
+            )
+            if await self._wait_and_detect_stall(wait):
                 continue  # first read what has arrived meanwhile
             for node_id in self._liveness.expired(now=self._now()):
                 self._timed_out(node_id)
@@ -158,22 +160,22 @@ class NodeWatch:
         if self.identities.release(node_id):
             # The machine that waits for the session is this node, rebooted or moved.
             self._liveness.expect([node_id], now=self._now())
-        elif self.clocks.excuses_silence(node_id):
+        elif self.clocks.excuses_timeout(node_id):
             log.warning("node is silent but not declared down: a clock or its certificate keeps it out", node=node_id)
             self._liveness.expect([node_id], now=self._now())
         else:
             log.warning("node is down: no heartbeat", node=node_id)
-            self._silent[node_id] = None
-            self._fell_silent.set()
+            self._timed_out_nodes[node_id] = None
+            self._has_timeouts.set()
 
     def _wanted_period(self) -> float:
         cluster = self._store.view.cluster
         return (cluster.spec if cluster is not None else ClusterSpec()).heartbeat_period_seconds
 
     def _now(self) -> float:
-        return self._clock.monotonic() - self._held_seconds
+        return self._clock.monotonic() - self._stalled_seconds
 
-    async def _was_held(self, seconds: float) -> bool:
+    async def _wait_and_detect_stall(self, seconds: float) -> bool:
         """Wait for `seconds` or until something changes; return whether the event loop stalled meanwhile."""
         time = asyncio.get_running_loop().time
         due = time() + seconds
@@ -183,17 +185,17 @@ class NodeWatch:
         except TimeoutError:
             pass
         late = time() - due
-        if late > LATE_SECONDS:
-            self._held_seconds += late
-        return late > LATE_SECONDS
+        if late > STALL_SECONDS:
+            self._stalled_seconds += late
+        return late > STALL_SECONDS
 
     async def _declare_down(self) -> None:
         """Write timed-out nodes as DOWN, retrying until that succeeds or leadership is lost."""
         while True:
-            await self._fell_silent.wait()
-            self._fell_silent.clear()
-            while self._silent:
-                changes = self._some_down()
+            await self._has_timeouts.wait()
+            self._has_timeouts.clear()
+            while self._timed_out_nodes:
+                changes = self._next_down_batch()
                 try:
                     # Independent changes: a node that comes back meanwhile invalidates only its own.
                     await self._writer.write_batch(changes)
@@ -201,13 +203,13 @@ class NodeWatch:
                     log.warning("silent nodes could not be declared down yet", nodes=len(changes), reason=error.message)
                     await asyncio.sleep(RETRY_SECONDS)
 
-    def _some_down(self) -> list[Change]:
+    def _next_down_batch(self) -> list[Change]:
         """Return the changes that mark a batch of timed-out nodes DOWN, and forget nodes that already are."""
         changes: list[Change] = []
-        for node_id in tuple(islice(self._silent, DOWN_AT_ONCE)):
+        for node_id in tuple(islice(self._timed_out_nodes, DOWN_BATCH_SIZE)):
             node = self._store.view.node(node_id)
             if node is None or node.status.state is NodeState.DOWN:
-                del self._silent[node_id]
+                del self._timed_out_nodes[node_id]
             else:
                 changes.append(Update(self._in_state(node, NodeState.DOWN, "heartbeat failure")))
         return changes
@@ -223,7 +225,7 @@ class NodeWatch:
             raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
         session_id = self._entropy.new_id()
         self.end(node_id)
-        self._silent.pop(node_id, None)
+        self._timed_out_nodes.pop(node_id, None)
         end = self._ends[node_id] = SessionEnd()
         self._liveness.register(node_id, session_id, now=self._now())
         self._changed.set()
@@ -265,9 +267,9 @@ class NodeWatch:
         self.identities.removed(node_id)
         self.clocks.removed(node_id)
 
-    def stands_in_line(self, node_id: str) -> None:
+    def note_waiting(self, node_id: str) -> None:
         """Count a node that is waiting for its session to open as alive."""
-        self._liveness.hear(node_id, now=self._now())
+        self._liveness.mark_alive(node_id, now=self._now())
 
     def beat(self, node_id: str, session_id: str) -> None:
         """Count a heartbeat. Raises SessionOver."""
@@ -293,16 +295,16 @@ class NodeWatch:
         self.identities.release(node_id)
         self.end(node_id)
         if for_good:
-            await self._writer.update(partial(self._without, node_id), attempts=20)
+            await self._writer.update(partial(self._plan_leave, node_id), attempts=20)
         else:
             await self._set_state(node_id, NodeState.DISCONNECTED, "the node said goodbye")
 
-    def _without(self, node_id: str, seen: Snapshot) -> Plan:
-        node = seen.node(node_id)
+    def _plan_leave(self, node_id: str, snapshot: Snapshot) -> Plan:
+        node = snapshot.node(node_id)
         if node is None:
             return Plan()
         left = self._in_state(node, NodeState.DOWN, "the node has left the cluster")
-        if seen.cluster is not None and seen.cluster.format >= SINCE["NodeStatus.has_left"]:
+        if snapshot.cluster is not None and snapshot.cluster.format >= SINCE["NodeStatus.has_left"]:
             left = replace(left, status=replace(left.status, has_left=True, conditions=()))
         return Plan((Update(left),), why="it said so")
 
@@ -326,7 +328,7 @@ class NodeWatch:
         self.clocks.ended(node_id)
         end = self._ends.pop(node_id, None)
         if end is not None:
-            end.come()
+            end.trigger()
 
     async def _set_state(
         self,

@@ -27,9 +27,9 @@ from pyswarm.proto.model.objects import Node, NodeDescription
 
 log = get_logger(__name__)
 
-NODES_AT_ONCE = 200
+BATCH_SIZE = 200
 
-APART_SECONDS = 0.1
+WRITE_INTERVAL_SECONDS = 0.1
 """Between two writes, also after a failed one: a flapping node must not fill the journal."""
 
 
@@ -44,7 +44,7 @@ class NodeWriter:
         self._format = _format_of(store.view)
         self._descriptions: dict[str, NodeDescription] = {}
         """By node, for open sessions: descriptions of which the cluster's format could hold only a part."""
-        self._troubles: dict[str, tuple[NetworkTrouble, ...]] = {}
+        self._network_problems: dict[str, tuple[NetworkTrouble, ...]] = {}
         self._reported: dict[str, Conditions] = {}
         """By node, for open sessions: the conditions that its agent reports."""
         self._observed: dict[str, dict[str, NodeCondition | None]] = {}
@@ -70,8 +70,8 @@ class NodeWriter:
                 description = replace(description, data_path=path)
         return self._with_conditions(snapshot, replace(node, number=number, description=description))
 
-    def note_troubles(self, node_id: str, troubles: tuple[NetworkTrouble, ...]) -> None:
-        self._troubles[node_id] = troubles
+    def note_network_problems(self, node_id: str, problems: tuple[NetworkTrouble, ...]) -> None:
+        self._network_problems[node_id] = problems
         self.mark_dirty(node_id)
 
     def report_conditions(self, node_id: str, conditions: Conditions) -> None:
@@ -92,14 +92,14 @@ class NodeWriter:
     def ended(self, node_id: str) -> None:
         """A node's session is over: it reports everything again in the next. Its last conditions stay stored."""
         self._descriptions.pop(node_id, None)
-        self._troubles.pop(node_id, None)
+        self._network_problems.pop(node_id, None)
         self._reported.pop(node_id, None)
 
     def removed(self, node_id: str) -> None:
         """The node was removed from the cluster."""
         self._observed.pop(node_id, None)
 
-    def look_again(self) -> None:
+    def recheck_format(self) -> None:
         """The cluster's format may have been raised."""
         if (present := _format_of(self._store.view)) != self._format:
             self._format = present
@@ -117,12 +117,12 @@ class NodeWriter:
                     await self._writer.write_batch(changes)
                 except (NotLeader, Unavailable) as error:
                     log.warning("failed to write node status; retrying", nodes=len(changes), reason=error.message)
-                await asyncio.sleep(APART_SECONDS if changes else 0)
+                await asyncio.sleep(WRITE_INTERVAL_SECONDS if changes else 0)
 
     def _next_changes(self, snapshot: Snapshot) -> list[Change]:
         """Return the updates for one batch. A node stays dirty until the store is seen to agree."""
         changes: list[Change] = []
-        for node_id in tuple(islice(self._dirty, NODES_AT_ONCE)):
+        for node_id in tuple(islice(self._dirty, BATCH_SIZE)):
             del self._dirty[node_id]
             node = snapshot.node(node_id)
             if node is not None and (changed := self._up_to_date(snapshot, node)) != node:
@@ -131,8 +131,12 @@ class NodeWriter:
         return changes
 
     def _up_to_date(self, snapshot: Snapshot, node: Node) -> Node:
-        if node.id in self._troubles and not is_lost(node) and can_store(snapshot, "NodeStatus.network_troubles"):
-            node = replace(node, status=replace(node.status, network_troubles=self._troubles[node.id]))
+        if (
+            node.id in self._network_problems
+            and not is_lost(node)
+            and can_store(snapshot, "NodeStatus.network_troubles")
+        ):
+            node = replace(node, status=replace(node.status, network_troubles=self._network_problems[node.id]))
         if node.id in self._descriptions:
             return self.with_description(snapshot, node, self._descriptions[node.id])
         return self._with_conditions(snapshot, node)

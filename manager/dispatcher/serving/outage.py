@@ -21,9 +21,9 @@ from pyswarm.proto.model.states import NodeState
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-KNOCK_SECONDS = 2.0
+PROBE_INTERVAL_SECONDS = 2.0
 
-KNOCKS_IN_A_TURN = 50
+PROBES_PER_YIELD = 50
 """Nodes probed before yielding to the event loop."""
 
 DISCARD_PORT = 9
@@ -42,14 +42,14 @@ async def mark_unheard(
             await asyncio.sleep(RETRY_SECONDS)
 
 
-async def knock_until_heard(node_ids: Collection[str], *, store: Store) -> None:
+async def probe_until_connected(node_ids: Collection[str], *, store: Store) -> None:
     """Probe each of the nodes until it has opened a session or is marked DOWN."""
     while unheard := _in_state(NodeState.UNKNOWN, node_ids, store):
         for number, node in enumerate(unheard):
-            if number % KNOCKS_IN_A_TURN == 0:
+            if number % PROBES_PER_YIELD == 0:
                 await asyncio.sleep(0)
-            knock(node.status.addr)
-        await asyncio.sleep(KNOCK_SECONDS)
+            send_probe(node.status.addr)
+        await asyncio.sleep(PROBE_INTERVAL_SECONDS)
 
 
 def _in_state(state: NodeState, node_ids: Collection[str], store: Store) -> list[Node]:
@@ -57,7 +57,7 @@ def _in_state(state: NodeState, node_ids: Collection[str], store: Store) -> list
     return [node for node in nodes if node is not None and node.status.state is state]
 
 
-def knock(address: str) -> None:
+def send_probe(address: str) -> None:
     """Send an empty datagram. Errors are ignored, because the node is probed again."""
     try:
         family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET

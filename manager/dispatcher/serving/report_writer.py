@@ -21,7 +21,7 @@ QUEUED_MAX = 10_000
 REPORTS_PER_WRITE = 500
 """Reports folded and written before yielding to the event loop: a few milliseconds."""
 
-ANSWERED_IN_A_TURN = 100
+ANSWERS_PER_YIELD = 100
 """Calls answered before yielding to the event loop. Each wakes a session, which writes to its agent."""
 
 ATTEMPTS = 50
@@ -39,8 +39,8 @@ class ReportWriter:
         self._writer = writer
         self._clock = clock
         self._waiting: deque[Call] = deque()
-        self._under_way: list[Call] = []
-        self._came = asyncio.Event()
+        self._in_flight: list[Call] = []
+        self._has_work = asyncio.Event()
         self._drained = asyncio.Event()
         self._shut: dict[str, Report] = {}
         """By task: its last report, if that marks it as shut and not all managers can read that field yet."""
@@ -56,19 +56,19 @@ class ReportWriter:
             await self._drained.wait()
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append((reports, done))
-        self._came.set()
+        self._has_work.set()
         await done
 
-    def look_again(self) -> None:
+    def recheck_format(self) -> None:
         """The cluster's format may have been raised."""
         if self._shut:
-            self._came.set()
+            self._has_work.set()
 
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
-            await self._came.wait()
-            batch = self._under_way = self._next_batch()
+            await self._has_work.wait()
+            batch = self._in_flight = self._next_batch()
             failure: SwarmError | None = None
             try:
                 await self._write([report for reports, _ in batch for report in reports])
@@ -78,12 +78,12 @@ class ReportWriter:
             for number, (_, done) in enumerate(batch, start=1):
                 if not done.done():
                     _answer(done, failure)
-                if number % ANSWERED_IN_A_TURN == 0:
+                if number % ANSWERS_PER_YIELD == 0:
                     await asyncio.sleep(0)
 
     def close(self) -> None:
         """Fail all waiting calls: nothing more is written here."""
-        for _, done in (*self._under_way, *self._waiting):
+        for _, done in (*self._in_flight, *self._waiting):
             if not done.done():
                 done.set_exception(Unavailable("leadership was lost"))
 
@@ -93,7 +93,7 @@ class ReportWriter:
             batch.append(self._waiting.popleft())
             size += len(batch[-1][0])
         if not self._waiting:
-            self._came.clear()
+            self._has_work.clear()
         self._drained.set()
         self._drained = asyncio.Event()
         return batch
@@ -102,7 +102,7 @@ class ReportWriter:
         """Write the changes from the reports, in parts. Reports that conflict with other writes are folded again."""
         now = self._clock.now()
         if not knows_networks(self._store.view):
-            self._keep_shut(reports)
+            self._remember_shut(reports)
         elif self._shut:
             reports, self._shut = [*self._shut.values(), *reports], {}
         if not reports:
@@ -120,7 +120,7 @@ class ReportWriter:
             reports = [report for report in reports if report.task_id in overtaken]
         raise outcome.overtaken[0].conflict
 
-    def _keep_shut(self, reports: list[Report]) -> None:
+    def _remember_shut(self, reports: list[Report]) -> None:
         for report in reports:
             task = self._store.view.task(report.task_id)
             if task is None or task.node_id != report.node_id:

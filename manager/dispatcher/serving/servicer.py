@@ -12,14 +12,14 @@ from typing import Any
 
 from pyswarm.manager.dispatcher.duplicates import SessionClaim, SessionHolder, machine_of
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in, description_in
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateIdentity, source_of
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.manager.dispatcher.serving.session import Session
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NodeRemoved, NotFound, Unavailable
 from pyswarm.proto.rpc.identity import Caller, current_caller
-from pyswarm.proto.silence import IN_LINE_SECONDS
+from pyswarm.proto.silence import QUEUED_NOTICE_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 
@@ -27,24 +27,24 @@ from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     """Delegates to the dispatcher. The calling node is identified by its certificate, never by a message."""
 
-    def __init__(self, edge: Callable[[], DispatcherEdge | None]) -> None:
-        self._current = edge
+    def __init__(self, dispatcher: Callable[[], Dispatcher | None]) -> None:
+        self._current = dispatcher
 
-    def _edge(self) -> DispatcherEdge:
-        edge = self._current()
-        if edge is None:
+    def _dispatcher(self) -> Dispatcher:
+        dispatcher = self._current()
+        if dispatcher is None:
             raise Unavailable("this manager does not lead at the moment", remedy="The agent tries again by itself.")
-        return edge
+        return dispatcher
 
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: Any
     ) -> AsyncIterator[pb.SessionResponse]:
-        edge, caller = self._edge(), current_caller()
+        dispatcher, caller = self._dispatcher(), current_caller()
         requests = aiter(request_iterator)
         first = await anext(requests, None)
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream opens the session")
-        opening = _Opening(edge, caller, first.open)
+        opening = _Opening(dispatcher, caller, first.open)
         try:
             async with aclosing(opening.messages()) as messages:
                 async for message in messages:
@@ -56,40 +56,40 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             opening.disconnected()
 
     async def Leave(self, request: pb.LeaveRequest, context: Any) -> pb.LeaveResponse:
-        await self._edge().nodes.leave(current_caller().node_id, request.session_id, for_good=request.for_good)
+        await self._dispatcher().nodes.leave(current_caller().node_id, request.session_id, for_good=request.for_good)
         return pb.LeaveResponse()
 
     async def Pause(self, request: pb.PauseRequest, context: Any) -> pb.PauseResponse:
-        self._edge().nodes.pause(current_caller().node_id, request.session_id)
+        self._dispatcher().nodes.pause(current_caller().node_id, request.session_id)
         return pb.PauseResponse()
 
     async def Withdraw(self, request: pb.WithdrawRequest, context: Any) -> pb.WithdrawResponse:
-        await self._edge().withdraw(current_caller().node_id, request.session_id)
+        await self._dispatcher().withdraw(current_caller().node_id, request.session_id)
         return pb.WithdrawResponse()
 
     async def GetOwnNode(self, request: pb.GetOwnNodeRequest, context: Any) -> pb.GetOwnNodeResponse:
-        seen, node_id = self._edge().store.view, current_caller().node_id
-        node = seen.node(node_id)
-        if node is None or seen.cluster is None:
+        snapshot, node_id = self._dispatcher().store.view, current_caller().node_id
+        node = snapshot.node(node_id)
+        if node is None or snapshot.cluster is None:
             raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
         return pb.GetOwnNodeResponse(
             status=to_message(node.status, types_pb2.NodeStatus),
             description=to_message(node.description, types_pb2.NodeDescription),
-            data_path_port=seen.cluster.spec.data_path_port,
+            data_path_port=snapshot.cluster.spec.data_path_port,
         )
 
     async def Drain(self, request: pb.DrainRequest, context: Any) -> pb.DrainResponse:
         seconds = request.seconds if request.HasField("seconds") else None
         if seconds is not None and not 0 <= seconds < math.inf:
             raise InvalidArgument(f"a node cannot be drained within {seconds:g} s")
-        return await self._edge().drain(current_caller().node_id, seconds)
+        return await self._dispatcher().drain(current_caller().node_id, seconds)
 
 
 class _Opening:
     """A request for a session, until the session is open: it is admitted by the identity guard, then written down."""
 
-    def __init__(self, edge: DispatcherEdge, caller: Caller, request: pb.OpenSessionRequest) -> None:
-        self._edge = edge
+    def __init__(self, dispatcher: Dispatcher, caller: Caller, request: pb.OpenSessionRequest) -> None:
+        self._dispatcher = dispatcher
         self._caller = caller
         self._request = request
         self._description = description_in(request)
@@ -101,13 +101,13 @@ class _Opening:
 
     async def messages(self) -> AsyncGenerator[pb.SessionResponse, None]:
         """Send the agent keepalives until its session is open. Raises the reason if it gets no session."""
-        nodes, node_id = self._edge.nodes, self._caller.node_id
+        nodes, node_id = self._dispatcher.nodes, self._caller.node_id
         opening = asyncio.create_task(self._open())
         opening.add_done_callback(lambda _: self._must_respond.set())
         try:
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(IN_LINE_SECONDS):
+                    async with asyncio.timeout(QUEUED_NOTICE_SECONDS):
                         await self._must_respond.wait()
                 self._must_respond.clear()
                 if opening.done():
@@ -115,7 +115,7 @@ class _Opening:
                 if nodes.is_closed:
                     raise Unavailable("leadership was lost")
                 if self._holder is not None:  # a machine that is not admitted yet must not keep the node alive
-                    nodes.stands_in_line(node_id)
+                    nodes.note_waiting(node_id)
                 yield pb.SessionResponse(session=pb.SessionMessage())
         finally:
             opening.cancel()  # nothing happens to one that is done
@@ -125,7 +125,7 @@ class _Opening:
         opening.result()
 
     async def _open(self) -> None:
-        nodes, node_id, request = self._edge.nodes, self._caller.node_id, self._request
+        nodes, node_id, request = self._dispatcher.nodes, self._caller.node_id, self._request
         claim = SessionClaim(self._machine, request.previous_session_id, request.previous_requests, request.was_refused)
         self._holder = await nodes.identities.admit(
             node_id, claim, timeout_seconds=nodes.return_seconds, on_wait=self._must_respond.set
@@ -140,10 +140,10 @@ class _Opening:
         assert self._holder is not None, "the session is open"
         assert self._end is not None
         request = self._request
-        return Session(self._edge, self._caller, self._holder, self._end, request.kinds, request.layers_port)
+        return Session(self._dispatcher, self._caller, self._holder, self._end, request.kinds, request.layers_port)
 
     def disconnected(self) -> None:
         """The stream has ended."""
         if self._holder is not None:
             self._holder.is_connected = False
-            self._edge.nodes.identities.wake(self._caller.node_id)
+            self._dispatcher.nodes.identities.wake(self._caller.node_id)

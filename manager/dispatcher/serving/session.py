@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from typing import Any
 
-from pyswarm.manager.dispatcher.data_paths import checked_troubles
+from pyswarm.manager.dispatcher.data_paths import sanitize_problems
 from pyswarm.manager.dispatcher.duplicates import SessionHolder
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
@@ -27,7 +27,7 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 class Session:
     def __init__(
         self,
-        edge: DispatcherEdge,
+        dispatcher: Dispatcher,
         caller: Caller,
         holder: SessionHolder,
         end: SessionEnd,
@@ -37,17 +37,17 @@ class Session:
         """`kinds` are the assignment kinds that the agent supports; `layers_port` is where it serves images
         to peers.
         """
-        self._edge = edge
+        self._dispatcher = dispatcher
         self._caller = caller
         self._holder = holder
         self._id = holder.session_id
         self._end = end
-        self._assigner = Assigner(edge, caller.node_id, self._id, frozenset(kinds), layers_port)
+        self._assigner = Assigner(dispatcher, caller.node_id, self._id, frozenset(kinds), layers_port)
         self._waiting: dict[str, pb.SessionResponse] = {}
         self._woken = asyncio.Event()
         self._written = asyncio.Event()
-        self._has_news = True
-        self._told: pb.SessionResponse | None = None
+        self._may_have_update = True
+        self._last_update: pb.SessionResponse | None = None
         """The last session message that was sent."""
         self._is_agent_gone = False
         self._failure: BaseException | None = None
@@ -55,9 +55,12 @@ class Session:
 
     async def messages(self, requests: AsyncIterator[pb.SessionRequest]) -> AsyncGenerator[pb.SessionResponse, None]:
         """Answer `requests` and send updates until the session is over."""
-        stops = (self._edge.listen_to_news(self._caller.node_id, self._hear_news), self._end.wakes(self._woken))
-        self._begin(self._listen(requests))
-        self._begin(self._assigner.run(self._assign))
+        stops = (
+            self._dispatcher.listen_to_session_updates(self._caller.node_id, self._on_update),
+            self._end.wakes(self._woken),
+        )
+        self._spawn(self._listen(requests))
+        self._spawn(self._assigner.run(self._assign))
         try:
             while not self._end.is_over:
                 self._woken.clear()
@@ -67,7 +70,7 @@ class Session:
                     raise self._failure
                 elif self._is_agent_gone:
                     return
-                elif (message := self._news() or self._take("assignments")) is not None:
+                elif (message := self._next_update() or self._take("assignments")) is not None:
                     yield message
                 else:
                     await self._woken.wait()
@@ -77,20 +80,20 @@ class Session:
             for task in self._tasks:
                 task.cancel()
 
-    def _hear_news(self) -> None:
-        self._has_news = True
+    def _on_update(self) -> None:
+        self._may_have_update = True
         self._woken.set()
 
-    def _news(self) -> pb.SessionResponse | None:
+    def _next_update(self) -> pb.SessionResponse | None:
         """Return the session message, if it differs from the last one sent."""
-        if not self._has_news:
+        if not self._may_have_update:
             return None
-        self._has_news = False
-        news = _session_message(self._edge, self._caller.node_id, self._id)
-        if news == self._told:
+        self._may_have_update = False
+        update = _session_message(self._dispatcher, self._caller.node_id, self._id)
+        if update == self._last_update:
             return None
-        self._told = news
-        return news
+        self._last_update = update
+        return update
 
     def _take(self, kind: str) -> pb.SessionResponse | None:
         """Dequeue the waiting message of a kind, to be written."""
@@ -99,7 +102,7 @@ class Session:
             self._written.set()
         return message
 
-    async def _say(self, kind: str, message: pb.SessionResponse) -> None:
+    async def _send(self, kind: str, message: pb.SessionResponse) -> None:
         """Queue a message; waits while another of its kind is queued."""
         await self._until_written(kind)
         self._waiting[kind] = message
@@ -110,7 +113,7 @@ class Session:
             self._written.clear()
             await self._written.wait()
 
-    def _begin(self, part: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, part: Coroutine[Any, Any, None]) -> None:
         """Run a part of the session as a task. If it fails, the session ends with its error."""
         task = asyncio.create_task(part)
         self._tasks.add(task)
@@ -128,24 +131,26 @@ class Session:
         is_answered = asyncio.Event()
         is_answered.set()
         async for request in requests:
-            self._edge.heard(self._caller, self._id)
+            self._dispatcher.count_heartbeat(self._caller, self._id)
             kind = request.WhichOneof("what")
             if kind == "heartbeat":
                 self._holder.heartbeats += 1
                 self._take_node_status(request.heartbeat)
-                answer = pb.HeartbeatResponse(period_seconds=self._edge.nodes.period_seconds)
-                await self._say(kind, pb.SessionResponse(heartbeat=answer))
+                answer = pb.HeartbeatResponse(period_seconds=self._dispatcher.nodes.period_seconds)
+                await self._send(kind, pb.SessionResponse(heartbeat=answer))
             elif kind == "reports":
                 self._holder.reports += 1
                 self._take_node_status(request.reports)
                 await is_answered.wait()
                 is_answered.clear()
-                self._begin(self._report(request.reports.reports, is_answered))
+                self._spawn(self._report(request.reports.reports, is_answered))
             elif kind == "receipt":
                 self._assigner.received(request.receipt.sequence)
             elif kind == "troubles":
-                said = (from_message(each, NetworkTrouble) for each in request.troubles.troubles)
-                self._edge.nodes.node_writer.note_troubles(self._caller.node_id, checked_troubles(said))
+                reported = (from_message(each, NetworkTrouble) for each in request.troubles.troubles)
+                self._dispatcher.nodes.node_writer.note_network_problems(
+                    self._caller.node_id, sanitize_problems(reported)
+                )
             else:
                 raise InvalidArgument(f"an open session has no use for a message of kind {kind}")
         await is_answered.wait()
@@ -153,37 +158,41 @@ class Session:
         self._woken.set()
 
     def _take_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
-        self._edge.nodes.identities.wake(self._caller.node_id)
-        self._edge.nodes.clocks.note_time(self._caller.node_id, request.time)
+        self._dispatcher.nodes.identities.wake(self._caller.node_id)
+        self._dispatcher.nodes.clocks.note_time(self._caller.node_id, request.time)
         if request.HasField("conditions"):
-            self._edge.nodes.node_writer.report_conditions(self._caller.node_id, conditions_in(request.conditions))
+            self._dispatcher.nodes.node_writer.report_conditions(
+                self._caller.node_id, conditions_in(request.conditions)
+            )
 
     async def _report(self, reports: Iterable[pb.TaskStatusReport], is_answered: asyncio.Event) -> None:
-        node_id, edge = self._caller.node_id, self._edge
-        await edge.reports.write([Report(node_id, r.task_id, from_message(r.status, TaskStatus)) for r in reports])
-        answer = pb.UpdateTaskStatusResponse(
-            period_seconds=edge.nodes.period_seconds, apart_seconds=edge.reports_apart_seconds
+        node_id, dispatcher = self._caller.node_id, self._dispatcher
+        await dispatcher.reports.write(
+            [Report(node_id, r.task_id, from_message(r.status, TaskStatus)) for r in reports]
         )
-        await self._say("reports", pb.SessionResponse(reports=answer))
+        answer = pb.UpdateTaskStatusResponse(
+            period_seconds=dispatcher.nodes.period_seconds, apart_seconds=dispatcher.report_interval_seconds
+        )
+        await self._send("reports", pb.SessionResponse(reports=answer))
         is_answered.set()
 
     # -- assignments
 
     async def _assign(self, part: pb.SessionResponse, is_last: bool) -> None:
-        await self._say("assignments", part)
+        await self._send("assignments", part)
         if is_last:
             await self._until_written("assignments")
 
 
-def _session_message(edge: DispatcherEdge, node_id: str, session_id: str) -> pb.SessionResponse:
-    seen = edge.store.view
-    node = seen.node(node_id)
-    news = pb.SessionMessage(
+def _session_message(dispatcher: Dispatcher, node_id: str, session_id: str) -> pb.SessionResponse:
+    snapshot = dispatcher.store.view
+    node = snapshot.node(node_id)
+    update = pb.SessionMessage(
         session_id=session_id,
-        managers=edge.managers,
-        heartbeat_period_seconds=edge.nodes.period_seconds,
+        managers=dispatcher.managers,
+        heartbeat_period_seconds=dispatcher.nodes.period_seconds,
         desired_role=int(node.role) if node is not None else 0,  # type: ignore[arg-type]
         promotions=node.promotions if node is not None else 0,
-        root_ca_pem=seen.cluster.root_ca.certificate_pem if seen.cluster is not None else "",
+        root_ca_pem=snapshot.cluster.root_ca.certificate_pem if snapshot.cluster is not None else "",
     )
-    return pb.SessionResponse(session=news)
+    return pb.SessionResponse(session=update)

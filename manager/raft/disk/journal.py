@@ -173,13 +173,13 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """A snapshot covers the first `entryTo` entries."""
-        place, size = entryTo, 0
-        while place > max(0, entryTo - self._tail_entries):
-            size += len(self[place - 1][0])
+        offset, size = entryTo, 0
+        while offset > max(0, entryTo - self._tail_entries):
+            size += len(self[offset - 1][0])
             if size > self._tail_bytes:
                 break
-            place -= 1
-        self._covered += self._drop_before(place)
+            offset -= 1
+        self._covered += self._drop_before(offset)
 
     def take_covered(self) -> list[Entry]:
         """Return the compacted entries, for the caller to free off the event loop."""
@@ -239,8 +239,8 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry, None when it is not in the log."""
-        place = index - self[0][1] if self else -1
-        return self[place][2] if 0 <= place < len(self) else None
+        offset = index - self[0][1] if self else -1
+        return self[offset][2] if 0 <= offset < len(self) else None
 
     @property
     def is_staged(self) -> bool:
@@ -263,7 +263,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         if not any(isinstance(o, Cut | Reset) for o in self._operations):
             self.durable_index = staged.last_index
 
-    def tell_peers(self, peers: tuple[Member, ...]) -> None:
+    def set_initial_peers(self, peers: tuple[Member, ...]) -> None:
         """Record the initial members, which apply until the first snapshot arrives."""
         self.peers = peers
         self.position += 1
@@ -280,17 +280,17 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
             self._changes.append((entry[1], change))
             self.changes_version += 1
 
-    def _drop_from(self, place: int) -> None:
-        if place >= len(self):
+    def _drop_from(self, offset: int) -> None:
+        if offset >= len(self):
             return
-        index = self[place][1]
-        self._bytes -= sum(len(e[0]) for e in self[place:])
-        del self[place:]
+        index = self[offset][1]
+        self._bytes -= sum(len(e[0]) for e in self[offset:])
+        del self[offset:]
         self._keep_changes(lambda i: i < index)
 
-    def _drop_before(self, place: int) -> list[Entry]:
+    def _drop_before(self, offset: int) -> list[Entry]:
         """Return the dropped entries, because freeing thousands of them would block the event loop."""
-        dropped = self[: max(0, place)]
+        dropped = self[: max(0, offset)]
         if dropped:
             self._bytes -= sum(len(e[0]) for e in dropped)
             del self[: len(dropped)]
@@ -298,10 +298,10 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
             self._keep_changes(lambda i: i >= first)
         return dropped
 
-    def _keep_changes(self, keep: Any) -> None:
-        kept = [(index, change) for index, change in self._changes if keep(index)]
-        if len(kept) != len(self._changes):
-            self._changes = kept
+    def _keep_changes(self, predicate: Any) -> None:
+        remaining = [(index, change) for index, change in self._changes if predicate(index)]
+        if len(remaining) != len(self._changes):
+            self._changes = remaining
             self.changes_version += 1
 
     def _mark_all_durable(self) -> None:

@@ -14,11 +14,11 @@ SHARE = 0.06
 SLICE_SECONDS = 0.0005
 
 
-class Pace:
+class Throttle:
     """Created on the event loop; `pause` is called by the single worker thread."""
 
     def __init__(self, share: float = SHARE) -> None:
-        self._rest_factor = 1 / share - 1
+        self._pause_factor = 1 / share - 1
         self._is_urgent = threading.Event()
         self._used = 0.0
 
@@ -30,7 +30,7 @@ class Pace:
         """Sleep if a slice of CPU time has been used since the last pause. Call it between small units of work."""
         worked = time.thread_time() - self._used
         if worked >= SLICE_SECONDS and not self._is_urgent.is_set():
-            self._is_urgent.wait(worked * self._rest_factor)
+            self._is_urgent.wait(worked * self._pause_factor)
             self._used = time.thread_time()
 
     def hurry(self) -> None:

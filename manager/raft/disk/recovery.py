@@ -20,21 +20,21 @@ from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition
 
 
-def read_all(directory: Path, *, sealer: Sealer, machine: StateMachine) -> tuple[int, int]:
+def replay_state(directory: Path, *, sealer: Sealer, machine: StateMachine) -> tuple[int, int]:
     """Apply the whole log on this disk to `machine`; return (index, term) of its last entry. Blocking.
 
     Raises:
         FailedPrecondition: there is no state.
         JournalDamaged, RaftSnapshotDamaged: the state is corrupt; includes a remedy.
     """
-    found = SnapshotStore(directory / "snapshots", sealer).open_newest()
-    if found is None:
+    newest = SnapshotStore(directory / "snapshots", sealer).open_newest()
+    if newest is None:
         raise FailedPrecondition(
             f"there is no cluster state in {directory}", remedy="Restore a backup: `pyswarm restore FILE`."
         )
-    header, reader = found
+    header, reader = newest
     try:
-        machine.restore(header.index, reader.pieces())
+        machine.restore(header.index, reader.chunks())
     finally:
         reader.close()
     journal = _journal(directory, sealer)
@@ -55,7 +55,7 @@ def _journal(directory: Path, sealer: Sealer) -> Journal:
     return journal
 
 
-def plant(
+def write_initial_state(
     directory: Path,
     *,
     sealer: Sealer,

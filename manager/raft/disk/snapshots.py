@@ -34,9 +34,9 @@ _VERSION: Final = 2
 _LENGTH_BYTES: Final = 4
 _KIND: Final = b"snapshot"
 _PREFIX: Final = "snapshot-"
-_ASIDE: Final = ".new"
+_TEMPORARY_SUFFIX: Final = ".new"
 
-HEADER, PIECE, END = b"H", b"P", b"E"
+HEADER, CHUNK, END = b"H", b"P", b"E"
 FRAME_BYTES_MAX: Final = 1024 * 1024
 
 _BUFFER_BYTES: Final = 256 * 1024
@@ -87,9 +87,9 @@ def decode_header(frame: bytes) -> SnapshotHeader:
 class SnapshotWriter:
     """Writes one snapshot: `add` its frames in order, then `sync` and `publish`, or `abort`."""
 
-    def __init__(self, path: Path, aside: Path, sealer: Sealer, entropy: Entropy, disk: Disk) -> None:
+    def __init__(self, path: Path, temporary_path: Path, sealer: Sealer, entropy: Entropy, disk: Disk) -> None:
         self._path = path
-        self._aside = aside
+        self._temporary_path = temporary_path
         self._sealer = sealer
         self._disk = disk
         salt = sealer.new_salt(entropy)
@@ -100,7 +100,7 @@ class SnapshotWriter:
         self._buffer = bytearray(self._preamble)
         self._offset = 0
         self._synced = 0
-        self._descriptor: int | None = disk.create(aside, 0)
+        self._descriptor: int | None = disk.create(temporary_path, 0)
 
     def add(self, frame: bytes) -> None:
         """Write one frame: kind byte and content. Raises RaftSnapshotDamaged if it is not valid at this position."""
@@ -111,7 +111,7 @@ class SnapshotWriter:
             if frame[1:] != self._number.to_bytes(8, "big"):
                 raise RaftSnapshotDamaged("a snapshot's end does not count its frames")
             self._is_ended = True
-        elif kind not in (HEADER, PIECE):
+        elif kind not in (HEADER, CHUNK):
             raise RaftSnapshotDamaged(f"frame {self._number} of a snapshot has the unknown kind {kind!r}")
         sealed = self._keys.seal(self._number, frame, self._preamble)
         self._buffer += len(sealed).to_bytes(_LENGTH_BYTES, "big")
@@ -123,7 +123,7 @@ class SnapshotWriter:
     def add_end(self) -> None:
         self.add(END + self._number.to_bytes(8, "big"))
 
-    def sync_if_much(self) -> None:
+    def sync_if_needed(self) -> None:
         """Sync the file if enough unsynced data has accumulated."""
         assert self._descriptor is not None
         if self._offset - self._synced >= _SYNC_BYTES:
@@ -138,28 +138,28 @@ class SnapshotWriter:
         self._write_buffer()
         self._disk.sync(self._descriptor)
         self._close()
-        return self._aside
+        return self._temporary_path
 
-    def verify(self, rest: Callable[[], None]) -> None:
+    def verify(self, pause: Callable[[], None]) -> None:
         """Read back the synced file. Raises RaftSnapshotDamaged, in which case it must not be published."""
-        reader = SnapshotReader(self._aside, self._sealer, self._disk)
+        reader = SnapshotReader(self._temporary_path, self._sealer, self._disk)
         try:
             decode_header(reader.next_frame() or b"")
-            for _ in reader.pieces():
-                rest()
+            for _ in reader.chunks():
+                pause()
         finally:
             reader.close()
 
     def publish(self) -> None:
         """Rename the synced file to its final name."""
-        self._disk.rename(self._aside, self._path)
+        self._disk.rename(self._temporary_path, self._path)
         self._disk.sync_directory(self._path.parent)
 
     def abort(self) -> None:
         """Delete the temporary file. Any leftover is removed at the next start."""
         self._close()
         with suppress(FileNotFoundError):
-            self._disk.unlink(self._aside)
+            self._disk.unlink(self._temporary_path)
 
     def _write_buffer(self) -> None:
         assert self._descriptor is not None
@@ -182,7 +182,7 @@ class SnapshotReader:
         self._descriptor: int | None = disk.open(path)
         self._offset = 0
         self._buffer = b""
-        self._at = 0
+        self._position = 0
         try:
             preamble = self._read(_PREAMBLE.size)
             if len(preamble) < _PREAMBLE.size or not preamble.startswith(_MAGIC):
@@ -208,7 +208,7 @@ class SnapshotReader:
         """Return the next frame, None behind the end. Raises RaftSnapshotDamaged."""
         if self._is_ended:
             return None
-        start = self._offset - len(self._buffer) + self._at
+        start = self._offset - len(self._buffer) + self._position
         length = int.from_bytes(self._read(_LENGTH_BYTES), "big")
         if length > FRAME_BYTES_MAX * 5:
             raise RaftSnapshotDamaged(f"{self._path}, byte {start}: no frame is {length} bytes long")
@@ -223,10 +223,10 @@ class SnapshotReader:
         self._is_ended = frame.startswith(END)
         return frame
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         """Yield the state machine's chunks. Call it after reading the header."""
         while (frame := self.next_frame()) is not None:
-            if frame.startswith(PIECE):
+            if frame.startswith(CHUNK):
                 yield frame[1:]
 
     def close(self) -> None:
@@ -236,14 +236,14 @@ class SnapshotReader:
 
     def _read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end of the file."""
-        if self._at + size > len(self._buffer):
+        if self._position + size > len(self._buffer):
             assert self._descriptor is not None
-            rest = self._buffer[self._at :]
+            rest = self._buffer[self._position :]
             more = self._disk.read(self._descriptor, max(_BUFFER_BYTES, size - len(rest)), self._offset)
             self._offset += len(more)
-            self._buffer, self._at = rest + more, 0
-        part = self._buffer[self._at : self._at + size]
-        self._at += len(part)
+            self._buffer, self._position = rest + more, 0
+        part = self._buffer[self._position : self._position + size]
+        self._position += len(part)
         return part
 
 
@@ -257,13 +257,13 @@ class SnapshotStore:
         self._sealer = sealer
         self._entropy = entropy
         self._disk = disk
-        self._asides = 0
+        self._temporary_count = 0
 
     def prepare(self) -> None:
         """Make the directory and remove what a crash left half written."""
         self._disk.make_directory(self._directory)
         for name in self._disk.names(self._directory):
-            if name.endswith(_ASIDE):
+            if name.endswith(_TEMPORARY_SUFFIX):
                 self._disk.unlink(self._directory / name)
         # The newest file may have been renamed by a process that was killed before it synced the directory.
         self._disk.sync_directory(self._directory)
@@ -280,21 +280,21 @@ class SnapshotStore:
                 return self._open(self._path(indexes[-1]))
         return None
 
-    def open_aside(self, path: Path) -> tuple[SnapshotHeader, SnapshotReader]:
+    def open_temporary(self, path: Path) -> tuple[SnapshotHeader, SnapshotReader]:
         """Open a received snapshot that is still in its temporary file."""
         return self._open(path)
 
     def new_writer(self, header: SnapshotHeader) -> SnapshotWriter:
         """Begin a snapshot; its header is written."""
-        self._asides += 1
+        self._temporary_count += 1
         path = self._path(header.index)
         # Each writer needs a unique file: a received snapshot may have the same index as one being written.
-        aside = path.with_name(f"{path.name}.{self._asides}{_ASIDE}")
-        writer = SnapshotWriter(path, aside, self._sealer, self._entropy, self._disk)
+        temporary_path = path.with_name(f"{path.name}.{self._temporary_count}{_TEMPORARY_SUFFIX}")
+        writer = SnapshotWriter(path, temporary_path, self._sealer, self._entropy, self._disk)
         writer.add(encode_header(header))
         return writer
 
-    def write(self, header: SnapshotHeader, pieces: Iterable[bytes], rest: Callable[[], None] = lambda: None) -> None:
+    def write(self, header: SnapshotHeader, chunks: Iterable[bytes], pause: Callable[[], None] = lambda: None) -> None:
         """Write a whole snapshot and delete older ones. `pause` is called after each small unit of work (throttle.py).
 
         Raises:
@@ -302,13 +302,13 @@ class SnapshotStore:
         """
         writer = self.new_writer(header)
         try:
-            for piece in pieces:
-                writer.add(PIECE + piece)
-                writer.sync_if_much()
-                rest()
+            for chunk in chunks:
+                writer.add(CHUNK + chunk)
+                writer.sync_if_needed()
+                pause()
             writer.add_end()
             writer.sync()
-            writer.verify(rest)
+            writer.verify(pause)
         except BaseException:
             writer.abort()
             raise
@@ -321,7 +321,7 @@ class SnapshotStore:
             # Start over if a file has vanished: its replacement may not be in the list.
             with suppress(FileNotFoundError):
                 preambles = [self._preamble(index) for index in self._indexes()]
-                return [_PREAMBLE.unpack(found)[2] for found in preambles if len(found) == _PREAMBLE.size]
+                return [_PREAMBLE.unpack(preamble)[2] for preamble in preambles if len(preamble) == _PREAMBLE.size]
 
     def _preamble(self, index: int) -> bytes:
         descriptor = self._disk.open(self._path(index))
@@ -331,9 +331,9 @@ class SnapshotStore:
             self._disk.close(descriptor)
 
     def delete_before(self, index: int) -> None:
-        for found in self._indexes():
-            if found < index:
-                self._disk.unlink(self._path(found))
+        for stored_index in self._indexes():
+            if stored_index < index:
+                self._disk.unlink(self._path(stored_index))
 
     def _indexes(self) -> list[int]:
         suffixes = (

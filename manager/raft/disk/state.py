@@ -39,11 +39,11 @@ class Members:
         self._unread = range(journal.getRaftCommitIndex() + 1, journal.last_index + 1)
         self._base: dict[str, Member] = {}
         self._base_index = 0
-        self._seen = (-1, -1)
+        self._cache_key = (-1, -1)
         self._present: dict[str, Member] = {}
         self._base_removed: tuple[str, ...] = ()
         self._removed: frozenset[str] = frozenset()
-        self._reported = (-1, -1)
+        self._reported_key = (-1, -1)
 
     def rebase(self, header: SnapshotHeader) -> None:
         """Use a snapshot as the new base."""
@@ -82,14 +82,14 @@ class Members:
     def has_changed(self) -> bool:
         """Return whether the membership may have changed since the previous call."""
         self._refresh()
-        changed, self._reported = self._reported != self._seen, self._seen
+        changed, self._reported_key = self._reported_key != self._cache_key, self._cache_key
         return changed
 
     def _refresh(self) -> None:
-        now = (self._journal.changes_version, self._base_index)
-        if now == self._seen:
+        cache_key = (self._journal.changes_version, self._base_index)
+        if cache_key == self._cache_key:
             return
-        self._seen = now
+        self._cache_key = cache_key
         changes = self._journal.changes
         if not self._rules.members_from_log:
             changes = tuple(change for change in changes if change[0] not in self._unread)
@@ -167,11 +167,11 @@ class DiskState:
             return ""
         descriptor = self._disk.open(self._removed)
         try:
-            said = self._disk.read(descriptor, self._disk.size(descriptor), 0)
+            content = self._disk.read(descriptor, self._disk.size(descriptor), 0)
         finally:
             self._disk.close(descriptor)
         # The file's existence is what counts: a crash may have happened before its content was written.
-        return said.decode(errors="replace") or "unknown"
+        return content.decode(errors="replace") or "unknown"
 
     def snapshot_taken(self, header: SnapshotHeader) -> None:
         """Record a snapshot that was written or received and is now on disk.
@@ -187,11 +187,11 @@ class DiskState:
 
         Blocking. The order matters: a snapshot that cannot be restored must not be found at the next start.
         """
-        aside = writer.sync()
+        temporary_path = writer.sync()
         try:
-            _, reader = self.snapshots.open_aside(aside)
+            _, reader = self.snapshots.open_temporary(temporary_path)
             try:
-                self._machine.restore(header.index, reader.pieces())
+                self._machine.restore(header.index, reader.chunks())
             finally:
                 reader.close()
         except BaseException:
@@ -243,18 +243,18 @@ def open_state(
         rules=settings.rules, disk=disk, sealer=sealer, entropy=entropy,
     )  # fmt: skip
 
-    found = snapshots.open_newest()
-    if found is None and not frames and tuple(members) == (member,):
+    newest = snapshots.open_newest()
+    if newest is None and not frames and tuple(members) == (member,):
         snapshots.write(_first_header(member), machine.snapshot())
-        found = snapshots.open_newest()
-    if found is None:
+        newest = snapshots.open_newest()
+    if newest is None:
         _await_admission(state, members, is_new=not frames)
     else:
-        header, reader = found
+        header, reader = newest
         try:
             if not frames and header.index > FIRST_INDEX:
                 raise JournalDamaged(f"{directory} holds a snapshot but no journal: this member's votes are forgotten")
-            machine.restore(header.index, reader.pieces())
+            machine.restore(header.index, reader.chunks())
         finally:
             reader.close()
         journal.begin_at_snapshot(header.before, header.last)
@@ -271,6 +271,6 @@ def _first_header(member: Member) -> SnapshotHeader:
 def _await_admission(state: DiskState, members: Sequence[Member], *, is_new: bool) -> None:
     state.marker.unlink(missing_ok=True)
     if is_new:
-        state.journal.tell_peers(tuple(members))
+        state.journal.set_initial_peers(tuple(members))
     elif state.journal.last_index >= FIRST_INDEX:
         raise JournalDamaged("the journal goes on behind a snapshot, and that snapshot is missing")

@@ -28,14 +28,14 @@ except ImportError:  # there was no compiler when this was installed
 else:
     HAS_NATIVE = True
 
-Told = Callable[[BaseException | None], None]
+DoneCallback = Callable[[BaseException | None], None]
 CallSoon = Callable[..., object]
 """Have a function called on the loop, from any thread: its `call_soon_threadsafe`."""
 
 Job = Callable[[], Callable[[], object]]
 """A unit of work. It returns a function that notifies the waiter."""
 
-PATIENCE_SECONDS = 0.0005
+SYNC_WAIT_SECONDS = 0.0005
 """How long an otherwise idle event loop may block on the disk. A sync takes 0.1 to 0.3 ms on a healthy disk; on a slow
 one, the loop is blocked for no longer than this.
 """
@@ -48,16 +48,16 @@ class DiskThread(Executor):
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         Thread(target=self._work, name=name, daemon=True).start()
 
-    def append(self, wal: Wal, content: bytes, mark: int, told: Told, *, may_wait: bool) -> None:  # noqa: ARG002
+    def append(self, wal: Wal, content: bytes, mark: int, on_done: DoneCallback, *, may_wait: bool) -> None:  # noqa: ARG002
         """Append a frame to `wal`, then call `on_done` on the running loop with the exception raised, or None.
 
         `may_wait`: the loop may block briefly for the write.
         """
-        self.post(partial(wal.append, content, mark), told, asyncio.get_running_loop().call_soon_threadsafe)
+        self.post(partial(wal.append, content, mark), on_done, asyncio.get_running_loop().call_soon_threadsafe)
 
-    def post(self, job: Callable[[], None], told: Told, call_soon: CallSoon) -> None:
+    def post(self, job: Callable[[], None], on_done: DoneCallback, call_soon: CallSoon) -> None:
         """Run `job`, then call `on_done` through `call_soon` with the exception raised, or None."""
-        self._give(partial(_run, job, told, call_soon))
+        self._give(partial(_run, job, on_done, call_soon))
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "Future[Any]":
         future: Future[Any] = Future()
@@ -100,56 +100,56 @@ class NativeDiskThread(DiskThread):
 
     def __init__(self, name: str = "raft-disk") -> None:
         self._writer = Writer()
-        self._told: Told | None = None
+        self._on_done: DoneCallback | None = None
         """The callback of the frame in flight."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._given = 0
+        self._submitted = 0
         """Jobs submitted to the Python thread. Written only by the event loop."""
         self._done = 0
         """Jobs that the Python thread has finished. Written only by that thread, before it notifies the waiter."""
         super().__init__(name)
 
-    def append(self, wal: Wal, content: bytes, mark: int, told: Told, *, may_wait: bool) -> None:
-        frame = wal.prepare(content, mark) if self._given == self._done and self._told is None else None
+    def append(self, wal: Wal, content: bytes, mark: int, on_done: DoneCallback, *, may_wait: bool) -> None:
+        frame = wal.prepare(content, mark) if self._submitted == self._done and self._on_done is None else None
         if frame is None:
-            super().append(wal, content, mark, told, may_wait=may_wait)
+            super().append(wal, content, mark, on_done, may_wait=may_wait)
             return
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             self._loop = loop
-            loop.add_reader(self._writer.fileno(), self._attend, False)
-        self._told = told
+            loop.add_reader(self._writer.fileno(), self._poll_write, False)
+        self._on_done = on_done
         self._writer.post(*frame)
         # Poll later, so that the caller's remaining work overlaps with the write.
-        loop.call_soon(self._attend, may_wait)
+        loop.call_soon(self._poll_write, may_wait)
 
     async def drain(self) -> None:
         await super().drain()
-        self._attend(may_wait=False)
+        self._poll_write(may_wait=False)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         if self._loop is not None:
             self._loop.remove_reader(self._writer.fileno())
         super().shutdown(wait, cancel_futures=cancel_futures)
 
-    def _attend(self, may_wait: bool) -> None:
+    def _poll_write(self, may_wait: bool) -> None:
         """Run the in-flight frame's callback if it is written; otherwise arm the eventfd."""
-        told = self._told
-        if told is not None and ((may_wait and self._writer.wait(PATIENCE_SECONDS)) or self._writer.arm()):
-            self._told = None
-            number = self._writer.take()
-            told(OSError(number, os.strerror(number)) if number else None)
+        on_done = self._on_done
+        if on_done is not None and ((may_wait and self._writer.wait(SYNC_WAIT_SECONDS)) or self._writer.arm()):
+            self._on_done = None
+            error_number = self._writer.take()
+            on_done(OSError(error_number, os.strerror(error_number)) if error_number else None)
 
     def _give(self, job: Job) -> None:
-        self._given += 1
+        self._submitted += 1
         super()._give(job)
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             self._writer.wait(-1)
-            tell = job()
+            notify = job()
             self._done += 1
-            tell()
+            notify()
         self._writer.wait(-1)
         self._writer.close()
 
@@ -159,16 +159,16 @@ def disk_thread() -> DiskThread:
     return NativeDiskThread() if HAS_NATIVE else DiskThread()
 
 
-def _run(job: Callable[[], None], told: Told, call_soon: CallSoon) -> Callable[[], object]:
+def _run(job: Callable[[], None], on_done: DoneCallback, call_soon: CallSoon) -> Callable[[], object]:
     failure: BaseException | None = None
     try:
         job()
     except BaseException as error:  # noqa: BLE001 - passed on to the callback
         failure = error
-    return partial(_tell, told, failure, call_soon)
+    return partial(_notify, on_done, failure, call_soon)
 
 
-def _tell(told: Told, failure: BaseException | None, call_soon: CallSoon) -> None:
+def _notify(on_done: DoneCallback, failure: BaseException | None, call_soon: CallSoon) -> None:
     # If the loop has been closed meanwhile, no waiter is left.
     with suppress(RuntimeError):
-        call_soon(told, failure)
+        call_soon(on_done, failure)

@@ -30,10 +30,10 @@ from pyswarm.manager.raft.disk.wal_reading import (
     NO_LINK,
     JournalDamaged,
     SegmentHeader,
+    check_torn_tail,
     open_frame,
     pack_header,
     read_header,
-    refuse_damage,
 )
 from pyswarm.manager.sealing.sealer import TAG_BYTES, FileSealer, SealBroken, Sealer
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
@@ -115,8 +115,8 @@ class Wal:
         """
         self._disk.make_directory(self._directory)
         self._segments = self._find_segments()
-        for place, segment in enumerate(list(self._segments)):
-            is_last = place == len(self._segments) - 1
+        for position, segment in enumerate(list(self._segments)):
+            is_last = position == len(self._segments) - 1
             descriptor = self._disk.open(segment.path)
             try:
                 data = self._disk.read(descriptor, self._disk.size(descriptor), 0)
@@ -124,7 +124,7 @@ class Wal:
                 if header is None and not is_last:
                     raise JournalDamaged(f"{segment.path}, byte 0: no valid header, and a later segment exists")
                 if header is not None:
-                    self._must_continue(place, segment, header)
+                    self._check_continuity(position, segment, header)
                     last, end = yield from self._frames(data, segment, header)
                     segment.size = end
                     if end < len(data):
@@ -143,23 +143,23 @@ class Wal:
         self._disk.sync_directory(self._directory)
 
     def _find_segments(self) -> list[_Segment]:
-        found = []
+        segments = []
         for name in self._disk.names(self._directory):
             stem = name.removesuffix(_SUFFIX)
             if stem != name:
                 if not stem.isdecimal():
                     raise JournalDamaged(f"{self._directory / name} is no segment of this journal")
-                found.append(_Segment(int(stem), self._directory / name))
-        return sorted(found, key=lambda segment: segment.number)
+                segments.append(_Segment(int(stem), self._directory / name))
+        return sorted(segments, key=lambda segment: segment.number)
 
-    def _must_continue(self, place: int, segment: _Segment, header: SegmentHeader) -> None:
-        if place and segment.number != self._segments[place - 1].number + 1:
+    def _check_continuity(self, position: int, segment: _Segment, header: SegmentHeader) -> None:
+        if position and segment.number != self._segments[position - 1].number + 1:
             raise JournalDamaged(f"the segment before {segment.path} is missing")
-        if place and header.first_sequence != self._sequence:
+        if position and header.first_sequence != self._sequence:
             raise JournalDamaged(
                 f"frames {self._sequence} to {header.first_sequence - 1} are missing before {segment.path}"
             )
-        if place and header.link != self._link:
+        if position and header.link != self._link:
             raise JournalDamaged(f"{segment.path}, byte 0: it does not continue the segment before it")
 
     def _frames(
@@ -173,12 +173,12 @@ class Wal:
             raise JournalDamaged(f"{segment.path} is {error.message}") from error
         last = end = HEADER_BYTES
         sequence, link = header.first_sequence, header.link
-        while (found := open_frame(data, end, sequence, link, keys)) is not None:
-            last, (content, end) = end, found
+        while (opened := open_frame(data, end, sequence, link, keys)) is not None:
+            last, (content, end) = end, opened
             link = data[end - LINK_BYTES : end]
             sequence += 1
             yield segment.number, content
-        refuse_damage(data, end, sequence, keys, segment.path)
+        check_torn_tail(data, end, sequence, keys, segment.path)
         self._sequence, self._link = sequence, link
         return last, end
 
@@ -203,7 +203,7 @@ class Wal:
         Raises:
             OSError: it may or may not be on the disk; nothing may be appended any more.
         """
-        if not self._has_room_for(content):
+        if not self._has_space_for(content):
             self._roll(_frame_bytes(content))
         frame = self._seal(content, mark)
         self._disk.write(frame.descriptor, frame.data, frame.offset)
@@ -214,11 +214,11 @@ class Wal:
 
         Returns None if a new segment is needed or the disk has no real descriptors; call `append` then. Does not block.
         """
-        if not self._disk.has_system_descriptors or not self._has_room_for(content):
+        if not self._disk.has_system_descriptors or not self._has_space_for(content):
             return None
-        return self._seal(content, mark, *self._room_to_fill(self._offset + _frame_bytes(content)))
+        return self._seal(content, mark, *self._zero_fill_range(self._offset + _frame_bytes(content)))
 
-    def _room_to_fill(self, end: int) -> tuple[int, int]:
+    def _zero_fill_range(self, end: int) -> tuple[int, int]:
         """Return the range to zero-fill after the frame that ends at `end`."""
         start = max(self._filled, -(-end // _BLOCK_BYTES) * _BLOCK_BYTES)
         is_far = start - end >= FILL_BYTES // 2
@@ -227,7 +227,7 @@ class Wal:
         self._filled = min(start + FILL_BYTES, self._capacity)
         return start, self._filled
 
-    def _has_room_for(self, content: bytes) -> bool:
+    def _has_space_for(self, content: bytes) -> bool:
         return self._descriptor is not None and self._offset + _frame_bytes(content) <= self._capacity
 
     def _seal(self, content: bytes, mark: int, zeros_from: int = 0, zeros_to: int = 0) -> SealedFrame:

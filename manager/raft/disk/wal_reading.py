@@ -60,7 +60,7 @@ def read_header(data: bytes, path: Path, number: int) -> SegmentHeader | None:
         if data[HEADER_BYTES:].strip(b"\0"):
             raise JournalDamaged(f"{path}, byte 0: the header is damaged, and frames follow it")
         return None
-    magic, version, found, first_sequence, link, salt = _HEADER_FIELDS.unpack(fields)
+    magic, version, stored_number, first_sequence, link, salt = _HEADER_FIELDS.unpack(fields)
     if magic != MAGIC:
         raise JournalDamaged(f"{path}, byte 0: it is no segment of a journal")
     if version != VERSION:
@@ -68,8 +68,8 @@ def read_header(data: bytes, path: Path, number: int) -> SegmentHeader | None:
             f"{path} is of format {version}, this version reads {VERSION}",
             remedy="Run the version of pyswarm that wrote it.",
         )
-    if found != number:
-        raise JournalDamaged(f"{path}, byte 0: it contains segment {found}")
+    if stored_number != number:
+        raise JournalDamaged(f"{path}, byte 0: it contains segment {stored_number}")
     return SegmentHeader(first_sequence, link, salt)
 
 
@@ -82,11 +82,11 @@ def open_frame(
     """
     if offset + FRAME.size > len(data):
         return None
-    length, inverse, found, before = FRAME.unpack_from(data, offset)
+    length, inverse, stored_sequence, stored_link = FRAME.unpack_from(data, offset)
     end = offset + FRAME.size + length
-    if length ^ inverse != 0xFFFFFFFF or found != sequence or length < TAG_BYTES or end > len(data):
+    if length ^ inverse != 0xFFFFFFFF or stored_sequence != sequence or length < TAG_BYTES or end > len(data):
         return None
-    if link is not None and before != link:
+    if link is not None and stored_link != link:
         return None
     header = data[:HEADER_BYTES] + data[offset : offset + FRAME.size]
     try:
@@ -95,7 +95,7 @@ def open_frame(
         return None
 
 
-def refuse_damage(data: bytes, offset: int, sequence: int, keys: FileSealer, path: Path) -> None:
+def check_torn_tail(data: bytes, offset: int, sequence: int, keys: FileSealer, path: Path) -> None:
     """Raise JournalDamaged unless a crash explains the invalid frame `sequence` at `offset`.
 
     The invalid frame's length cannot be trusted, so every offset that might hold a later sequence number is tried.

@@ -58,7 +58,7 @@ def check_append(message: Append) -> None:
         index, term = entry_index, entry_term
 
 
-def fit(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) -> Suffix | Rewind:
+def match_append(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) -> Suffix | Rewind:
     """Match `message` against the log, whose entries up to `committed` will never change.
 
     Raises:
@@ -87,22 +87,22 @@ def fit(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) 
 
     if not rules.keep_matching_tail:
         return Suffix(prev_index, prev_term, entries, covered)
-    known = 0
+    matching = 0
     for _, index, term in entries:
-        ours = log.term_at(index)
-        if ours is None:
+        local_term = log.term_at(index)
+        if local_term is None:
             break
-        if ours != term:
+        if local_term != term:
             if index <= committed:
                 raise LogDiverged(
-                    f"entry {index} is committed here with term {ours}, "
+                    f"entry {index} is committed here with term {local_term}, "
                     f"the leader of term {message.term} has it with term {term}"
                 )
             break
-        known += 1
-    fresh = entries[known:]
-    if fresh:
-        before = entries[known - 1] if known else (b"", prev_index, prev_term)
-        return Suffix(before[1], before[2], fresh, covered)
+        matching += 1
+    new_entries = entries[matching:]
+    if new_entries:
+        before = entries[matching - 1] if matching else (b"", prev_index, prev_term)
+        return Suffix(before[1], before[2], new_entries, covered)
     # Nothing is new. The core would truncate whatever follows, so pass it the end of the log instead.
     return Suffix(log.last_index, log.term_at(log.last_index) or 0, (), covered)

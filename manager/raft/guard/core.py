@@ -42,7 +42,7 @@ __all__ = [
     "FAIL_REASON",
     "FOLLOWER",
     "LEADER",
-    "NOBODY",
+    "PLACEHOLDER_NODE",
     "SERIALIZER_STATE",
     "Core",
     "CoreJournal",
@@ -86,7 +86,7 @@ class RaftNode(str, Node):  # type: ignore[misc]
         return True
 
 
-NOBODY = RaftNode(Member("", "", "", ""))
+PLACEHOLDER_NODE = RaftNode(Member("", "", "", ""))
 """A placeholder peer for a member that does not know its group yet. It is never connected, which keeps the core from
 electing itself as it would with no peers.
 """
@@ -132,12 +132,12 @@ class _NoPoller:
         """Never called: the core has no descriptors."""
 
 
-def _keep_our_journal(journal: CoreJournal) -> CoreJournal:
+def _pass_journal_through(journal: CoreJournal) -> CoreJournal:
     assert isinstance(journal, CoreJournal), "a member's journal is made before its core"
     return journal
 
 
-syncobj.createJournal = _keep_our_journal
+syncobj.createJournal = _pass_journal_through
 syncobj.pickle = _Commands
 syncobj.createPoller = lambda _: _NoPoller()
 syncobj.PIPE_NOTIFIER_ENABLED = False
@@ -218,22 +218,22 @@ class Core(SyncObj):  # type: ignore[misc]
         """
         self._SyncObj__sendAppendEntries()
 
-    def stood_still(self, seconds: float) -> None:
+    def discount_stall(self, seconds: float) -> None:
         """Extend the followers' response deadlines by a local stall, so that the leader does not step down over it."""
         answered_at, now = self._SyncObj__lastResponseTime, syncobj.monotonicTime()
-        for node, moment in answered_at.items():
-            answered_at[node] = min(moment + seconds, now)
+        for node, response_time in answered_at.items():
+            answered_at[node] = min(response_time + seconds, now)
 
-    def counts_from_now(self, learner: RaftNode) -> None:
+    def promote_learner(self, learner: RaftNode) -> None:
         """Promote a learner to voter. The core calls learners read-only nodes: it replicates to them, but never counts
         them.
         """
         self._SyncObj__readonlyNodes.discard(learner)
 
     @property
-    def believed_leader(self) -> RaftNode | None:
-        found: RaftNode | None = self._getLeader()
-        return None if found == NOBODY else found
+    def known_leader(self) -> RaftNode | None:
+        leader: RaftNode | None = self._getLeader()
+        return None if leader == PLACEHOLDER_NODE else leader
 
 
 def core_configuration(

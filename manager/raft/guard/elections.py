@@ -16,7 +16,7 @@ from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 
 Uniform = Callable[[float, float], float]
 
-DOUBT_HEARTBEATS: Final = (1.5, 3.0)
+LINK_LOSS_HEARTBEATS: Final = (1.5, 3.0)
 """The range, in heartbeats, of the random timeout that applies after the stream to the leader has ended."""
 
 
@@ -37,38 +37,38 @@ class Elections:
         self._heartbeat_seconds = heartbeat_seconds
         self._uniform = uniform
         self._leader_heard_at = float("-inf")
-        self.doubts_leader = False
+        self.suspects_leader = False
         """The stream to the leader has ended, and nothing was heard of it since."""
         self.should_yield = False
         """Campaign later than all others, but still campaign: this member may be the only one with a complete log."""
-        self._patience = 0.0
+        self._timeout = 0.0
         self._deadline = 0.0
-        self._canvass_term = 0
-        self._asked_term, self._asked_at = 0, 0.0
+        self._pre_vote_term = 0
+        self._requested_term, self._requested_at = 0, 0.0
         """The term and time of the last pre-vote request; retained after it succeeds."""
         self._supporters: set[str] = set()
         self._count_term = 0
         self._voters: set[str] = set()
         self.transfer_term = 0
         """The term in which this member campaigns because of a leadership transfer."""
-        self.put_off(now)
+        self.reset_timer(now)
 
-    def put_off(self, now: float) -> None:
+    def reset_timer(self, now: float) -> None:
         """Restart the election timer with a new random timeout."""
-        self._patience = self._uniform(self._low, self._high)
-        self._deadline = now + self._patience
+        self._timeout = self._uniform(self._low, self._high)
+        self._deadline = now + self._timeout
 
     def leader_heard(self, now: float) -> None:
         self._leader_heard_at = now
-        self.doubts_leader = False
-        self._canvass_term = 0
+        self.suspects_leader = False
+        self._pre_vote_term = 0
         # Reuse the timeout drawn for this leadership: drawing a random number costs more than all the rest here.
-        self._deadline = now + self._patience
+        self._deadline = now + self._timeout
 
-    def stood_still(self, seconds: float, now: float) -> None:
+    def discount_stall(self, seconds: float, now: float) -> None:
         """Do not count a local stall against the leader."""
         self._leader_heard_at = min(self._leader_heard_at + seconds, now)
-        self._deadline = min(self._deadline + seconds, now + self._patience)
+        self._deadline = min(self._deadline + seconds, now + self._timeout)
 
     def leader_lost(self) -> None:
         """The leader has announced a leadership transfer."""
@@ -76,62 +76,64 @@ class Elections:
 
     def leader_vanished(self, now: float) -> None:
         """The stream to the leader has ended: it may be dead, and should be deposed soon if it is."""
-        self.doubts_leader = True
-        self.hasten(now)
+        self.suspects_leader = True
+        self.shorten_timer(now)
 
-    def hasten(self, now: float) -> None:
+    def shorten_timer(self, now: float) -> None:
         """Shorten the election timer to at most a few heartbeats."""
-        low, high = DOUBT_HEARTBEATS
-        doubt = self._uniform(low * self._heartbeat_seconds, high * self._heartbeat_seconds)
-        self._deadline = min(self._deadline, now + doubt)
+        low, high = LINK_LOSS_HEARTBEATS
+        delay = self._uniform(low * self._heartbeat_seconds, high * self._heartbeat_seconds)
+        self._deadline = min(self._deadline, now + delay)
 
     def is_due(self, now: float) -> bool:
         return now >= self._deadline + (2 * self._high if self.should_yield else 0.0)
 
     def is_sticky(self, now: float) -> bool:
         """Whether a leader was heard so recently that this member must not help to depose it."""
-        return self._rules.sticky_leader and not self.doubts_leader and now - self._leader_heard_at < self._low
+        return self._rules.sticky_leader and not self.suspects_leader and now - self._leader_heard_at < self._low
 
     def knows_leader(self, now: float) -> bool:
         """Whether a leader was heard within the longer election timeout (twice, to bridge an election)."""
         return now - self._leader_heard_at < self._high * 2
 
-    def canvass(self, term: int, now: float) -> None:
+    def begin_pre_vote(self, term: int, now: float) -> None:
         """Start a pre-vote for `term`."""
-        self._canvass_term = term
-        self._asked_term, self._asked_at = term, now
+        self._pre_vote_term = term
+        self._requested_term, self._requested_at = term, now
         self._supporters = {self._own_id}
-        self.put_off(now)
+        self.reset_timer(now)
 
-    def goes_before(self, other: str, term: int, now: float) -> bool:
+    def wins_tie(self, other: str, term: int, now: float) -> bool:
         """Whether this member and `other` are pre-voting for the same term right now, and this one wins the tie.
 
         If both campaigned, the vote would split and the group would wait another election timeout. The tie-break lasts
         one heartbeat, because a campaign that has not started by then may never start.
         """
-        return term == self._asked_term and now < self._asked_at + self._heartbeat_seconds and self._own_id < other
+        return (
+            term == self._requested_term and now < self._requested_at + self._heartbeat_seconds and self._own_id < other
+        )
 
-    def promised(self, now: float) -> None:
+    def granted_pre_vote(self, now: float) -> None:
         """After granting a pre-vote, delay this member's campaign so that the two do not collide."""
         self._deadline = max(self._deadline, now + self._heartbeat_seconds)
 
-    def supported(self, voter: str, term: int, *, needed: int) -> bool:
+    def record_pre_vote(self, voter: str, term: int, *, needed: int) -> bool:
         """Record a granted pre-vote. Return True, once per pre-vote, when a majority is reached."""
-        if term != self._canvass_term:
+        if term != self._pre_vote_term:
             return False
         self._supporters.add(voter)
         if len(self._supporters) < needed:
             return False
-        self._canvass_term = 0
+        self._pre_vote_term = 0
         return True
 
-    def stand(self, term: int) -> None:
+    def begin_campaign(self, term: int) -> None:
         """Begin to count votes for this member in `term`."""
         if term != self._count_term:
             self._count_term = term
             self._voters = {self._own_id}
 
-    def counts(self, voter: str, term: int) -> bool:
+    def record_vote(self, voter: str, term: int) -> bool:
         """Return whether a vote counts: it is for the present candidacy and the voter's first."""
         if term != self._count_term or (self._rules.count_votes_once and voter in self._voters):
             return False

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotWriter
-from pyswarm.manager.raft.guard.core import NOBODY, Core, RaftNode
+from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, Core, RaftNode
 from pyswarm.manager.raft.guard.gate import DurabilityGate
 from pyswarm.manager.raft.guard.progress import FollowerProgress
 from pyswarm.manager.raft.port import Member
@@ -41,14 +41,14 @@ class Host(Protocol):
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
         """Sync and restore a received snapshot, off the loop, then call `Guard.installed`."""
 
-    def beside(self, work: Callable[[], None]) -> None:
+    def run_in_thread(self, work: Callable[[], None]) -> None:
         """Run blocking `work` off the loop, after earlier work, then tick the guard."""
 
     def replace_snapshot(self, why: Exception) -> None:
         """The newest snapshot is unreadable: write a new one from the intact in-memory state."""
 
 
-class Exchange:
+class GuardContext:
     """One member's connection to its core and its peers."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Exchange:
         disconnected: Callable[[RaftNode], None],
     ) -> None:
         self.own_id = own_id
-        self.nodes = {node.id: node for node in nodes if node != NOBODY}
+        self.nodes = {node.id: node for node in nodes if node != PLACEHOLDER_NODE}
         """The other members, by raft id."""
         self.learners: dict[str, RaftNode] = {}
         """Future members that this leader is catching up. They count towards no majority."""
@@ -88,7 +88,7 @@ class Exchange:
         """The followers of this leader, learners among them; empty unless it leads."""
         self.heard_at: dict[str, float] = {}
         """When each other member last sent a message, regardless of who leads."""
-        self.may_stand = False
+        self.may_campaign = False
         """Whether this follower may campaign. Only then does the core see its peers as connected."""
         self.deliver = deliver
         """Pass a message to the core, in the core's format."""
@@ -141,7 +141,7 @@ class Exchange:
         """Send a message that does not depend on durable state."""
         self.gate.post(raft_id, message)
 
-    def promise(self, raft_id: str, message: Message) -> None:
+    def post_when_durable(self, raft_id: str, message: Message) -> None:
         """Send a message once everything staged in the journal so far is durable."""
         self.gate.post(raft_id, message, needs=self.journal.position)
 
@@ -156,8 +156,8 @@ class Exchange:
         if raft_id in self.shown or raft_id not in self.linked or not self.knows(raft_id):
             return
         progress = self.progress.get(raft_id)
-        may = self.may_stand if progress is None else progress.may_be_sent_to
-        if may:
+        may_send = self.may_campaign if progress is None else progress.may_be_sent_to
+        if may_send:
             self.shown.add(raft_id)
             self._connected(self.peer(raft_id))
 
@@ -171,6 +171,6 @@ class Exchange:
             self._disconnected(self.peer(raft_id))
 
     def hide_all(self) -> None:
-        self.may_stand = False
+        self.may_campaign = False
         for raft_id in list(self.shown):
             self.hide(raft_id)

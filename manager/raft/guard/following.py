@@ -8,77 +8,79 @@ appends.py decides; this module delivers and replies.
 from typing import Any
 
 from pyswarm.manager.raft.disk.wal import JournalDamaged
-from pyswarm.manager.raft.guard.appends import Rewind, Suffix, check_append, fit
+from pyswarm.manager.raft.guard.appends import Rewind, Suffix, check_append, match_append
 from pyswarm.manager.raft.guard.core import RaftNode, changing_membership
-from pyswarm.manager.raft.guard.electing import Electing
-from pyswarm.manager.raft.guard.exchange import Exchange
+from pyswarm.manager.raft.guard.electing import ElectionHandler
+from pyswarm.manager.raft.guard.exchange import GuardContext
 from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotIntake
 from pyswarm.manager.raft.records.codec import Append, AppendReply, BadMessage, Heartbeat, HeartbeatReply, SnapshotPiece
 from pyswarm.proto.errors import Internal
 
 
-class Following:
-    def __init__(self, exchange: Exchange, electing: Electing, intake: SnapshotIntake) -> None:
-        self._exchange = exchange
-        self._electing = electing
-        self._intake = intake
+class FollowerHandler:
+    def __init__(self, context: GuardContext, election_handler: ElectionHandler, intake: SnapshotIntake) -> None:
+        self._context = context
+        self._election_handler = election_handler
+        self._snapshots = intake
 
-    def hear(self, node: RaftNode, message: Append | Heartbeat | SnapshotPiece) -> None:
+    def handle(self, node: RaftNode, message: Append | Heartbeat | SnapshotPiece) -> None:
         """Handle a message from `node`, the leader of a term that is not older than this member's.
 
         Raises:
             BadMessage: no leader would send this.
             LogDiverged, JournalDamaged, Internal: this member must stop.
         """
-        exchange = self._exchange
+        context = self._context
         if isinstance(message, Append):
             check_append(message)
-        elif isinstance(message, Heartbeat) and message.match > exchange.journal.last_index:
+        elif isinstance(message, Heartbeat) and message.match > context.journal.last_index:
             raise JournalDamaged(
                 f"this manager has acknowledged entry {message.match} and holds none beyond "
-                f"{exchange.journal.last_index}: its disk was set back, or has lost what it had taken"
+                f"{context.journal.last_index}: its disk was set back, or has lost what it had taken"
             )
-        if message.term == exchange.term and exchange.core.is_leader:
-            if node.id not in exchange.nodes:
+        if message.term == context.term and context.core.is_leader:
+            if node.id not in context.nodes:
                 # This group did not elect the sender, so its leader need not stop.
-                raise BadMessage(f"{node.id} is no member here and claims to lead in term {exchange.term}")
-            raise Internal(f"two leaders in term {exchange.term}: this member and {node.id}")
-        self._electing.leader_heard()
-        if isinstance(message, Append) and not self._intake.is_installing:
+                raise BadMessage(f"{node.id} is no member here and claims to lead in term {context.term}")
+            raise Internal(f"two leaders in term {context.term}: this member and {node.id}")
+        self._election_handler.leader_heard()
+        if isinstance(message, Append) and not self._snapshots.is_installing:
             self._on_append(node, message)
             return
-        exchange.deliver(node, self._sign_of_life(message.term))
+        context.deliver(node, self._empty_append(message.term))
         if isinstance(message, Heartbeat):
-            exchange.post_term(node.id, HeartbeatReply(exchange.term, message.round))
+            context.post_term(node.id, HeartbeatReply(context.term, message.round))
         elif isinstance(message, SnapshotPiece):
-            self._intake.take(node, message)
+            self._snapshots.take(node, message)
 
-    def _sign_of_life(self, term: int) -> dict[str, Any]:
+    def _empty_append(self, term: int) -> dict[str, Any]:
         """Return an append that shows the core only who leads. It carries the local commit index."""
-        committed = self._exchange.core.raftCommitIndex
+        committed = self._context.core.raftCommitIndex
         return {"type": "append_entries", "term": term, "commit_index": committed, "entries": []}
 
     def _on_append(self, node: RaftNode, message: Append) -> None:
-        exchange = self._exchange
+        context = self._context
         step: Rewind | Suffix = Rewind(1)
-        if not self._intake.is_virgin:
-            step = fit(message, exchange.journal, committed=exchange.committed, rules=exchange.rules)
+        if not self._snapshots.needs_first_snapshot:
+            step = match_append(message, context.journal, committed=context.committed, rules=context.rules)
         if isinstance(step, Rewind):
-            exchange.deliver(node, self._sign_of_life(message.term))
-            refusal = AppendReply(exchange.term, message.sequence, step.next_index, is_success=False)
-            exchange.promise(node.id, refusal)
+            context.deliver(node, self._empty_append(message.term))
+            refusal = AppendReply(context.term, message.sequence, step.next_index, is_success=False)
+            context.post_when_durable(node.id, refusal)
             return
         with changing_membership():
-            exchange.deliver(node, self._fitted(message, step))
-        if exchange.term != message.term or exchange.journal.last_index < step.covered:
+            context.deliver(node, self._core_append(message, step))
+        if context.term != message.term or context.journal.last_index < step.covered:
             raise Internal(f"the core did not take the append of entries up to {step.covered}")
-        exchange.promise(node.id, AppendReply(exchange.term, message.sequence, step.covered + 1, is_success=True))
+        context.post_when_durable(
+            node.id, AppendReply(context.term, message.sequence, step.covered + 1, is_success=True)
+        )
 
-    def _fitted(self, message: Append, step: Suffix) -> dict[str, Any]:
+    def _core_append(self, message: Append, step: Suffix) -> dict[str, Any]:
         """Rule `bound_commit` (S1): cap the commit index at the verified prefix, beyond which the local entries may
         differ from the leader's.
         """
-        commit = min(message.commit, step.covered) if self._exchange.rules.bound_commit else message.commit
+        commit = min(message.commit, step.covered) if self._context.rules.bound_commit else message.commit
         return {
             "type": "append_entries",
             "term": message.term,

@@ -19,11 +19,11 @@ from typing import Any
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.guard import terms
-from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, NOBODY, Core, RaftNode, Transport
-from pyswarm.manager.raft.guard.electing import Electing
-from pyswarm.manager.raft.guard.exchange import Exchange, Host, Network
-from pyswarm.manager.raft.guard.following import Following
-from pyswarm.manager.raft.guard.leading import Leading
+from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, PLACEHOLDER_NODE, Core, RaftNode, Transport
+from pyswarm.manager.raft.guard.electing import ElectionHandler
+from pyswarm.manager.raft.guard.exchange import GuardContext, Host, Network
+from pyswarm.manager.raft.guard.following import FollowerHandler
+from pyswarm.manager.raft.guard.leading import LeaderHandler
 from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotFeed, SnapshotIntake
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
@@ -60,7 +60,7 @@ class Guard(Transport):  # type: ignore[misc]
         entropy: Entropy,
     ) -> None:
         super().__init__(None, None, None)
-        self._exchange = Exchange(
+        self._context = GuardContext(
             own_id=own_id,
             nodes=nodes,
             journal=journal,
@@ -72,31 +72,31 @@ class Guard(Transport):  # type: ignore[misc]
             connected=self._onNodeConnected,
             disconnected=self._onNodeDisconnected,
         )
-        self._electing = Electing(self._exchange, entropy)
-        self._intake = SnapshotIntake(self._exchange, snapshots)
-        self._following = Following(self._exchange, self._electing, self._intake)
-        self._leading = Leading(self._exchange, SnapshotFeed(self._exchange, snapshots, entropy))
+        self._election_handler = ElectionHandler(self._context, entropy)
+        self._intake = SnapshotIntake(self._context, snapshots)
+        self._follower = FollowerHandler(self._context, self._election_handler, self._intake)
+        self._leader = LeaderHandler(self._context, SnapshotFeed(self._context, snapshots, entropy))
 
-    def attach(self, core: Core, *, is_virgin: bool = False) -> None:
+    def attach(self, core: Core, *, needs_first_snapshot: bool = False) -> None:
         """Attach the core. With `needs_first_snapshot`, this member must receive a snapshot before it
         accepts entries.
         """
-        self._exchange.core = core
-        self._intake.is_virgin = is_virgin
+        self._context.core = core
+        self._intake.needs_first_snapshot = needs_first_snapshot
 
     # -- queries from the engine
 
     @property
     def term(self) -> int:
-        return self._exchange.term
+        return self._context.term
 
     @property
     def committed(self) -> int:
-        return self._exchange.committed
+        return self._context.committed
 
     @property
-    def is_virgin(self) -> bool:
-        return self._intake.is_virgin
+    def needs_first_snapshot(self) -> bool:
+        return self._intake.needs_first_snapshot
 
     @property
     def is_installing(self) -> bool:
@@ -104,135 +104,135 @@ class Guard(Transport):  # type: ignore[misc]
 
     @property
     def confirmed_round(self) -> int:
-        return self._leading.confirmed_round
+        return self._leader.confirmed_round
 
     @property
-    def has_news(self) -> bool:
+    def has_commit_update(self) -> bool:
         """Whether `send_commit_update` is due after `progress.COMMIT_UPDATE_SECONDS`."""
-        return self._leading.has_news
+        return self._leader.has_commit_update
 
     @property
     def may_commit(self) -> bool:
         """Whether the core has received acknowledgements that may advance the commit index at its next tick."""
-        return self._leading.may_commit
+        return self._leader.may_commit
 
     def begin_round(self) -> int:
         """Start a heartbeat round; return the number that `confirmed_round` must reach."""
-        return self._leading.begin_round()
+        return self._leader.begin_round()
 
     def heard_leader(self, now: float) -> Member | None:
         """Return the other member that leads, as long as it is heard. The log here may not know it yet."""
-        leader = self._exchange.core.believed_leader
-        if leader is None or self._exchange.core.is_leader or not self._electing.knows_leader(now):
+        leader = self._context.core.known_leader
+        if leader is None or self._context.core.is_leader or not self._election_handler.knows_leader(now):
             return None
         member: Member = leader.member
         return member
 
     def hears_majority(self, seconds: float, now: float) -> bool:
         """Whether this leader has heard from a majority within the last `seconds`."""
-        return self._leading.hears_majority(seconds, now)
+        return self._leader.hears_majority(seconds, now)
 
     def heard_within(self, seconds: float, now: float) -> frozenset[str]:
         """Return whom this leader heard within the last `seconds`, itself included."""
-        self._exchange.now = now
-        return self._exchange.heard_within(seconds)
+        self._context.now = now
+        return self._context.heard_within(seconds)
 
     def linked(self) -> frozenset[str]:
-        return frozenset(self._exchange.linked)
+        return frozenset(self._context.linked)
 
     def peers(self, now: float) -> tuple[PeerReport, ...]:
         """Return what is known here of each other member, by raft id."""
-        self._exchange.now = now
-        return self._exchange.peers()
+        self._context.now = now
+        return self._context.peers()
 
     def match(self, raft_id: str) -> int | None:
         """Return up to where `raft_id` holds this leader's log; None when this member does not lead it."""
-        progress = self._exchange.progress.get(raft_id)
+        progress = self._context.progress.get(raft_id)
         return progress.match if progress is not None else None
 
     # -- events from the engine
 
     def tick(self, now: float) -> None:
         """Advance time: campaign if due, or send heartbeats to idle followers. Call it before each tick of the core."""
-        self._exchange.now = now
-        if self._exchange.journal.durable_position == self._exchange.journal.position:
-            self._exchange.disk_heard_at = now
-        if self._exchange.core.is_leader:
-            self._leading.tend()
+        self._context.now = now
+        if self._context.journal.durable_position == self._context.journal.position:
+            self._context.disk_heard_at = now
+        if self._context.core.is_leader:
+            self._leader.tick()
         elif not self._intake.is_installing:
-            self._electing.canvass_if_due()
+            self._election_handler.pre_campaign_if_due()
 
     def yield_elections(self, should_yield: bool) -> None:
-        self._electing.yield_elections(should_yield)
+        self._election_handler.yield_elections(should_yield)
 
-    def stood_still(self, seconds: float, now: float) -> None:
+    def discount_stall(self, seconds: float, now: float) -> None:
         """Exclude the last `seconds`, during which this member was stalled, from all peer timeouts."""
-        self._exchange.now = now
-        self._electing.stood_still(seconds)
-        self._leading.stood_still(seconds)
-        self._exchange.core.stood_still(seconds)
+        self._context.now = now
+        self._election_handler.discount_stall(seconds)
+        self._leader.discount_stall(seconds)
+        self._context.core.discount_stall(seconds)
 
-    def tell_news(self, now: float) -> None:
+    def send_commit_update(self, now: float) -> None:
         """Send the commit index to followers that have not received it with an entry."""
-        self._exchange.now = now
-        if self._exchange.core.is_leader:
-            self._leading.tell_news()
+        self._context.now = now
+        if self._context.core.is_leader:
+            self._leader.send_commit_update()
 
     def durable(self, now: float) -> None:
         """The journal is durable up to `journal.durable_position`."""
-        self._exchange.now = self._exchange.disk_heard_at = now
-        self._exchange.gate.open_to(self._exchange.journal.durable_position)
-        if self._exchange.core.is_leader:
-            self._leading.report_matches()
+        self._context.now = self._context.disk_heard_at = now
+        self._context.gate.open_to(self._context.journal.durable_position)
+        if self._context.core.is_leader:
+            self._leader.report_matches()
 
     def installed(self, header: SnapshotHeader, now: float) -> None:
         """The snapshot that `Host.install` was given is on the disk and in the state machine."""
-        self._exchange.now = now
+        self._context.now = now
         self._intake.installed(header)
 
-    def teach(self, member: Member) -> None:
+    def add_learner(self, member: Member) -> None:
         """Add a future member as a learner, and catch it up like any follower: from the log, or by a snapshot first.
 
         A learner counts towards no majority. It becomes a voter when the change that adds it is appended to the log,
         and is dropped if this member loses leadership.
         """
-        exchange = self._exchange
-        node = exchange.learners[member.raft_id] = RaftNode(member)
-        self._leading.add(node.id)
+        context = self._context
+        node = context.learners[member.raft_id] = RaftNode(member)
+        self._leader.add(node.id)
         self._onReadonlyNodeConnected(node)
-        exchange.shown.add(node.id)
-        if node.id not in exchange.linked:
-            exchange.hide(node.id)
-        exchange.core.send_appends()
+        context.shown.add(node.id)
+        if node.id not in context.linked:
+            context.hide(node.id)
+        context.core.send_appends()
 
     def forget_learner(self, raft_id: str) -> None:
-        node = self._exchange.learners.get(raft_id)
+        node = self._context.learners.get(raft_id)
         if node is not None:
-            self._exchange.hide(raft_id)
-            self._leading.drop(raft_id)
-            del self._exchange.learners[raft_id]
+            self._context.hide(raft_id)
+            self._leader.drop(raft_id)
+            del self._context.learners[raft_id]
             self._onReadonlyNodeDisconnected(node)
 
     def link_up(self, raft_id: str) -> None:
-        self._exchange.linked.add(raft_id)
-        self._exchange.show(raft_id)
+        self._context.linked.add(raft_id)
+        self._context.show(raft_id)
 
     def link_down(self, raft_id: str, now: float) -> None:
-        self._exchange.now = now
-        self._electing.link_lost(raft_id)
-        self._exchange.linked.discard(raft_id)
-        self._exchange.hide(raft_id)
-        if raft_id in self._exchange.progress:
-            self._exchange.progress[raft_id].link_lost()
+        self._context.now = now
+        self._election_handler.link_lost(raft_id)
+        self._context.linked.discard(raft_id)
+        self._context.hide(raft_id)
+        if raft_id in self._context.progress:
+            self._context.progress[raft_id].link_lost()
 
     def state_changed(self, state: int) -> None:
         """The core became follower, candidate or leader; a leader's first appends follow at once."""
-        for raft_id in list(self._exchange.learners):
+        for raft_id in list(self._context.learners):
             self.forget_learner(raft_id)
-        self._leading.resign()
-        self._exchange.hide_all()
+        self._leader.resign()
+        self._context.hide_all()
         if state == LEADER:
-            self._leading.elected()
+            self._leader.elected()
 
     # -- messages from other members
 
@@ -243,32 +243,32 @@ class Guard(Transport):  # type: ignore[misc]
             BadMessage: no member of ours can have sent this.
             LogDiverged, Internal: this member must stop.
         """
-        exchange = self._exchange
-        exchange.now = now
-        if not terms.counts_sender(exchange, member.raft_id, message):
+        context = self._context
+        context.now = now
+        if not terms.accepts_sender(context, member.raft_id, message):
             return False
-        if member.raft_id in exchange.nodes:
-            exchange.heard_at[member.raft_id] = now
-        node = exchange.nodes.get(member.raft_id) or RaftNode(member)
-        if terms.is_outdated(exchange, message):
-            terms.answer_old_term(exchange, node, message)
+        if member.raft_id in context.nodes:
+            context.heard_at[member.raft_id] = now
+        node = context.nodes.get(member.raft_id) or RaftNode(member)
+        if terms.is_outdated(context, message):
+            terms.answer_old_term(context, node, message)
         elif isinstance(message, Append | Heartbeat | SnapshotPiece):
-            self._following.hear(node, message)
+            self._follower.handle(node, message)
         elif isinstance(message, VoteRequest):
-            self._electing.on_vote_request(node, message)
+            self._election_handler.on_vote_request(node, message)
         elif isinstance(message, PreVoteRequest):
-            self._electing.on_pre_vote_request(node, message)
+            self._election_handler.on_pre_vote_request(node, message)
         elif isinstance(message, PreVote):
             # Its term is the one that was asked about, not the voter's.
-            self._electing.on_pre_vote(node, message)
-        elif message.term > exchange.term:
-            terms.adopt(exchange, node, message.term)
+            self._election_handler.on_pre_vote(node, message)
+        elif message.term > context.term:
+            terms.adopt(context, node, message.term)
         elif isinstance(message, Vote):
-            self._electing.on_vote(node, message)
+            self._election_handler.on_vote(node, message)
         elif isinstance(message, TimeoutNow):
-            self._electing.on_timeout_now(node, message)
-        elif exchange.core.is_leader and node.id in exchange.progress and not isinstance(message, TermNotice):
-            return self._leading.on_answer(node, message)
+            self._election_handler.on_timeout_now(node, message)
+        elif context.core.is_leader and node.id in context.progress and not isinstance(message, TermNotice):
+            return self._leader.on_reply(node, message)
         return True
 
     # -- Transport: what the core does
@@ -278,25 +278,25 @@ class Guard(Transport):  # type: ignore[misc]
         return True
 
     def addNode(self, node: RaftNode) -> None:
-        self._exchange.nodes[node.id] = node
-        if self._exchange.learners.pop(node.id, None) is not None:
-            self._exchange.core.counts_from_now(node)
-        self._exchange.network.add_peer(node.member)
-        if self._exchange.core.is_leader:
-            self._leading.add(node.id)
-        self._exchange.show(node.id)
+        self._context.nodes[node.id] = node
+        if self._context.learners.pop(node.id, None) is not None:
+            self._context.core.promote_learner(node)
+        self._context.network.add_peer(node.member)
+        if self._context.core.is_leader:
+            self._leader.add(node.id)
+        self._context.show(node.id)
 
     def dropNode(self, node: RaftNode) -> None:
-        self._exchange.hide(node.id)
-        self._exchange.nodes.pop(node.id, None)
-        self._exchange.heard_at.pop(node.id, None)
-        self._leading.drop(node.id)
+        self._context.hide(node.id)
+        self._context.nodes.pop(node.id, None)
+        self._context.heard_at.pop(node.id, None)
+        self._leader.drop(node.id)
         # Keep the link to a leader that is not in the snapshot yet: it awaits a reply, and its log will soon add it.
-        if node not in (NOBODY, self._intake.installing_from):
-            self._exchange.network.drop_peer(node.id)
+        if node not in (PLACEHOLDER_NODE, self._intake.installing_from):
+            self._context.network.drop_peer(node.id)
 
     def destroy(self) -> None:
-        for progress in self._exchange.progress.values():
+        for progress in self._context.progress.values():
             progress.end_snapshot()
         self._intake.abort()
 
@@ -304,15 +304,15 @@ class Guard(Transport):  # type: ignore[misc]
         """Translate what the core sends. Its own replies to appends are not used: following.py answers."""
         kind = message["type"]
         if kind == "append_entries":
-            self._leading.send_append(node.id, message)
+            self._leader.send_append(node.id, message)
         elif kind == "request_vote":
-            self._electing.send_request(node, message)
+            self._election_handler.send_request(node, message)
         elif kind == "response_vote":
-            self._electing.send_vote(node, message["term"])
+            self._election_handler.send_vote(node, message["term"])
         elif kind == "timeout_now":
-            self._exchange.post(node.id, TimeoutNow(message["term"]))
+            self._context.post(node.id, TimeoutNow(message["term"]))
         elif kind == "apply_command":
             # Commands are never forwarded (S13): the proposer gets NOT_LEADER at once.
-            answer = {"type": "apply_command_response", "request_id": message.get("request_id")}
-            self._exchange.deliver(node, {**answer, "error": FAIL_REASON.NOT_LEADER})
+            response = {"type": "apply_command_response", "request_id": message.get("request_id")}
+            self._context.deliver(node, {**response, "error": FAIL_REASON.NOT_LEADER})
         return True

@@ -23,10 +23,10 @@ from pyswarm.manager.raft.records.codec import SnapshotPiece
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import Internal
 
-Beside = Callable[[Callable[[], None]], None]
+RunInThread = Callable[[Callable[[], None]], None]
 """Runs work in a thread, in submission order, and wakes the engine when it is done."""
 
-PIECES_UNDER_WAY = 16
+INFLIGHT_CHUNKS_MAX = 16
 STALLED_SECONDS = 5.0
 """A stream with no reply for this long is abandoned, and a new one begins."""
 
@@ -34,12 +34,12 @@ CONFIRM_SECONDS = 1.0
 """How often a follower that has all chunks is probed for whether they are installed."""
 
 
-class FramesAhead:
+class FramePrefetcher:
     """Prefetches the newest snapshot's frames in a thread, because the disk may be slow."""
 
-    def __init__(self, store: SnapshotStore, beside: Beside) -> None:
+    def __init__(self, store: SnapshotStore, run_in_thread: RunInThread) -> None:
         self._store = store
-        self._beside = beside
+        self._run_in_thread = run_in_thread
         self._reader: SnapshotReader | None = None
         """Used only by the reader thread."""
         self.header: SnapshotHeader | None = None
@@ -51,9 +51,9 @@ class FramesAhead:
     def next(self) -> bytes | None:
         """Return the next frame, or None while it is being read. Raises the error if reading failed."""
         is_all_read = bool(self._frames) and self._frames[-1].startswith(END)
-        if len(self._frames) <= PIECES_UNDER_WAY // 2 and not (self._is_reading or self._failure or is_all_read):
+        if len(self._frames) <= INFLIGHT_CHUNKS_MAX // 2 and not (self._is_reading or self._failure or is_all_read):
             self._is_reading = True
-            self._beside(self._read)
+            self._run_in_thread(self._read)
         if self._frames:
             return self._frames.popleft()
         if self._failure is not None:
@@ -61,14 +61,14 @@ class FramesAhead:
         return None
 
     def close(self) -> None:
-        self._beside(self._close)
+        self._run_in_thread(self._close)
 
     def _read(self) -> None:
         try:
             if self._reader is None:
                 self._open()
             assert self._reader is not None
-            while len(self._frames) < PIECES_UNDER_WAY and (frame := self._reader.next_frame()) is not None:
+            while len(self._frames) < INFLIGHT_CHUNKS_MAX and (frame := self._reader.next_frame()) is not None:
                 self._frames.append(frame)
         except Exception as failure:  # noqa: BLE001 - raised to the caller of `next`
             self._failure = failure
@@ -76,10 +76,10 @@ class FramesAhead:
             self._is_reading = False
 
     def _open(self) -> None:
-        found = self._store.open_newest()
-        if found is None:
+        newest = self._store.open_newest()
+        if newest is None:
             raise Internal("a follower needs a snapshot and there is none, although the log begins behind one")
-        self.header, self._reader = found
+        self.header, self._reader = newest
         self._frames.append(encode_header(self.header))
 
     def _close(self) -> None:
@@ -88,55 +88,55 @@ class FramesAhead:
 
 
 class SnapshotSender:
-    def __init__(self, frames: FramesAhead, *, stream: int, now: float) -> None:
+    def __init__(self, frames: FramePrefetcher, *, stream: int, now: float) -> None:
         self.stream = stream
         self._frames = frames
         self._number = 0
         self._received = 0
-        self._under_way: deque[SnapshotPiece] = deque()
+        self._in_flight: deque[SnapshotPiece] = deque()
         self._is_sent = False
-        self.is_cut = False
+        self.is_disconnected = False
         """The link broke: in-flight chunks may be lost, and the follower has not yet reported how far it got."""
-        self._is_asked = False
+        self._is_probed = False
         """The follower was probed since its link broke, or since it received all chunks."""
         self._progressed_at = now
-        self._asked_at = now
+        self._probed_at = now
 
     @property
     def header(self) -> SnapshotHeader | None:
         """None as long as nothing was sent."""
         return self._frames.header
 
-    def next_pieces(self, term: int, now: float) -> list[SnapshotPiece]:
+    def next_chunks(self, term: int, now: float) -> list[SnapshotPiece]:
         """Return what may be sent now, as far as it was read. Raises OSError, RaftSnapshotDamaged."""
-        pieces: list[SnapshotPiece] = []
-        while not self.is_cut and not self._is_sent and self._number - self._received < PIECES_UNDER_WAY:
+        chunks: list[SnapshotPiece] = []
+        while not self.is_disconnected and not self._is_sent and self._number - self._received < INFLIGHT_CHUNKS_MAX:
             data = self._frames.next()
             if data is None:
                 self._progressed_at = now  # a slow local read is not a stalled follower
                 break
             self._is_sent = data.startswith(END)
-            pieces.append(SnapshotPiece(term, self.stream, self._number, self._is_sent, data))
+            chunks.append(SnapshotPiece(term, self.stream, self._number, self._is_sent, data))
             self._number += 1
-        self._under_way += pieces
-        return pieces
+        self._in_flight += chunks
+        return chunks
 
     def link_lost(self) -> None:
         """Probe the follower as soon as there is a link again, however long that takes."""
-        self.is_cut, self._is_asked = True, False
-        self._asked_at, self._progressed_at = -math.inf, math.inf
+        self.is_disconnected, self._is_probed = True, False
+        self._probed_at, self._progressed_at = -math.inf, math.inf
 
-    def question(self, term: int, now: float) -> SnapshotPiece | None:
+    def probe(self, term: int, now: float) -> SnapshotPiece | None:
         """Return the first chunk again when it is time to probe how many have arrived, or whether they are installed.
 
         The follower reports installation only once, and that reply may be lost with its stream while the leader's
         stream survives. In response to a first chunk, a follower that already has the snapshot repeats the report, and
         one that is receiving or installing it reports its progress.
         """
-        is_due = (self.is_cut or self._is_all_received) and now - self._asked_at >= CONFIRM_SECONDS
+        is_due = (self.is_disconnected or self._is_all_received) and now - self._probed_at >= CONFIRM_SECONDS
         if self.header is None or not is_due:
             return None
-        self._asked_at, self._is_asked = now, True
+        self._probed_at, self._is_probed = now, True
         self._progressed_at = min(self._progressed_at, now)
         return SnapshotPiece(term, self.stream, 0, False, encode_header(self.header))
 
@@ -144,19 +144,19 @@ class SnapshotSender:
         """Record how many chunks have arrived; return those to resend because the link broke."""
         if received > self._received:
             self._received = received
-            if not self.is_cut:
-                self._progressed_at = self._asked_at = now
-        while self._under_way and self._under_way[0].number < received:
-            self._under_way.popleft()
-        if not self.is_cut or not self._is_asked:
+            if not self.is_disconnected:
+                self._progressed_at = self._probed_at = now
+        while self._in_flight and self._in_flight[0].number < received:
+            self._in_flight.popleft()
+        if not self.is_disconnected or not self._is_probed:
             return []  # a reply from before the link broke does not cover chunks that were in flight
-        self.is_cut = False
+        self.is_disconnected = False
         self._progressed_at = now
-        return list(self._under_way)
+        return list(self._in_flight)
 
-    def is_forgotten(self, received: int) -> bool:
+    def has_follower_restarted(self, received: int) -> bool:
         """Whether the follower started over on receiving the probe, which means that it was restarted."""
-        return self._is_asked and received == 1 < self._received
+        return self._is_probed and received == 1 < self._received
 
     @property
     def _is_all_received(self) -> bool:
@@ -185,33 +185,33 @@ class SnapshotReceiver:
         self.header: SnapshotHeader | None = None
         self.received = 0
 
-    def begins(self, piece: SnapshotPiece) -> SnapshotHeader | None:
+    def begins(self, chunk: SnapshotPiece) -> SnapshotHeader | None:
         """Return the header if `chunk` begins a new stream. Raises RaftSnapshotDamaged."""
-        return decode_header(piece.data) if piece.number == 0 and piece.stream != self._stream else None
+        return decode_header(chunk.data) if chunk.number == 0 and chunk.stream != self._stream else None
 
-    def start(self, piece: SnapshotPiece, header: SnapshotHeader) -> None:
+    def start(self, chunk: SnapshotPiece, header: SnapshotHeader) -> None:
         """Start writing the stream that `chunk` opens."""
         self.abort()
         self._writer = self._store.new_writer(header)
-        self._stream = piece.stream
+        self._stream = chunk.stream
         self.header = header
         self.received = 1
 
-    def take(self, piece: SnapshotPiece) -> bool:
+    def take(self, chunk: SnapshotPiece) -> bool:
         """Write `chunk` if it is the next one; return whether the snapshot is now complete.
 
         Raises:
             RaftSnapshotDamaged: the frame is not valid at this position.
         """
-        is_next = piece.stream == self._stream and piece.number == self.received
+        is_next = chunk.stream == self._stream and chunk.number == self.received
         if self._writer is None or (self._numbered and not is_next):
             return False
-        self._writer.add(piece.data)
+        self._writer.add(chunk.data)
         self.received += 1
-        return piece.is_last
+        return chunk.is_last
 
-    def is_current(self, piece: SnapshotPiece) -> bool:
-        return piece.stream == self._stream
+    def is_current(self, chunk: SnapshotPiece) -> bool:
+        return chunk.stream == self._stream
 
     def hand_over(self) -> tuple[SnapshotHeader, SnapshotWriter]:
         """Pass the complete snapshot to the caller, to be synced and published."""

@@ -22,7 +22,7 @@ WINDOW_APPENDS = 4096
 UNANSWERED_SECONDS = 5.0
 """After a full window with no reply for this long, assume that replies were lost (one-way link) and start over."""
 
-COMMIT_NEWS_SECONDS = 0.005
+COMMIT_UPDATE_SECONDS = 0.005
 """How long a new commit index may wait to be piggybacked on the next entry. Under load there always is one, so each
 write costs a follower one message instead of two.
 """
@@ -45,16 +45,16 @@ class FollowerProgress:
     """The part of `match` that has been reported to the core."""
     round: int = 0
     """The last round of heartbeats it answered."""
-    asked_at: float = 0.0
+    heartbeat_sent_at: float = 0.0
     rules: Rules = ALL_RULES
     snapshot: SnapshotSender | None = None
     answered_at: float = 0.0
     """When it last replied to an append, or when the first of the in-flight appends was sent."""
-    under_way: deque[tuple[int, int]] = field(default_factory=deque)
-    under_way_bytes: int = 0
+    in_flight: deque[tuple[int, int]] = field(default_factory=deque)
+    in_flight_bytes: int = 0
     sent_at: float = -1.0
     """When it was last sent an append."""
-    told_commit: int = 0
+    sent_commit: int = 0
     """The newest commit index it was sent."""
 
     @property
@@ -63,15 +63,15 @@ class FollowerProgress:
 
     @property
     def is_window_full(self) -> bool:
-        is_full = self.under_way_bytes > WINDOW_BYTES or len(self.under_way) > WINDOW_APPENDS
+        is_full = self.in_flight_bytes > WINDOW_BYTES or len(self.in_flight) > WINDOW_APPENDS
         return is_full and self.rules.limit_under_way
 
     def is_unanswered(self, now: float) -> bool:
         return self.is_window_full and now - self.answered_at > UNANSWERED_SECONDS
 
-    def lacks_news(self, committed: int, now: float) -> bool:
+    def needs_commit_update(self, committed: int, now: float) -> bool:
         """Whether it lacks the latest commit index, and no append has been sent to it very recently."""
-        return self.told_commit < committed and now - self.sent_at >= COMMIT_NEWS_SECONDS
+        return self.sent_commit < committed and now - self.sent_at >= COMMIT_UPDATE_SECONDS
 
     def next_append(
         self,
@@ -89,7 +89,7 @@ class FollowerProgress:
         it is encoded once for all followers. Sequence numbers only have to increase.
         """
         self.sent_at = now
-        self.told_commit = max(self.told_commit, commit)
+        self.sent_commit = max(self.sent_commit, commit)
         if entries and entries[0][1] <= self.sent_to:
             skipped = entries[: self.sent_to - entries[0][1] + 1]
             prev = (skipped[-1][1], skipped[-1][2])
@@ -103,14 +103,14 @@ class FollowerProgress:
         size = sum(len(entry[0]) for entry in entries)
         if entries:
             self.sent_to = entries[-1][1]
-        self.under_way.append((self.sequence, size))
-        self.under_way_bytes += size
+        self.in_flight.append((self.sequence, size))
+        self.in_flight_bytes += size
         return append
 
     def answered(self, reply: AppendReply) -> int | None:
         """Record a reply. For a rejection that is not stale, return the index to resume from."""
-        while self.under_way and self.under_way[0][0] <= reply.sequence:
-            self.under_way_bytes -= self.under_way.popleft()[1]
+        while self.in_flight and self.in_flight[0][0] <= reply.sequence:
+            self.in_flight_bytes -= self.in_flight.popleft()[1]
         if reply.is_success:
             self.match = max(self.match, reply.next_index - 1)
             return None
@@ -124,8 +124,8 @@ class FollowerProgress:
 
     def link_lost(self) -> None:
         """Assume that in-flight appends were lost."""
-        self.under_way.clear()
-        self.under_way_bytes = 0
+        self.in_flight.clear()
+        self.in_flight_bytes = 0
         self.sent_to = self.match
         if self.snapshot is not None:
             self.snapshot.link_lost()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from typing import Any
 
-from pyswarm.manager.raft.disk.pace import Pace
+from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.guard.core import SERIALIZER_STATE, RaftNode
 from pyswarm.manager.raft.port import Member
@@ -24,23 +24,23 @@ class SnapshotJob:
         *,
         store: SnapshotStore,
         executor: Executor,
-        pieces: Callable[[], Iterable[bytes]],
+        chunks: Callable[[], Iterable[bytes]],
         members_at: Callable[[int], tuple[Member, ...]],
         removed_at: Callable[[int], tuple[str, ...]],
         members_now: Callable[[], tuple[Member, ...]],
         finished: Callable[[SnapshotHeader], None],
-        new_pace: Callable[[], Pace] = Pace,
+        new_throttle: Callable[[], Throttle] = Throttle,
     ) -> None:
         self._store = store
         self._executor = executor
-        self._pieces = pieces
+        self._chunks = chunks
         self._members_at = members_at
         self._removed_at = removed_at
         self._members_now = members_now
         self._finished = finished
         self._writing: asyncio.Future[None] | None = None
-        self._new_pace = new_pace
-        self._pace = new_pace()
+        self._new_throttle = new_throttle
+        self._throttle = new_throttle()
         self._header: SnapshotHeader | None = None
         self.restored: SnapshotHeader | None = None
         """The snapshot that the state machine was last restored from, which the core must start from."""
@@ -55,17 +55,17 @@ class SnapshotJob:
         self._header = header = SnapshotHeader(
             tuple(before), tuple(last), self._members_at(last[1]), self._removed_at(last[1])
         )
-        self._pace = pace = self._new_pace()
+        self._throttle = throttle = self._new_throttle()
         loop = asyncio.get_running_loop()
-        self._writing = loop.run_in_executor(self._executor, self._write, header, self._pieces(), pace)
+        self._writing = loop.run_in_executor(self._executor, self._write, header, self._chunks(), throttle)
 
-    def _write(self, header: SnapshotHeader, pieces: Iterable[bytes], pace: Pace) -> None:
-        pace.begin()
-        self._store.write(header, pieces, pace.rest)
+    def _write(self, header: SnapshotHeader, chunks: Iterable[bytes], throttle: Throttle) -> None:
+        throttle.begin()
+        self._store.write(header, chunks, throttle.rest)
 
     def hurry(self) -> None:
         """Stop throttling the snapshot in progress, because a caller is waiting for it."""
-        self._pace.hurry()
+        self._throttle.hurry()
 
     def check(self) -> int:
         """Return the serializer state. Success and failure are each reported once."""

@@ -6,9 +6,9 @@ snapshot only once it is durable and restored. Chunks and streams are in install
 """
 
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged, SnapshotHeader, SnapshotStore
-from pyswarm.manager.raft.guard.core import NOBODY, RaftNode
-from pyswarm.manager.raft.guard.exchange import Exchange
-from pyswarm.manager.raft.guard.install import FramesAhead, SnapshotReceiver, SnapshotSender
+from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, RaftNode
+from pyswarm.manager.raft.guard.exchange import GuardContext
+from pyswarm.manager.raft.guard.install import FramePrefetcher, SnapshotReceiver, SnapshotSender
 from pyswarm.manager.raft.guard.progress import FollowerProgress
 from pyswarm.manager.raft.records.codec import BadMessage, SnapshotPiece, SnapshotReply
 from pyswarm.proto.entropy import Entropy
@@ -18,45 +18,45 @@ from pyswarm.proto.errors import Internal
 class SnapshotFeed:
     """The leader's side."""
 
-    def __init__(self, exchange: Exchange, snapshots: SnapshotStore, entropy: Entropy) -> None:
-        self._exchange = exchange
+    def __init__(self, context: GuardContext, snapshots: SnapshotStore, entropy: Entropy) -> None:
+        self._context = context
         self._snapshots = snapshots
         self._entropy = entropy
 
     def begin(self, raft_id: str, progress: FollowerProgress) -> None:
         """Start a transfer in place of the core's. Hiding the follower makes the core leave its send loop."""
-        self._exchange.hide(raft_id)
+        self._context.hide(raft_id)
         if progress.snapshot is None:
             stream = int.from_bytes(self._entropy.bytes(6), "big")
-            frames = FramesAhead(self._snapshots, self._exchange.host.beside)
-            progress.snapshot = SnapshotSender(frames, stream=stream, now=self._exchange.now)
-        self.go_on(raft_id, progress)
+            frames = FramePrefetcher(self._snapshots, self._context.host.run_in_thread)
+            progress.snapshot = SnapshotSender(frames, stream=stream, now=self._context.now)
+        self.advance(raft_id, progress)
 
-    def go_on(self, raft_id: str, progress: FollowerProgress) -> None:
+    def advance(self, raft_id: str, progress: FollowerProgress) -> None:
         """Send the chunks that fit the window, and abandon a stalled stream."""
-        if progress.snapshot is not None and progress.snapshot.is_stalled(self._exchange.now):
+        if progress.snapshot is not None and progress.snapshot.is_stalled(self._context.now):
             progress.end_snapshot()
         if progress.snapshot is not None:
             try:
-                pieces = progress.snapshot.next_pieces(self._exchange.term, self._exchange.now)
+                chunks = progress.snapshot.next_chunks(self._context.term, self._context.now)
             except (OSError, RaftSnapshotDamaged) as error:
                 progress.end_snapshot()
-                self._exchange.host.replace_snapshot(error)
+                self._context.host.replace_snapshot(error)
                 return
-            for piece in pieces:
-                self._exchange.post(raft_id, piece)
-            question = progress.snapshot.question(self._exchange.term, self._exchange.now)
-            if question is not None:
-                self._exchange.post(raft_id, question)
+            for chunk in chunks:
+                self._context.post(raft_id, chunk)
+            probe = progress.snapshot.probe(self._context.term, self._context.now)
+            if probe is not None:
+                self._context.post(raft_id, probe)
 
-    def let_go(self, progress: FollowerProgress) -> None:
+    def drop_if_obsolete(self, progress: FollowerProgress) -> None:
         """Abandon a disconnected stream once the log is compacted past its snapshot: another would have to
         follow it.
         """
         sender = progress.snapshot
-        if sender is None or not sender.is_cut:
+        if sender is None or not sender.is_disconnected:
             return
-        if sender.header is None or self._exchange.journal.term_at(sender.header.index) is None:
+        if sender.header is None or self._context.journal.term_at(sender.header.index) is None:
             progress.end_snapshot()
 
     def answered(self, raft_id: str, progress: FollowerProgress, reply: SnapshotReply) -> None:
@@ -67,94 +67,96 @@ class SnapshotFeed:
             if sender is not None and sender.header is not None and reply.installed_index >= sender.header.index:
                 progress.end_snapshot()
         elif sender is not None and reply.stream == sender.stream:
-            if sender.is_forgotten(reply.received):
+            if sender.has_follower_restarted(reply.received):
                 progress.end_snapshot()
                 return
-            for piece in sender.acknowledged(reply.received, self._exchange.now):
-                self._exchange.post(raft_id, piece)
-            self.go_on(raft_id, progress)
+            for chunk in sender.acknowledged(reply.received, self._context.now):
+                self._context.post(raft_id, chunk)
+            self.advance(raft_id, progress)
 
 
 class SnapshotIntake:
     """The follower's side."""
 
-    def __init__(self, exchange: Exchange, snapshots: SnapshotStore) -> None:
-        self._exchange = exchange
-        self._receiver = SnapshotReceiver(snapshots, rules=exchange.rules)
+    def __init__(self, context: GuardContext, snapshots: SnapshotStore) -> None:
+        self._context = context
+        self._receiver = SnapshotReceiver(snapshots, rules=context.rules)
         self.is_installing = False
         """A complete snapshot is being synced and restored; nothing else is accepted meanwhile."""
         self.installing_from: RaftNode | None = None
         """The leader, while the core loads its snapshot and drops the members that are not in it."""
-        self.is_virgin = False
+        self.needs_first_snapshot = False
         """No snapshot yet: this member must be given one before it can take entries."""
 
-    def take(self, node: RaftNode, piece: SnapshotPiece) -> None:
+    def take(self, node: RaftNode, chunk: SnapshotPiece) -> None:
         """Accept a chunk of the leader's stream, and reply with the number received. Raises BadMessage."""
-        exchange, receiver = self._exchange, self._receiver
+        context, receiver = self._context, self._receiver
         if not self.is_installing:
             try:
-                header = receiver.begins(piece)
+                header = receiver.begins(chunk)
             except RaftSnapshotDamaged as error:
                 # The corruption is in the message, not on the local disk, so this member need not stop.
                 raise BadMessage(f"{node.id} sends a snapshot that is none: {error.message}") from error
             if header is not None:
                 if self._is_needless(header):
-                    self._promise_held(node, piece, header, received=1)
+                    self._reply_already_held(node, chunk, header, received=1)
                     return
-                receiver.start(piece, header)
-            elif receiver.take(piece):
+                receiver.start(chunk, header)
+            elif receiver.take(chunk):
                 assert receiver.header is not None
                 if self._is_needless(receiver.header):
                     # Appends have meanwhile delivered what it covers, and perhaps more, which was acknowledged and must
                     # stay.
-                    self._promise_held(node, piece, receiver.header, received=receiver.received)
+                    self._reply_already_held(node, chunk, receiver.header, received=receiver.received)
                     receiver.abort()
                     return
-                self._install(node, piece)
-        if receiver.is_current(piece):
-            exchange.post(node.id, SnapshotReply(exchange.term, piece.stream, receiver.received))
+                self._install(node, chunk)
+        if receiver.is_current(chunk):
+            context.post(node.id, SnapshotReply(context.term, chunk.stream, receiver.received))
 
-    def _install(self, node: RaftNode, piece: SnapshotPiece) -> None:
+    def _install(self, node: RaftNode, chunk: SnapshotPiece) -> None:
         """Rule `restore_before_answer` (S11): installation is acknowledged in `installed`, not here."""
         self.is_installing = True
         header, writer = self._receiver.hand_over()
-        if not self._exchange.rules.restore_before_answer:
-            early = SnapshotReply(self._exchange.term, piece.stream, self._receiver.received, header.index)
-            self._exchange.post(node.id, early)
-        self._exchange.host.install(header, writer)
+        if not self._context.rules.restore_before_answer:
+            early = SnapshotReply(self._context.term, chunk.stream, self._receiver.received, header.index)
+            self._context.post(node.id, early)
+        self._context.host.install(header, writer)
 
-    def _promise_held(self, node: RaftNode, piece: SnapshotPiece, header: SnapshotHeader, *, received: int) -> None:
-        held = SnapshotReply(self._exchange.term, piece.stream, received, installed_index=header.index)
-        self._exchange.promise(node.id, held)
+    def _reply_already_held(
+        self, node: RaftNode, chunk: SnapshotPiece, header: SnapshotHeader, *, received: int
+    ) -> None:
+        held = SnapshotReply(self._context.term, chunk.stream, received, installed_index=header.index)
+        self._context.post_when_durable(node.id, held)
 
     def _is_needless(self, header: SnapshotHeader) -> bool:
         """Whether the log has all the snapshot covers: installing it would throw away what follows."""
-        if self.is_virgin:
+        if self.needs_first_snapshot:
             return False
-        journal = self._exchange.journal
-        return header.index <= self._exchange.committed or journal.term_at(header.index) == header.term
+        journal = self._context.journal
+        return header.index <= self._context.committed or journal.term_at(header.index) == header.term
 
     def installed(self, header: SnapshotHeader) -> None:
         """The snapshot is durable and restored: switch the core to it, and reply to the leader."""
-        exchange = self._exchange
-        leader = exchange.core.believed_leader or NOBODY
+        context = self._context
+        leader = context.core.known_leader or PLACEHOLDER_NODE
         install = {
             "type": "append_entries",
-            "term": exchange.term,
-            "commit_index": exchange.core.raftCommitIndex,
+            "term": context.term,
+            "commit_index": context.core.raftCommitIndex,
             # Makes the core call the deserializer; the data was transferred separately.
             "serialized": (b"", True, True),
         }
         self.installing_from = leader
-        exchange.deliver(leader, install)
+        context.deliver(leader, install)
         self.installing_from = None
-        if exchange.core.raftLastApplied != header.index or exchange.journal.last_index != header.index:
+        if context.core.raftLastApplied != header.index or context.journal.last_index != header.index:
             raise Internal(f"the core did not begin from the snapshot of entry {header.index}")
-        self.is_installing = self.is_virgin = False
+        self.is_installing = self.needs_first_snapshot = False
         self._receiver.abort()
         # This reply makes the leader resume appends. It may be a different leader by now.
-        if leader != NOBODY:
-            exchange.promise(leader.id, SnapshotReply(exchange.term, 0, 0, installed_index=header.index))
+        if leader != PLACEHOLDER_NODE:
+            context.post_when_durable(leader.id, SnapshotReply(context.term, 0, 0, installed_index=header.index))
 
     def abort(self) -> None:
         self._receiver.abort()

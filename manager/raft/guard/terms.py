@@ -5,7 +5,7 @@ therefore continue for `quorum_lost_seconds`, and a reply from an earlier term w
 """
 
 from pyswarm.manager.raft.guard.core import RaftNode
-from pyswarm.manager.raft.guard.exchange import Exchange
+from pyswarm.manager.raft.guard.exchange import GuardContext
 from pyswarm.manager.raft.records.codec import (
     Append,
     AppendReply,
@@ -17,35 +17,35 @@ from pyswarm.manager.raft.records.codec import (
     VoteRequest,
 )
 
-FROM_STRANGERS = Append | Heartbeat | SnapshotPiece | VoteRequest | PreVoteRequest
+ACCEPTED_FROM_NON_MEMBERS = Append | Heartbeat | SnapshotPiece | VoteRequest | PreVoteRequest
 """Messages accepted from unknown members. A lagging member does not know who has joined, so it must follow, and may
 vote for, a member that it does not know. All other messages from non-members are replies, and are ignored.
 """
 
 
-def counts_sender(exchange: Exchange, raft_id: str, message: Message) -> bool:
+def accepts_sender(context: GuardContext, raft_id: str, message: Message) -> bool:
     """Rules `members_only` and `refuse_removed`: whether this message from `raft_id` is considered at all."""
-    if exchange.knows(raft_id):
+    if context.knows(raft_id):
         return True
-    if exchange.host.was_removed(raft_id):
+    if context.host.was_removed(raft_id):
         return False
-    return isinstance(message, FROM_STRANGERS) or not exchange.rules.members_only
+    return isinstance(message, ACCEPTED_FROM_NON_MEMBERS) or not context.rules.members_only
 
 
-def is_outdated(exchange: Exchange, message: Message) -> bool:
+def is_outdated(context: GuardContext, message: Message) -> bool:
     """Rule `match_reply_terms` (S4): a message of an older term, of which only the term matters."""
-    is_excused = isinstance(message, AppendReply) and not exchange.rules.match_reply_terms
-    return message.term < exchange.term and not is_excused
+    is_exempt = isinstance(message, AppendReply) and not context.rules.match_reply_terms
+    return message.term < context.term and not is_exempt
 
 
-def answer_old_term(exchange: Exchange, node: RaftNode, message: Message) -> None:
+def answer_old_term(context: GuardContext, node: RaftNode, message: Message) -> None:
     """Rule `answer_old_terms`: send the current term to a leader or candidate of an older one."""
-    if exchange.rules.answer_old_terms and isinstance(message, FROM_STRANGERS):
-        exchange.post(node.id, TermNotice(exchange.term))
+    if context.rules.answer_old_terms and isinstance(message, ACCEPTED_FROM_NON_MEMBERS):
+        context.post(node.id, TermNotice(context.term))
 
 
-def adopt(exchange: Exchange, node: RaftNode, term: int) -> None:
+def adopt(context: GuardContext, node: RaftNode, term: int) -> None:
     """Rule `adopt_newer_terms`: make the core enter `term` as a follower, by a candidacy it cannot vote for."""
-    if exchange.rules.adopt_newer_terms:
+    if context.rules.adopt_newer_terms:
         impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
-        exchange.deliver(node, impossible)
+        context.deliver(node, impossible)

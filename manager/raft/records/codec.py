@@ -20,7 +20,7 @@ LENGTH_BYTES = 4
 BUFFER_BYTES = 64 * 1024
 """Initial size of a stream's receive buffer, which grows with the frames."""
 
-BUFFER_BYTES_KEPT = 1024 * 1024
+RETAINED_BUFFER_BYTES_MAX = 1024 * 1024
 """A larger buffer is given back once it is empty."""
 
 Entry = tuple[bytes, int, int]
@@ -205,15 +205,15 @@ class FrameReader:
         self._missing = 0
         """Bytes that the incomplete frame still lacks, as far as that is known."""
 
-    def room(self, size: int) -> memoryview:
+    def writable_buffer(self, size: int) -> memoryview:
         """Return a buffer with space for at least `size` bytes. Call `received` after filling it."""
         if len(self._buffer) - self._end < size:
-            kept = self._buffer[self._start : self._end]
-            needed = len(kept) + max(size, self._missing)
+            pending = self._buffer[self._start : self._end]
+            needed = len(pending) + max(size, self._missing)
             if len(self._buffer) < needed:
                 self._buffer = memoryview(bytearray(needed))
-            self._buffer[: len(kept)] = kept
-            self._start, self._end = 0, len(kept)
+            self._buffer[: len(pending)] = pending
+            self._start, self._end = 0, len(pending)
         return self._buffer[self._end :]
 
     def received(self, count: int) -> Iterator[memoryview]:
@@ -236,10 +236,10 @@ class FrameReader:
             yield buffer[begin : begin + length]
         if self._start == end:
             self._start = self._end = 0
-            if len(buffer) > BUFFER_BYTES_KEPT:
+            if len(buffer) > RETAINED_BUFFER_BYTES_MAX:
                 self._buffer = memoryview(bytearray(BUFFER_BYTES))
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the frames that `data` completes. Raises BadMessage for a frame that is too large."""
-        self.room(len(data))[: len(data)] = data
+        self.writable_buffer(len(data))[: len(data)] = data
         return [bytes(frame) for frame in self.received(len(data))]

@@ -41,11 +41,11 @@ def removed_after(
     them: a wiped or removed member never comes back under its id. The engine refuses to add one again, its
     connections are refused, and the guard does not listen to it.
     """
-    gone = dict.fromkeys(base)
+    removed = dict.fromkeys(base)
     for index, change in changes:
         if change.kind == "rem" and index > beyond and (up_to is None or index <= up_to):
-            gone.setdefault(change.member.raft_id)
-    return tuple(gone)[-REMOVED_MAX:]
+            removed.setdefault(change.member.raft_id)
+    return tuple(removed)[-REMOVED_MAX:]
 
 
 def majority(count: int) -> int:

@@ -106,6 +106,6 @@ class Rules(Struct, frozen=True, kw_only=True):
 ALL_RULES = Rules()
 
 
-def broken(rules: Rules) -> tuple[str, ...]:
+def disabled_rules(rules: Rules) -> tuple[str, ...]:
     """Return the names of the rules that are switched off."""
     return tuple(name for name in rules.__struct_fields__ if not getattr(rules, name))

@@ -7,7 +7,7 @@ from typing import Any
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, types_pb2
 
-_News = pb.BuildNews
+_Update = pb.BuildNews
 
 
 def short(digest: str) -> str:
@@ -24,26 +24,26 @@ class ClassicLines:
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in (False, True)}
         self.exit_code = 0
 
-    def told(self, news: pb.BuildNews) -> Iterator[dict[str, Any]]:
-        if news.kind == _News.BEGUN:
+    def lines_for(self, news: pb.BuildNews) -> Iterator[dict[str, Any]]:
+        if news.kind == _Update.BEGUN:
             if news.instruction:
                 self._instruction = news.step
                 yield {"stream": f"Step {news.position}/{news.instructions} : {news.instruction}"}
                 yield {"stream": "\n"}
             elif news.name.startswith("[internal] load metadata"):
                 self._pulls.add(news.step)
-        elif news.kind == _News.STATUS and news.step in self._pulls:
+        elif news.kind == _Update.STATUS and news.step in self._pulls:
             yield {"status": news.text}
         elif news.container:
             self._container = news.container.removeprefix("build-")[:12]
             yield {"stream": f" ---> Running in {self._container}\n"}
-        elif news.kind == _News.OUTPUT:
+        elif news.kind == _Update.OUTPUT:
             text = self._decoders[news.is_stderr].decode(news.data)
             yield {"stream": f"\x1b[91m{text}\x1b[0m" if news.is_stderr else text}
-        elif news.kind == _News.FAILED:
+        elif news.kind == _Update.FAILED:
             self.exit_code = self.exit_code or news.exit_code
-        elif news.step == self._instruction and news.kind in (_News.CACHED, _News.DONE):
-            if news.kind == _News.CACHED:
+        elif news.step == self._instruction and news.kind in (_Update.CACHED, _Update.DONE):
+            if news.kind == _Update.CACHED:
                 yield {"stream": " ---> Using cache\n"}
             if self._container:
                 yield {"stream": f" ---> Removed intermediate container {self._container}\n"}
@@ -51,10 +51,10 @@ class ClassicLines:
             yield {"stream": f" ---> {short(news.text)}\n"}
 
 
-def passed_on(own: local_pb2.OwnSpec) -> dict[str, Any]:
+def committed_config(standalone: local_pb2.OwnSpec) -> dict[str, Any]:
     """Return the parts of an image's config that come from a standalone container's spec, which only the worker has."""
-    spec, health = own.container_spec, own.container_spec.healthcheck
-    ports = [*own.exposed_ports, *(f"{each.target_port}/{each.protocol or 'tcp'}" for each in own.ports)]
+    spec, health = standalone.container_spec, standalone.container_spec.healthcheck
+    ports = [*standalone.exposed_ports, *(f"{each.target_port}/{each.protocol or 'tcp'}" for each in standalone.ports)]
     times = {
         "Interval": health.interval_seconds,
         "Timeout": health.timeout_seconds,

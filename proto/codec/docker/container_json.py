@@ -6,12 +6,12 @@ A task's container has no standalone spec, so one is reconstructed from its runt
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from pyswarm.proto.codec.docker.container_body.create import ATTACHED, USUAL_GRACE_SECONDS
+from pyswarm.proto.codec.docker.container_body.create import ATTACHED, DEFAULT_GRACE_SECONDS
 from pyswarm.proto.codec.docker.container_body.mounts import clean_path
-from pyswarm.proto.codec.docker.container_places import exposed, mounts_json, networks_json, open_ports
-from pyswarm.proto.codec.docker.container_state import UP, Seen
+from pyswarm.proto.codec.docker.container_places import all_exposed_ports, mounts_json, networks_json, open_ports
+from pyswarm.proto.codec.docker.container_state import UP, ContainerView
 from pyswarm.proto.codec.docker.host_config_json import host_config_json
-from pyswarm.proto.codec.docker.members import Members, parse_json
+from pyswarm.proto.codec.docker.members import JsonObject, parse_json
 from pyswarm.proto.codec.docker.times import nanoseconds, rfc3339
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.confinement import Confinement, Tuning
@@ -32,22 +32,22 @@ _FLAT: Final = {
 
 
 def inspect_json(
-    seen: Seen, image: Mapping[str, Any], *, version: tuple[int, int] = (1, 44), exec_ids: Sequence[str] = ()
+    record: ContainerView, image: Mapping[str, Any], *, version: tuple[int, int] = (1, 44), exec_ids: Sequence[str] = ()
 ) -> Json:
     """`image` is the field `config` of the image's config."""
-    container, spec = seen.container, spec_of(seen)
-    sent = Members(parse_json(spec.as_sent)) if spec.as_sent else None
+    container, spec = record.container, spec_of(record)
+    sent = JsonObject(parse_json(spec.as_sent)) if spec.as_sent else None
     host = None if sent is None else sent.inner("HostConfig")
     return {
-        "Id": seen.id,
+        "Id": record.id,
         "Created": rfc3339(container.created_at),
         "Path": container.command[0] if container.command else "",
         "Args": list(container.command[1:]),
-        "State": _state(container, seen.state),
+        "State": _state(container, record.state),
         "Image": container.image_id,
         **dict.fromkeys(("ResolvConfPath", "HostnamePath", "HostsPath", "LogPath"), ""),
-        "Name": f"/{seen.name}",
-        "RestartCount": seen.own.restart_count,
+        "Name": f"/{record.name}",
+        "RestartCount": record.standalone.restart_count,
         "Driver": STORAGE_DRIVER,
         "Platform": "linux",
         "MountLabel": "",
@@ -57,15 +57,15 @@ def inspect_json(
         "HostConfig": host_config_json(spec, host, version),
         "GraphDriver": {"Data": {}, "Name": STORAGE_DRIVER},
         "Mounts": _mounts(container, host),
-        "Config": _config(seen, spec, sent, image),
-        "NetworkSettings": _network_settings(seen, image, version),
+        "Config": _config(record, spec, sent, image),
+        "NetworkSettings": _network_settings(record, image, version),
     }
 
 
-def spec_of(seen: Seen) -> OwnSpec:
-    if seen.is_own:
-        return from_message(seen.own.spec, OwnSpec)
-    config = seen.container.config
+def spec_of(record: ContainerView) -> OwnSpec:
+    if record.is_standalone:
+        return from_message(record.standalone.spec, OwnSpec)
+    config = record.container.config
     inner = ContainerSpec(
         image=config.image,
         command=tuple(config.entrypoint),
@@ -97,20 +97,20 @@ def spec_of(seen: Seen) -> OwnSpec:
         tuning=from_message(config.tuning, Tuning),
     )
     return OwnSpec(
-        name=seen.name,
+        name=record.name,
         container_spec=inner,
-        limits=from_message(seen.container.limits, Resources),
+        limits=from_message(record.container.limits, Resources),
         log_driver=from_message(config.log_driver, LogDriver),
         no_entrypoint=config.no_entrypoint,
-        endpoints=(OwnEndpoint(seen.network_mode),),
+        endpoints=(OwnEndpoint(record.network_mode),),
     )
 
 
-def _mounts(container: pb.Container, host: Members | None) -> list[Json]:
+def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
     """`Mode` is what followed the second colon of `-v`. A tmpfs is shown if it was asked for in `Mounts`."""
-    told = mounts_json(container)
+    result = mounts_json(container)
     if host is None:
-        return told
+        return result
     binds = (text.split(":") for text in host.texts("Binds"))
     modes = {clean_path(parts[1]): parts[2] for parts in binds if len(parts) == 3}
     named = {each.mount.source for each in container.mounts if not each.anonymous}
@@ -130,11 +130,11 @@ def _mounts(container: pb.Container, host: Members | None) -> list[Json]:
         for each in host.each("Mounts")
         if each.text("Type") == "tmpfs"
     ]
-    return [*({**each, "Mode": modes.get(each["Destination"], usual(each))} for each in told), *in_memory]
+    return [*({**each, "Mode": modes.get(each["Destination"], usual(each))} for each in result), *in_memory]
 
 
 def _state(container: pb.Container, state: str) -> Json:
-    told: Json = {
+    result: Json = {
         "Status": state,
         "Running": state in UP,
         "Paused": state == "paused",
@@ -159,19 +159,19 @@ def _state(container: pb.Container, state: str) -> Json:
             for each in health.probes
         ]
         log = probes or ([{"Output": health.output}] if health.output else [])
-        told["Health"] = {"Status": health.status, "FailingStreak": health.failing_streak, "Log": log}
-    return told
+        result["Health"] = {"Status": health.status, "FailingStreak": health.failing_streak, "Log": log}
+    return result
 
 
-def _config(seen: Seen, spec: OwnSpec, sent: Members | None, image: Mapping[str, Any]) -> Json:
+def _config(record: ContainerView, spec: OwnSpec, sent: JsonObject | None, image: Mapping[str, Any]) -> Json:
     """The requested values, with the image's as defaults."""
     inner = spec.container_spec
     named = {text.partition("=")[0] for text in inner.env}
     inherited = [text for text in image.get("Env") or () if text.partition("=")[0] not in named]
     unnamed = [each.target for each in inner.mounts if each.type is MountType.VOLUME and not each.source]
     volumes = [*(unnamed if sent is None else sent.by_key("Volumes")), *(image.get("Volumes") or ())]
-    told: Json = {
-        "Hostname": seen.container.config.hostname or inner.hostname,
+    result: Json = {
+        "Hostname": record.container.config.hostname or inner.hostname,
         "Domainname": inner.domainname,
         "User": inner.user or image.get("User") or "",
         **{member: sent is not None and sent.flag(member) for member in ATTACHED},
@@ -188,20 +188,20 @@ def _config(seen: Seen, spec: OwnSpec, sent: Members | None, image: Mapping[str,
         "Labels": {**(image.get("Labels") or {}), **inner.labels},
     }
     optional: Json = {
-        "ExposedPorts": {port: {} for port in exposed(seen, image.get("ExposedPorts") or ())},
+        "ExposedPorts": {port: {} for port in all_exposed_ports(record, image.get("ExposedPorts") or ())},
         "Healthcheck": _healthcheck(inner.healthcheck, image.get("Healthcheck")),
         "StopSignal": inner.stop_signal or image.get("StopSignal"),
         "MacAddress": spec.endpoints[0].hardware_address if spec.endpoints else "",
         "NetworkDisabled": sent is not None and sent.flag("NetworkDisabled"),
     }
     grace = inner.stop_grace_period_seconds
-    if grace != USUAL_GRACE_SECONDS or (sent is not None and "StopTimeout" in sent):
-        told["StopTimeout"] = round(grace)
-    return told | {name: value for name, value in optional.items() if value}
+    if grace != DEFAULT_GRACE_SECONDS or (sent is not None and "StopTimeout" in sent):
+        result["StopTimeout"] = round(grace)
+    return result | {name: value for name, value in optional.items() if value}
 
 
 def _healthcheck(check: HealthConfig, of_image: object) -> Json:
-    own = {
+    configured = {
         "Test": list(check.test),
         "Interval": nanoseconds(check.interval_seconds),
         "Timeout": nanoseconds(check.timeout_seconds),
@@ -209,18 +209,21 @@ def _healthcheck(check: HealthConfig, of_image: object) -> Json:
         "StartInterval": nanoseconds(check.start_interval_seconds),
         "Retries": check.retries,
     }
-    return {**(of_image if isinstance(of_image, dict) else {}), **{name: value for name, value in own.items() if value}}
+    return {
+        **(of_image if isinstance(of_image, dict) else {}),
+        **{name: value for name, value in configured.items() if value},
+    }
 
 
-def _network_settings(seen: Seen, image: Mapping[str, Any], version: tuple[int, int]) -> Json:
-    is_up = seen.state in ("running", "paused")
-    networks = networks_json(seen, version, is_up=is_up)
-    ports = open_ports(seen, image.get("ExposedPorts") or ()) if is_up else {}
+def _network_settings(record: ContainerView, image: Mapping[str, Any], version: tuple[int, int]) -> Json:
+    is_up = record.state in ("running", "paused")
+    networks = networks_json(record, version, is_up=is_up)
+    ports = open_ports(record, image.get("ExposedPorts") or ()) if is_up else {}
     bridge = networks.get("bridge", _FLAT)
     return {
         "Bridge": "",
-        "SandboxID": seen.id if is_up else "",
-        "SandboxKey": seen.container.config.network_namespace if is_up else "",
+        "SandboxID": record.id if is_up else "",
+        "SandboxKey": record.container.config.network_namespace if is_up else "",
         "Ports": {
             key: [{"HostIp": address, "HostPort": str(port)} for address, port in published] or None
             for key, published in ports.items()

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from pyswarm.proto.codec.docker.container_places import exposed, mounts_json, networks_json, open_ports
-from pyswarm.proto.codec.docker.container_state import STATES, TASK_LABEL, UP, Seen, status_words
+from pyswarm.proto.codec.docker.container_places import all_exposed_ports, mounts_json, networks_json, open_ports
+from pyswarm.proto.codec.docker.container_state import STATES, TASK_LABEL, UP, ContainerView, status_text
 from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.image_list import image_meant_by
+from pyswarm.proto.codec.docker.image_list import find_image
 from pyswarm.proto.codec.image_reference import without_digest
 from pyswarm.proto.codec.name_resolution import (
     any_refers_to,
@@ -34,18 +34,20 @@ _HEALTHS: Final = ("starting", "healthy", "unhealthy", "none")
 _NO_IMAGE: Final = pb.Image()
 
 
-def chosen(containers: Sequence[Seen], images: Images, filters: Filters, *, every: bool) -> list[Seen]:
+def filter_containers(
+    containers: Sequence[ContainerView], images: Images, filters: Filters, *, include_all: bool
+) -> list[ContainerView]:
     """Return the containers that match the filters: only running ones, unless `include_all` or a status is given.
 
     Raises InvalidArgument, and NotFound for a container that `before` or `since` names.
     """
     tests = [_TESTS[key](filters, containers, images) for key in filters.given if key in _TESTS]
-    every = every or "status" in filters
-    return [each for each in containers if (every or each.state in UP) and all(test(each) for test in tests)]
+    include_all = include_all or "status" in filters
+    return [each for each in containers if (include_all or each.state in UP) and all(test(each) for test in tests)]
 
 
 def list_json(
-    containers: Iterable[Seen],
+    containers: Iterable[ContainerView],
     images: Images,
     *,
     now: float,
@@ -53,59 +55,59 @@ def list_json(
     written: Mapping[str, int] | None = None,
 ) -> list[Json]:
     """`written`: bytes in the writable layers, by the runtime's ids, where sizes are asked for."""
-    told = []
+    rows = []
     is_named: dict[tuple[str, str], bool] = {}
-    for seen in containers:
-        container = seen.container
+    for record in containers:
+        container = record.container
         image = images.get(container.image_id, _NO_IMAGE)
         reference = container.config.image
         key = (reference, container.image_id)
         if key not in is_named:
             # A tag that has moved to another image would mislead; a digest cannot move.
-            is_named[key] = "@" in reference or bool(image_meant_by(reference, [image]).id)
-        row = _row(seen, image.details, reference if is_named[key] else container.image_id, now, version)
+            is_named[key] = "@" in reference or bool(find_image(reference, [image]).id)
+        row = _row(record, image.details, reference if is_named[key] else container.image_id, now, version)
         if written is not None:
             row["SizeRw"] = written.get(container.id, 0)
             row["SizeRootFs"] = row["SizeRw"] + image.details.unpacked_bytes
-        told.append(row)
-    return told
+        rows.append(row)
+    return rows
 
 
-def _row(seen: Seen, image: pb.ImageDetails, reference: str, now: float, version: tuple[int, int]) -> Json:
-    container, state = seen.container, seen.state
+def _row(record: ContainerView, image: pb.ImageDetails, reference: str, now: float, version: tuple[int, int]) -> Json:
+    container, state = record.container, record.state
     is_up = state in ("running", "paused")
     return {
-        "Id": seen.id,
-        "Names": [f"/{seen.name}"],
+        "Id": record.id,
+        "Names": [f"/{record.name}"],
         "Image": reference,
         "ImageID": container.image_id,
         "Command": " ".join(f"'{word}'" if " " in word else word for word in container.command),
         "Created": int(container.created_at),
-        "Ports": _ports(open_ports(seen, image.exposed_ports)) if is_up else [],
+        "Ports": _ports(open_ports(record, image.exposed_ports)) if is_up else [],
         "Labels": {**image.labels, **container.config.labels},
         "State": state,
-        "Status": status_words(container, state, now),
-        "HostConfig": {"NetworkMode": seen.network_mode},
-        "NetworkSettings": {"Networks": networks_json(seen, version, is_up=is_up)},
+        "Status": status_text(container, state, now),
+        "HostConfig": {"NetworkMode": record.network_mode},
+        "NetworkSettings": {"Networks": networks_json(record, version, is_up=is_up)},
         "Mounts": mounts_json(container),
     }
 
 
 def _ports(ports: Mapping[str, Sequence[tuple[str, int]]]) -> list[Json]:
-    told = []
+    entries = []
     for key, published in ports.items():
         number, _, protocol = key.partition("/")
         if private := whole_number(number, most=65535):  # an image may expose anything
             port = {"PrivatePort": private, "Type": protocol}
-            told += [{"IP": address, "PublicPort": public, **port} for address, public in published] or [port]
-    return told
+            entries += [{"IP": address, "PublicPort": public, **port} for address, public in published] or [port]
+    return entries
 
 
-def labels_of(seen: Seen, images: Images) -> dict[str, str]:
-    return {**images.get(seen.container.image_id, _NO_IMAGE).details.labels, **seen.container.config.labels}
+def labels_of(record: ContainerView, images: Images) -> dict[str, str]:
+    return {**images.get(record.container.image_id, _NO_IMAGE).details.labels, **record.container.config.labels}
 
 
-_Test = Callable[[Seen], bool]
+_Test = Callable[[ContainerView], bool]
 
 
 def _status(filters: Filters, *_: object) -> _Test:
@@ -136,9 +138,9 @@ def _is_task(filters: Filters, *_: object) -> _Test:
     return lambda each: (TASK_LABEL in each.container.config.labels) == wanted
 
 
-def _ancestor(filters: Filters, _: Sequence[Seen], images: Images) -> _Test:
+def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
     """An image's descendants are those that begin with all its layers."""
-    named = [image_meant_by(value, images.values()) for value in filters.values("ancestor")]
+    named = [find_image(value, images.values()) for value in filters.values("ancestor")]
     tops = {chain for image in named for chain in image.details.chains[-1:]}
     ids = {image.id for image in named} | {id for id, each in images.items() if tops & {*each.details.chains[:-1]}}
     # An image that a task pulled as TAG@DIGEST is not stored under the tag.
@@ -146,15 +148,15 @@ def _ancestor(filters: Filters, _: Sequence[Seen], images: Images) -> _Test:
     return lambda each: each.container.image_id in ids or without_digest(each.container.config.image) in unknown
 
 
-def _made(key: str, sign: int) -> Callable[[Filters, Sequence[Seen], Images], _Test]:
-    def test(filters: Filters, containers: Sequence[Seen], _: Images) -> _Test:
-        bound = max(sign * _named(containers, name).container.created_at for name in filters.values(key))
+def _created_filter(key: str, sign: int) -> Callable[[Filters, Sequence[ContainerView], Images], _Test]:
+    def test(filters: Filters, containers: Sequence[ContainerView], _: Images) -> _Test:
+        bound = max(sign * _find_container(containers, name).container.created_at for name in filters.values(key))
         return lambda each: sign * each.container.created_at > bound
 
     return test
 
 
-def _named(containers: Sequence[Seen], name: str) -> Seen:
+def _find_container(containers: Sequence[ContainerView], name: str) -> ContainerView:
     match = resolve(name, [container_candidate(each.container)._replace(name=each.name) for each in containers])
     if match is None:
         raise NotFound(f"No such container: {name}", remedy="Give its name, or enough of its id.")
@@ -175,10 +177,10 @@ def _name(filters: Filters, *_: object) -> _Test:
 
 
 def _volume(filters: Filters, *_: object) -> _Test:
-    def test(seen: Seen) -> bool:
+    def test(seen: ContainerView) -> bool:
         # A runtime of the first release reports only the configured mounts.
-        in_force = [each.mount for each in seen.container.mounts] or seen.container.config.mounts
-        mounts = (mount for mount in in_force if mount.type != types_pb2.TMPFS)
+        effective = [each.mount for each in seen.container.mounts] or seen.container.config.mounts
+        mounts = (mount for mount in effective if mount.type != types_pb2.TMPFS)
         return filters.exact("volume", *(text for mount in mounts for text in (mount.source, mount.target)))
 
     return test
@@ -187,15 +189,15 @@ def _volume(filters: Filters, *_: object) -> _Test:
 def _network(filters: Filters, *_: object) -> _Test:
     return lambda each: any(
         filters.exact("network", link.network_name) or filters.begins("network", link.network_id)
-        for link in each.own.links
+        for link in each.standalone.links
     )
 
 
-def _expose(filters: Filters, _: Sequence[Seen], images: Images) -> _Test:
+def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
     is_wanted = _port_test("expose", filters.values("expose"))
 
-    def test(seen: Seen) -> bool:
-        keys = exposed(seen, images.get(seen.container.image_id, _NO_IMAGE).details.exposed_ports)
+    def test(seen: ContainerView) -> bool:
+        keys = all_exposed_ports(seen, images.get(seen.container.image_id, _NO_IMAGE).details.exposed_ports)
         ports = (key.partition("/") for key in keys)
         return seen.state in UP and any(is_wanted(whole_number(n, most=65535) or 0, kind) for n, _, kind in ports)
 
@@ -204,7 +206,7 @@ def _expose(filters: Filters, _: Sequence[Seen], images: Images) -> _Test:
 
 def _publish(filters: Filters, *_: object) -> _Test:
     is_wanted = _port_test("publish", filters.values("publish"))
-    return lambda each: any(is_wanted(port.host_port, port.protocol or "tcp") for port in each.own.ports)
+    return lambda each: any(is_wanted(port.host_port, port.protocol or "tcp") for port in each.standalone.ports)
 
 
 def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
@@ -219,10 +221,10 @@ def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
     return lambda port, kind: any(port in ports and kind == protocol for ports, protocol in ranges)
 
 
-_TESTS: Final[Mapping[str, Callable[[Filters, Sequence[Seen], Images], _Test]]] = {
+_TESTS: Final[Mapping[str, Callable[[Filters, Sequence[ContainerView], Images], _Test]]] = {
     "ancestor": _ancestor,
-    "before": _made("before", -1),
-    "since": _made("since", 1),
+    "before": _created_filter("before", -1),
+    "since": _created_filter("since", 1),
     "exited": _exited,
     "expose": _expose,
     "publish": _publish,

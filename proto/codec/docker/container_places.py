@@ -3,43 +3,47 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.docker.container_state import ContainerView
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
 _BUILT_IN: Final = ("bridge", "host", "none")
-_NO_WISH: Final = local_pb2.OwnEndpoint()
+_DEFAULT_ENDPOINT: Final = local_pb2.OwnEndpoint()
 
 
-def networks_json(seen: Seen, version: tuple[int, int], *, is_up: bool) -> Json:
+def networks_json(record: ContainerView, version: tuple[int, int], *, is_up: bool) -> Json:
     """Return `NetworkSettings.Networks`. A container in the network of another has none."""
-    wishes = seen.own.spec.endpoints
-    told = {}
-    for position, link in enumerate(seen.own.links):
+    requested = record.standalone.spec.endpoints
+    networks = {}
+    for position, link in enumerate(record.standalone.links):
         if link.network_name and not link.network_name.startswith("container:"):
-            wish = wishes[position] if position < len(wishes) else _NO_WISH
-            told[link.network_name] = _endpoint(seen, link, wish, version, is_up)
-    return told
+            endpoint = requested[position] if position < len(requested) else _DEFAULT_ENDPOINT
+            networks[link.network_name] = _endpoint(record, link, endpoint, version, is_up)
+    return networks
 
 
 def _endpoint(
-    seen: Seen, link: local_pb2.OwnLink, wish: local_pb2.OwnEndpoint, version: tuple[int, int], is_up: bool
+    record: ContainerView,
+    link: local_pb2.OwnLink,
+    endpoint: local_pb2.OwnEndpoint,
+    version: tuple[int, int],
+    is_up: bool,
 ) -> Json:
     address, _, length = link.address.partition("/")
     address6, _, length6 = link.address6.partition("/")
     has_names = link.network_name not in _BUILT_IN
-    aliases = list(dict.fromkeys((*wish.aliases, *link.aliases, seen.id[:12]))) if has_names else None
-    fixed = {"IPv4Address": wish.address, "IPv6Address": wish.address6}
-    told = {
+    aliases = list(dict.fromkeys((*endpoint.aliases, *link.aliases, record.id[:12]))) if has_names else None
+    fixed = {"IPv4Address": endpoint.address, "IPv6Address": endpoint.address6}
+    settings = {
         "IPAMConfig": {name: text for name, text in fixed.items() if text} or None,
-        "Links": (list(wish.links) or None) if has_names else None,
+        "Links": (list(endpoint.links) or None) if has_names else None,
         "Aliases": aliases,
         "MacAddress": link.hardware_address,
-        "DriverOpts": dict(wish.options) or None,
+        "DriverOpts": dict(endpoint.options) or None,
         "NetworkID": link.network_id,
-        "EndpointID": seen.id if is_up else "",
+        "EndpointID": record.id if is_up else "",
         "Gateway": link.gateway,
         "IPAddress": address,
         "IPPrefixLen": int(length or 0),
@@ -48,26 +52,28 @@ def _endpoint(
         "GlobalIPv6PrefixLen": int(length6 or 0),
     }
     if version >= (1, 44):
-        told["DNSNames"] = aliases and list(dict.fromkeys((seen.name, *aliases)))
-    return told
+        settings["DNSNames"] = aliases and list(dict.fromkeys((record.name, *aliases)))
+    return settings
 
 
-def exposed(seen: Seen, of_image: Iterable[str]) -> list[str]:
+def all_exposed_ports(record: ContainerView, of_image: Iterable[str]) -> list[str]:
     """Return all its ports, as "80/tcp"."""
-    own = seen.own
-    published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*own.spec.ports, *own.ports))
-    named = (key.lower() if "/" in key else f"{key}/tcp" for key in (*own.spec.exposed_ports, *of_image))
+    standalone = record.standalone
+    published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*standalone.spec.ports, *standalone.ports))
+    named = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *of_image))
     return sorted({*named, *published})
 
 
-def open_ports(seen: Seen, of_image: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
+def open_ports(record: ContainerView, of_image: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
     """Return the host (address, port) pairs for each port of a running container; none in another's network."""
-    if not any(link.address or link.address6 for link in seen.own.links) and not seen.own.ports:
+    if not any(link.address or link.address6 for link in record.standalone.links) and not record.standalone.ports:
         return {}
-    found: dict[str, list[tuple[str, int]]] = {key: [] for key in exposed(seen, of_image)}
-    for port in seen.own.ports:
-        found[f"{port.target_port}/{port.protocol or 'tcp'}"].append((port.host_address or "0.0.0.0", port.host_port))
-    return found
+    bindings: dict[str, list[tuple[str, int]]] = {key: [] for key in all_exposed_ports(record, of_image)}
+    for port in record.standalone.ports:
+        bindings[f"{port.target_port}/{port.protocol or 'tcp'}"].append(
+            (port.host_address or "0.0.0.0", port.host_port)
+        )
+    return bindings
 
 
 def mounts_json(container: pb.Container) -> list[Json]:
@@ -75,11 +81,11 @@ def mounts_json(container: pb.Container) -> list[Json]:
     return [_mount(each) for each in container.mounts if each.mount.type != types_pb2.TMPFS]
 
 
-def _mount(in_force: pb.MountInForce) -> Json:
-    mount = in_force.mount
-    told = {"Destination": mount.target, "Mode": "ro" if mount.read_only else "", "RW": not mount.read_only}
+def _mount(effective: pb.MountInForce) -> Json:
+    mount = effective.mount
+    common = {"Destination": mount.target, "Mode": "ro" if mount.read_only else "", "RW": not mount.read_only}
     if mount.type == types_pb2.BIND:
         propagation = mount.propagation or ("rslave" if mount.rslave else "rprivate")
-        return {"Type": "bind", "Source": mount.source, **told, "Propagation": propagation}
-    volume = {"Name": mount.source, "Source": in_force.directory, "Driver": in_force.driver or "local"}
-    return {"Type": "volume", **volume, **told, "Propagation": ""}
+        return {"Type": "bind", "Source": mount.source, **common, "Propagation": propagation}
+    volume = {"Name": mount.source, "Source": effective.directory, "Driver": effective.driver or "local"}
+    return {"Type": "volume", **volume, **common, "Propagation": ""}

@@ -20,15 +20,15 @@ _BUILD_LABEL: Final = "pyswarm.build"
 _NO_RECORD: Final = local_pb2.OwnContainer()
 
 
-class Seen(NamedTuple):
+class ContainerView(NamedTuple):
     """`standalone` is the worker's record. For a task's container it has only networks and ports."""
 
     container: pb.Container
-    own: local_pb2.OwnContainer = _NO_RECORD
+    standalone: local_pb2.OwnContainer = _NO_RECORD
 
     @property
-    def is_own(self) -> bool:
-        return bool(self.own.spec.name)
+    def is_standalone(self) -> bool:
+        return bool(self.standalone.spec.name)
 
     @property
     def id(self) -> str:
@@ -36,15 +36,15 @@ class Seen(NamedTuple):
 
     @property
     def name(self) -> str:
-        return self.own.spec.name or name_of(self.container)
+        return self.standalone.spec.name or name_of(self.container)
 
     @property
     def network_mode(self) -> str:
         """Its first network, or `host`, `none`, "container:NAME"."""
-        if self.own.spec.endpoints:
-            return self.own.spec.endpoints[0].network
-        if self.own.links:
-            return self.own.links[0].network_name
+        if self.standalone.spec.endpoints:
+            return self.standalone.spec.endpoints[0].network
+        if self.standalone.links:
+            return self.standalone.links[0].network_name
         return "host" if self.container.config.network_namespace == "host" else "default"
 
     @property
@@ -55,9 +55,9 @@ class Seen(NamedTuple):
             return "running"
         if state == pb.CONTAINER_PAUSED:
             return "paused"
-        if self.own.is_removing:
+        if self.standalone.is_removing:
             return "removing"
-        if self.own.is_restarting:
+        if self.standalone.is_restarting:
             return "restarting"
         # One that has run, and whose next start has failed, is CREATED again.
         return "exited" if state == pb.STOPPED or self.container.started_at else "created"
@@ -67,19 +67,21 @@ def name_of(container: pb.Container) -> str:
     return container_name(container.id, container.config)
 
 
-def joined(containers: Iterable[pb.Container], records: local_pb2.ListOwnContainersResponse) -> list[Seen]:
+def join_records(
+    containers: Iterable[pb.Container], records: local_pb2.ListOwnContainersResponse
+) -> list[ContainerView]:
     """Return a node's containers, newest first, without build steps and partly created containers."""
     by_id = {each.id: each for each in (*records.containers, *records.tasks)}
-    seen = [
-        Seen(each, by_id.get(each.id, _NO_RECORD))
+    views = [
+        ContainerView(each, by_id.get(each.id, _NO_RECORD))
         for each in containers
         if each.config.restartable or _BUILD_LABEL not in each.config.labels
     ]
-    whole = [each for each in seen if each.own is not _NO_RECORD or not each.container.config.restartable]
-    return sorted(whole, key=lambda each: (-each.container.created_at, each.container.id))
+    complete = [each for each in views if each.standalone is not _NO_RECORD or not each.container.config.restartable]
+    return sorted(complete, key=lambda each: (-each.container.created_at, each.container.id))
 
 
-def status_words(container: pb.Container, state: str, now: float) -> str:
+def status_text(container: pb.Container, state: str, now: float) -> str:
     """Return what `docker ps` shows: `Up 3 hours (healthy)`."""
     if state in ("exited", "restarting"):
         return f"{state.capitalize()} ({container.exit_code}) {ago(container.finished_at, now)}"

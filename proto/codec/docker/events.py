@@ -22,25 +22,27 @@ FILTERS: Final = (*_BY_NAME, "event", "image", "label", "scope", "type")
 def event_json(event: "ContainerEvent") -> dict[str, Any]:
     kind, action, actor = event.kind or "container", event.action, event.id
     attributes = dict(sorted(event.attributes.items()))
-    old: dict[str, str] = {}
+    legacy: dict[str, str] = {}
     if kind == "container":
         actor = shown_id(actor)
         if action.startswith("exec_"):
             command = attributes.pop("command", "")
             action = f"{action}: {command}" if action in ("exec_create", "exec_start") else action
-        old = {"status": action, "id": actor, "from": attributes.get("image", "")}
+        legacy = {"status": action, "id": actor, "from": attributes.get("image", "")}
     elif kind == "image":
-        old = {"status": action, "id": actor}
+        legacy = {"status": action, "id": actor}
     elif "container" in attributes:
         attributes["container"] = shown_id(attributes["container"])
-    return old | _told(kind, action, actor, attributes, scope="local", at=event.at)
+    return legacy | _event_message(kind, action, actor, attributes, scope="local", at=event.at)
 
 
 def cluster_event_json(event: "ClusterEvent") -> dict[str, Any]:
-    return _told(event.type, event.action, event.id, dict(event.attributes), scope="swarm", at=event.at)
+    return _event_message(event.type, event.action, event.id, dict(event.attributes), scope="swarm", at=event.at)
 
 
-def _told(kind: str, action: str, actor: str, attributes: dict[str, str], *, scope: str, at: float) -> dict[str, Any]:
+def _event_message(
+    kind: str, action: str, actor: str, attributes: dict[str, str], *, scope: str, at: float
+) -> dict[str, Any]:
     return {
         "Type": kind,
         "Action": action,
@@ -51,7 +53,7 @@ def _told(kind: str, action: str, actor: str, attributes: dict[str, str], *, sco
     }
 
 
-def passes(event: Mapping[str, Any], filters: Filters) -> bool:
+def matches_filters(event: Mapping[str, Any], filters: Filters) -> bool:
     """`event=exec_start` and `event=health_status` also match actions that continue after a colon."""
     actor, attributes = event["Actor"]["ID"], event["Actor"]["Attributes"] or {}
     image = attributes.get("name" if event["Type"] == "image" else "image", "")

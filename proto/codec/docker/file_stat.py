@@ -14,13 +14,13 @@ _KINDS: Final = {
 _BITS: Final = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 << 20}
 
 
-def stat_json(path: str, found: pb.FileStat) -> dict[str, Any]:
+def stat_json(path: str, file_stat: pb.FileStat) -> dict[str, Any]:
     """`path` is as the client has written it: the name of `/etc/.` is a dot."""
-    special = sum(theirs for ours, theirs in _BITS.items() if found.mode & ours)
+    special = sum(theirs for ours, theirs in _BITS.items() if file_stat.mode & ours)
     return {
         "name": posixpath.basename(path.rstrip("/")) or "/",
-        "size": found.size_bytes,
-        "mode": found.mode & 0o777 | special | _KINDS.get(stat.S_IFMT(found.mode), 0),
-        "mtime": rfc3339_of_nanoseconds(found.modified_ns),
-        "linkTarget": found.link_target,
+        "size": file_stat.size_bytes,
+        "mode": file_stat.mode & 0o777 | special | _KINDS.get(stat.S_IFMT(file_stat.mode), 0),
+        "mtime": rfc3339_of_nanoseconds(file_stat.modified_ns),
+        "linkTarget": file_stat.link_target,
     }

@@ -44,7 +44,9 @@ class Filters:
 
     def pattern(self, key: str, *candidates: str) -> bool:
         """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
-        return self.exact(key, *candidates) or any(_found(v, each) for v in self.given[key] for each in candidates)
+        return self.exact(key, *candidates) or any(
+            _regex_matches(v, each) for v in self.given[key] for each in candidates
+        )
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
         """Whether all of `name` and `name=value` are there, and not all of those under `label!`."""
@@ -55,10 +57,10 @@ class Filters:
 
     def flag(self, key: str) -> bool | None:
         """Return the value of a boolean filter such as `dangling`, or None if it is not given."""
-        said = {_TRUTH.get(value.lower()) for value in self.values(key)}
-        if None in said or len(said) > 1:
+        truths = {_TRUTH.get(value.lower()) for value in self.values(key)}
+        if None in truths or len(truths) > 1:
             raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
-        return said.pop() if said else None
+        return truths.pop() if truths else None
 
     def until(self, now: float, *, key: str = "until") -> float:
         """Return the timestamp before which objects match, or infinity if the filter is not given."""
@@ -91,7 +93,7 @@ def _has(labels: Mapping[str, str], wanted: str) -> bool:
     return name in labels and (not has_value or labels[name] == value)
 
 
-def _found(pattern: str, text: str) -> bool:
+def _regex_matches(pattern: str, text: str) -> bool:
     # Python's regex engine backtracks, and a slow pattern would block all other clients.
     repeats, choices = sum(map(pattern.count, "*+{")), sum(map(pattern.count, "?("))
     if repeats > _REPEATS_MAX or choices > _CHOICES_MAX or _GROUP_REPEATED.search(pattern):

@@ -15,11 +15,11 @@ STDERR: Final = 2
 FAILURE: Final = 3
 """The frame that clients raise as an error."""
 
-_HEAD: Final = struct.Struct(">BxxxI")
+_HEADER: Final = struct.Struct(">BxxxI")
 
 
 def frame(stream: int, data: bytes) -> bytes:
-    return _HEAD.pack(stream, len(data)) + data
+    return _HEADER.pack(stream, len(data)) + data
 
 
 def log_bytes(
@@ -36,22 +36,22 @@ def log_bytes(
     With `by_lines`, each line gets its own frame: Portainer cuts eight bytes off every line, and log collectors treat a
     frame as a line.
     """
-    told = _details(record.details) if details else b""
+    details_prefix = _details(record.details) if details else b""
     written: list[bytes] = []
-    for piece in record.pieces:
-        stream = STDERR if piece.stream == "stderr" else STDOUT
+    for chunk in record.pieces:
+        stream = STDERR if chunk.stream == "stderr" else STDOUT
         if stream not in streams:
             continue
-        data = piece.data
-        if before := (f"{rfc3339(piece.timestamp)} ".encode() if timestamps else b"") + told:
-            data = before + data.replace(b"\n", b"\n" + before)
-        end = b"" if piece.unfinished else b"\n"
+        data = chunk.data
+        if prefix := (f"{rfc3339(chunk.timestamp)} ".encode() if timestamps else b"") + details_prefix:
+            data = prefix + data.replace(b"\n", b"\n" + prefix)
+        end = b"" if chunk.unfinished else b"\n"
         if not framed:
             written += data, end
         elif by_lines:
             written.append(_by_lines(stream, data, end))
         else:
-            written += _HEAD.pack(stream, len(data) + len(end)), data, end
+            written += _HEADER.pack(stream, len(data) + len(end)), data, end
     return b"".join(written)
 
 
@@ -59,11 +59,12 @@ def _by_lines(stream: int, data: bytes, end: bytes) -> bytes:
     # No Python-level loop over lines: a log has millions.
     lines = data.split(b"\n")
     last = frame(stream, lines.pop() + end)
-    return b"\n".join([*map(add, map(_HEAD_OF_LINE[stream], map(len, lines)), lines), last])
+    return b"\n".join([*map(add, map(_LINE_HEADER[stream], map(len, lines)), lines), last])
 
 
-_HEAD_OF_LINE: Final = {
-    stream: lru_cache(1024)(lambda length, stream=stream: _HEAD.pack(stream, length + 1)) for stream in (STDOUT, STDERR)
+_LINE_HEADER: Final = {
+    stream: lru_cache(1024)(lambda length, stream=stream: _HEADER.pack(stream, length + 1))
+    for stream in (STDOUT, STDERR)
 }
 
 

@@ -7,7 +7,7 @@ in or they may have been updated since.
 from typing import Any, Final
 
 from pyswarm.proto.codec.docker.container_body.limits import RATES, TUNED, memory_and_swap
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.mount_text import propagation_of
 from pyswarm.proto.codec.security_options import security_texts
 from pyswarm.proto.model.confinement import MASKED_PATHS, READONLY_PATHS, Confinement, Tuning
@@ -18,17 +18,17 @@ from pyswarm.proto.model.states import MountType
 
 Json = dict[str, Any]
 
-_USUAL_SHM_BYTES: Final = 64 << 20
+_DEFAULT_SHM_BYTES: Final = 64 << 20
 _AS_SENT: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
 DnsSearch ExtraHosts GroupAdd PublishAllPorts SecurityOpt UsernsMode Runtime ConsoleSize Isolation Devices Init PidMode
 DeviceCgroupRules DeviceRequests Ulimits CpuCount CpuPercent""".split()  # noqa: SIM905
 _MOUNTING: Final = ("Binds", "Mounts", "Tmpfs")
 
 
-def host_config_json(spec: OwnSpec, sent: Members | None, version: tuple[int, int]) -> Json:
+def host_config_json(spec: OwnSpec, sent: JsonObject | None, version: tuple[int, int]) -> Json:
     """`sent` is the `HostConfig` that the API was given; None for a container that was made in another way."""
     inner = spec.container_spec
-    told = {
+    config = {
         **_mounts(inner.mounts),
         "ContainerIDFile": "",
         "LogConfig": {"Type": spec.log_driver.name or "json-file", "Config": dict(spec.log_driver.options)},
@@ -60,11 +60,11 @@ def host_config_json(spec: OwnSpec, sent: Members | None, version: tuple[int, in
         **({"KernelMemory": 0, "KernelMemoryTCP": 0} if version < (1, 42) else {}),
     }
     optional = {"Sysctls": dict(inner.sysctls), "Annotations": dict(spec.annotations), "Init": inner.init}
-    told |= {name: value for name, value in optional.items() if value}
+    config |= {name: value for name, value in optional.items() if value}
     if sent is not None:
-        told = {name: value for name, value in told.items() if name not in _MOUNTING} | {"Binds": None}
-        told |= {name: sent.value(name) for name in _AS_SENT if sent.value(name) not in (None, "")}
-    return told
+        config = {name: value for name, value in config.items() if name not in _MOUNTING} | {"Binds": None}
+        config |= {name: sent.value(name) for name in _AS_SENT if sent.value(name) not in (None, "")}
+    return config
 
 
 def _links(spec: OwnSpec) -> list[str]:
@@ -73,24 +73,28 @@ def _links(spec: OwnSpec) -> list[str]:
 
 
 def _bindings(ports: tuple[PortBinding, ...]) -> Json:
-    told: Json = {}
+    bindings: Json = {}
     for port in ports:
         published = f"{port.host_port or ''}{f'-{port.host_port_last}' if port.host_port_last else ''}"
         key = f"{port.target_port}/{port.protocol or 'tcp'}"
-        told.setdefault(key, []).append({"HostIp": port.host_address, "HostPort": published})
-    return told
+        bindings.setdefault(key, []).append({"HostIp": port.host_address, "HostPort": published})
+    return bindings
 
 
-def _confinement(shut: Confinement, *, new_privileges: bool) -> Json:
-    masked, read_only = (shut.masked_paths, shut.read_only_paths) if shut.own_paths else (MASKED_PATHS, READONLY_PATHS)
-    options = [text for text in security_texts(shut) if not text.startswith("systempaths")]
+def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
+    masked, read_only = (
+        (confinement.masked_paths, confinement.read_only_paths)
+        if confinement.own_paths
+        else (MASKED_PATHS, READONLY_PATHS)
+    )
+    options = [text for text in security_texts(confinement) if not text.startswith("systempaths")]
     devices = [
         {
             "PathOnHost": each.source,
             "PathInContainer": each.target or each.source,
             "CgroupPermissions": each.permissions or "rwm",
         }
-        for each in shut.devices
+        for each in confinement.devices
     ]
     requests = [
         {
@@ -100,21 +104,21 @@ def _confinement(shut: Confinement, *, new_privileges: bool) -> Json:
             "Capabilities": [list(each.capabilities)] if each.capabilities else None,
             "Options": dict(each.options),
         }
-        for each in shut.device_requests
+        for each in confinement.device_requests
     ]
     return {
-        "Privileged": shut.privileged,
+        "Privileged": confinement.privileged,
         "SecurityOpt": [*options, *(() if new_privileges else ["no-new-privileges"])] or None,
-        "CgroupnsMode": shut.cgroup_namespace or "private",
-        "IpcMode": shut.ipc_namespace or "private",
-        "PidMode": shut.pid_namespace,
-        "UTSMode": shut.uts_namespace,
-        "ShmSize": shut.shm_size_bytes or _USUAL_SHM_BYTES,
+        "CgroupnsMode": confinement.cgroup_namespace or "private",
+        "IpcMode": confinement.ipc_namespace or "private",
+        "PidMode": confinement.pid_namespace,
+        "UTSMode": confinement.uts_namespace,
+        "ShmSize": confinement.shm_size_bytes or _DEFAULT_SHM_BYTES,
         "Devices": devices or None,
-        "DeviceCgroupRules": list(shut.device_rules) or None,
+        "DeviceCgroupRules": list(confinement.device_rules) or None,
         "DeviceRequests": requests or None,
-        "MaskedPaths": None if shut.privileged else list(masked),
-        "ReadonlyPaths": None if shut.privileged else list(read_only),
+        "MaskedPaths": None if confinement.privileged else list(masked),
+        "ReadonlyPaths": None if confinement.privileged else list(read_only),
     }
 
 
@@ -178,19 +182,19 @@ def _mount(mount: Mount) -> Json:
         "NoCopy": mount.no_copy,
         "Subpath": mount.subpath,
         "Labels": volume and dict(volume.labels),
-        "DriverConfig": volume and _filled({"Name": volume.driver, "Options": dict(volume.options)}),
+        "DriverConfig": volume and _without_empty({"Name": volume.driver, "Options": dict(volume.options)}),
     }
-    return _filled(
+    return _without_empty(
         {
             "Type": mount.type.name.lower(),
             "Source": mount.source,
             "Target": mount.target,
             "ReadOnly": mount.read_only,
-            "BindOptions": _filled(bind),
-            "VolumeOptions": _filled(of_volume),
+            "BindOptions": _without_empty(bind),
+            "VolumeOptions": _without_empty(of_volume),
         }
     )
 
 
-def _filled(members: Json) -> Json:
-    return {name: value for name, value in members.items() if value}
+def _without_empty(fields: Json) -> Json:
+    return {name: value for name, value in fields.items() if value}

@@ -98,8 +98,8 @@ def _sizes(image: pb.Image, version: tuple[int, int]) -> Json:
 
 
 def _settings(given: object) -> Json:
-    said = given if isinstance(given, dict) else {}
-    return {**_EMPTY_CONFIG, **{name: value for name, value in said.items() if value}}
+    settings = given if isinstance(given, dict) else {}
+    return {**_EMPTY_CONFIG, **{name: value for name, value in settings.items() if value}}
 
 
 def _steps(config: Mapping[str, Any]) -> list[Mapping[str, Any]]:

@@ -24,7 +24,7 @@ def names_of(image: pb.Image) -> tuple[list[str], list[str]]:
     return sorted(each.familiar for each in references if not each.digest), sorted(each.familiar for each in pinned)
 
 
-def image_meant_by(name: str, images: Collection[pb.Image]) -> pb.Image:
+def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
     """Return the image with this name, or with an id that begins so; an empty one if there is none."""
     with suppress(InvalidReference):
         reference = parse_reference(name)
@@ -33,8 +33,8 @@ def image_meant_by(name: str, images: Collection[pb.Image]) -> pb.Image:
             if whole in image.references or pinned in image.details.digests:
                 return image
     start = "sha256:" + name.removeprefix("sha256:")
-    found = [image for image in images if image.id.startswith(start)] if name else []
-    return found[0] if len(found) == 1 else _NO_IMAGE
+    matching = [image for image in images if image.id.startswith(start)] if name else []
+    return matching[0] if len(matching) == 1 else _NO_IMAGE
 
 
 def is_called(image: pb.Image, name: str) -> bool:
@@ -49,22 +49,22 @@ def no_such_image(name: str) -> NotFound:
     return NotFound(f"No such image: {name}", remedy="")
 
 
-def chosen(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.Image]:
+def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.Image]:
     """Return the matching images, newest first, with only the names that match `reference`.
 
     Raises InvalidArgument, and NotFound for an image that `before` or `since` names.
     """
     dangling = filters.flag("dangling")
-    before = min([filters.until(now), *(_made_at(name, images) for name in filters.values("before"))])
-    since = max((_made_at(name, images) for name in filters.values("since")), default=float("-inf"))
-    found = [
+    before = min([filters.until(now), *(_created_at(name, images) for name in filters.values("before"))])
+    since = max((_created_at(name, images) for name in filters.values("since")), default=float("-inf"))
+    matching = [
         _narrowed(image, filters.values("reference"))
         for image in images
         if since < image.created_at < before
         and dangling in (None, is_dangling(image))
         and filters.labels(image.details.labels)
     ]
-    named = [image for image in found if "reference" not in filters or image.references or image.details.digests]
+    named = [image for image in matching if "reference" not in filters or image.references or image.details.digests]
     return sorted(named, key=lambda image: (-image.created_at, image.id))
 
 
@@ -84,8 +84,8 @@ def is_dangling(image: pb.Image) -> bool:
     return not image.references
 
 
-def _made_at(name: str, images: Sequence[pb.Image]) -> float:
-    image = image_meant_by(name, images)
+def _created_at(name: str, images: Sequence[pb.Image]) -> float:
+    image = find_image(name, images)
     if not image.id:
         raise no_such_image(name)
     return image.created_at

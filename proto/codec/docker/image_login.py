@@ -11,15 +11,15 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 def login_of(header: str) -> pb.RegistryLogin:
     """Return the login in the header. As in Docker, an unreadable header means no login."""
     try:
-        said = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
+        auth_config = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
     except (ValueError, msgspec.DecodeError, RecursionError):
         return pb.RegistryLogin()
-    return login_in(said) if isinstance(said, dict) else pb.RegistryLogin()
+    return login_in(auth_config) if isinstance(auth_config, dict) else pb.RegistryLogin()
 
 
-def login_in(said: Mapping[str, object]) -> pb.RegistryLogin:
+def login_in(auth_config: Mapping[str, object]) -> pb.RegistryLogin:
     """Return the login in Docker's `AuthConfig`."""
-    texts = {key.lower(): value for key, value in said.items() if isinstance(value, str)}
+    texts = {key.lower(): value for key, value in auth_config.items() if isinstance(value, str)}
     name, password = texts.get("username", ""), texts.get("password", "")
     encoded = base64.b64encode(f"{name}:{password}".encode()).decode() if name and password else texts.get("auth", "")
     return pb.RegistryLogin(
@@ -30,12 +30,12 @@ def login_in(said: Mapping[str, object]) -> pb.RegistryLogin:
 def logins_of(header: str) -> dict[str, pb.RegistryLogin]:
     """Return the logins in a build's `X-Registry-Config` by registry, as references name it."""
     try:
-        said = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
+        auth_config = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
     except (ValueError, msgspec.DecodeError, RecursionError):
         return {}
-    found = {}
-    for server, login in said.items() if isinstance(said, dict) else ():
+    logins = {}
+    for server, login in auth_config.items() if isinstance(auth_config, dict) else ():
         host = server.rpartition("://")[2].partition("/")[0]
         if isinstance(login, dict):
-            found["docker.io" if host in ("index.docker.io", "registry-1.docker.io") else host] = login_in(login)
-    return found
+            logins["docker.io" if host in ("index.docker.io", "registry-1.docker.io") else host] = login_in(login)
+    return logins

@@ -87,7 +87,7 @@ def pulled_line(name: str, *, is_newer: bool) -> Json:
     return {"status": f"Status: {'Downloaded newer image' if is_newer else 'Image is up to date'} for {name}"}
 
 
-def refusal_of_pull(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
+def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
     """Docker returns 404 for both, and clients distinguish them by the message."""
     if isinstance(error, PermissionDenied):
         repository = ImageReference(wanted.registry, wanted.repository).familiar

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.proto.codec.docker.container_state import UP, Seen
+from pyswarm.proto.codec.docker.container_state import UP, ContainerView
 from pyswarm.proto.codec.docker.image_list import is_called, names_of
 from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
@@ -12,25 +12,25 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, force: bool) -> None:
     """Raise FailedPrecondition with Docker's message if `name` may not be removed. `users` are its containers."""
     short = image.id.removeprefix("sha256:")[:12]
-    seen = [Seen(each) for each in users]
+    containers = [ContainerView(each) for each in users]
     if is_called(image, name):
         is_last = len(image.references) <= 1 and ("@" not in name or not names_of(image)[0])
-        if seen and is_last and not force:
+        if containers and is_last and not force:
             raise FailedPrecondition(
-                f'conflict: unable to remove repository reference "{name}" (must force) - container {seen[0].id[:12]} '
+                f'conflict: unable to remove repository reference "{name}" (must force) - container {containers[0].id[:12]} '
                 f"is using its referenced image {short}",
                 remedy="",
             )
         return
     tags = names_of(image)[0]
-    if running := [each for each in seen if each.state in UP]:
+    if running := [each for each in containers if each.state in UP]:
         reason = f"(cannot be forced) - image is being used by running container {running[0].id[:12]}"
     elif force:
         return
     elif len(tags) > 1 or len({parse_reference(each).name for each in image.references}) > 1:
         reason = "(must be forced) - image is referenced in multiple repositories"
-    elif seen:
-        reason = f"(must be forced) - image is being used by stopped container {seen[0].id[:12]}"
+    elif containers:
+        reason = f"(must be forced) - image is being used by stopped container {containers[0].id[:12]}"
     else:
         return
     raise FailedPrecondition(f"conflict: unable to delete {short} {reason}", remedy="")

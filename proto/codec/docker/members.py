@@ -12,7 +12,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 T = TypeVar("T")
 
-_WHOLE_MAX: Final = 2**63 - 1
+_INTEGER_MAX: Final = 2**63 - 1
 _KINDS: Final[Mapping[type, str]] = {
     str: "a string", bool: "true or false", int: "a whole number", list: "an array", dict: "an object",
 }  # fmt: skip
@@ -36,12 +36,12 @@ def _finite(text: str) -> float:
     return number
 
 
-class Members:
+class JsonObject:
     """`sent` is the object as received. A missing field reads as empty: "", False, 0, (), {}."""
 
-    def __init__(self, sent: object, place: str = "") -> None:
-        self.sent: Mapping[str, Any] = _checked(sent, dict, place or "the body") or {}
-        self._place = place
+    def __init__(self, sent: object, path: str = "") -> None:
+        self.sent: Mapping[str, Any] = _checked(sent, dict, path or "the body") or {}
+        self._path = path
         self._folded = {name.lower(): value for name, value in self.sent.items() if value is not None}
 
     def __contains__(self, name: str) -> bool:
@@ -61,17 +61,17 @@ class Members:
     def flag(self, name: str) -> bool:
         return self._get(name, bool) or False
 
-    def whole(self, name: str) -> int:
+    def integer(self, name: str) -> int:
         return self._get(name, int) or 0
 
     def values(self, name: str) -> list[Any]:
         return self._get(name, list) or []
 
     def texts(self, name: str) -> tuple[str, ...]:
-        return tuple(_checked(each, str, self.place(name)) or "" for each in self._get(name, list) or ())
+        return tuple(_checked(each, str, self.path_of(name)) or "" for each in self._get(name, list) or ())
 
-    def wholes(self, name: str) -> tuple[int, ...]:
-        return tuple(_checked(each, int, self.place(name)) or 0 for each in self._get(name, list) or ())
+    def integers(self, name: str) -> tuple[int, ...]:
+        return tuple(_checked(each, int, self.path_of(name)) or 0 for each in self._get(name, list) or ())
 
     def words(self, name: str) -> tuple[str, ...]:
         """As `texts`, where a lone string may stand for an array of one: `Cmd`, `Entrypoint`."""
@@ -80,32 +80,32 @@ class Members:
     def text_map(self, name: str) -> dict[str, str]:
         """Keys are the user's, and keep their case."""
         given = self._get(name, dict) or {}
-        return {key: _checked(each, str, self.place(name)) or "" for key, each in given.items()}
+        return {key: _checked(each, str, self.path_of(name)) or "" for key, each in given.items()}
 
-    def inner(self, name: str) -> "Members":
-        return Members(self.value(name), self.place(name))
+    def inner(self, name: str) -> "JsonObject":
+        return JsonObject(self.value(name), self.path_of(name))
 
-    def each(self, name: str) -> "tuple[Members, ...]":
+    def each(self, name: str) -> "tuple[JsonObject, ...]":
         """Return the objects of an array."""
-        return tuple(Members(each, self.place(name)) for each in self._get(name, list) or ())
+        return tuple(JsonObject(each, self.path_of(name)) for each in self._get(name, list) or ())
 
-    def by_key(self, name: str) -> "dict[str, Members]":
+    def by_key(self, name: str) -> "dict[str, JsonObject]":
         """Return the objects of a map whose keys are the user's: `EndpointsConfig`, `ExposedPorts`."""
-        return {key: Members(each, self.place(name)) for key, each in (self._get(name, dict) or {}).items()}
+        return {key: JsonObject(each, self.path_of(name)) for key, each in (self._get(name, dict) or {}).items()}
 
-    def place(self, name: str) -> str:
+    def path_of(self, name: str) -> str:
         """Return the field's path for error messages: `HostConfig.Memory`."""
-        return f"{self._place}.{name}" if self._place else name
+        return f"{self._path}.{name}" if self._path else name
 
     def _get(self, name: str, kind: type[T]) -> T | None:
-        return _checked(self.value(name), kind, self.place(name))
+        return _checked(self.value(name), kind, self.path_of(name))
 
 
-def _checked(value: object, kind: type[T], place: str) -> T | None:
+def _checked(value: object, kind: type[T], path: str) -> T | None:
     if value is None:
         return None
-    if type(value) is not kind or (isinstance(value, int) and abs(value) > _WHOLE_MAX):
-        _refuse(kind, place)
+    if type(value) is not kind or (isinstance(value, int) and abs(value) > _INTEGER_MAX):
+        _refuse(kind, path)
     assert isinstance(value, kind)
     return value
 

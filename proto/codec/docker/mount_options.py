@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.mount_text import tmpfs_mount, with_propagation
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import Mount, VolumeSpec
@@ -22,14 +22,14 @@ OPTIONS: Final[Mapping[MountType, str]] = {
 }
 
 
-def read_mount(kind: MountType, asked: Members) -> Mount:
+def read_mount(kind: MountType, request: JsonObject) -> Mount:
     """Raises InvalidArgument."""
-    mount = Mount(kind, asked.text("Source"), asked.text("Target"), asked.flag("ReadOnly"))
+    mount = Mount(kind, request.text("Source"), request.text("Target"), request.flag("ReadOnly"))
     read = {MountType.BIND: _bind, MountType.VOLUME: _volume, MountType.TMPFS: _tmpfs}[kind]
-    return read(mount, asked.inner(OPTIONS[kind]))
+    return read(mount, request.inner(OPTIONS[kind]))
 
 
-def _bind(mount: Mount, options: Members) -> Mount:
+def _bind(mount: Mount, options: JsonObject) -> Mount:
     is_shallow, is_deep = options.flag("ReadOnlyNonRecursive"), options.flag("ReadOnlyForceRecursive")
     if is_shallow and is_deep:
         raise InvalidArgument("ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict", remedy="Leave out either.")
@@ -41,7 +41,7 @@ def _bind(mount: Mount, options: Members) -> Mount:
     )
 
 
-def _volume(mount: Mount, options: Members) -> Mount:
+def _volume(mount: Mount, options: JsonObject) -> Mount:
     driver = options.inner("DriverConfig")
     volume = VolumeSpec(driver.text("Name"), driver.text_map("Options"), options.text_map("Labels"))
     return replace(
@@ -52,15 +52,15 @@ def _volume(mount: Mount, options: Members) -> Mount:
     )
 
 
-def _tmpfs(mount: Mount, options: Members) -> Mount:
-    texts = [f"mode={mode:o}"] if (mode := options.whole("Mode")) else []
+def _tmpfs(mount: Mount, options: JsonObject) -> Mount:
+    texts = [f"mode={mode:o}"] if (mode := options.integer("Mode")) else []
     texts += (
-        "=".join(Members({"Options": each}, "TmpfsOptions").words("Options")) for each in options.values("Options")
+        "=".join(JsonObject({"Options": each}, "TmpfsOptions").words("Options")) for each in options.values("Options")
     )
     checked = tmpfs_mount(mount.target, texts)
     return replace(
         mount,
         read_only=mount.read_only or checked.read_only,
-        tmpfs_size_bytes=options.whole("SizeBytes") or checked.tmpfs_size_bytes,
+        tmpfs_size_bytes=options.integer("SizeBytes") or checked.tmpfs_size_bytes,
         tmpfs_options=checked.tmpfs_options,
     )

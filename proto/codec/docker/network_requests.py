@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkSpec, Subnet
 
@@ -12,7 +12,7 @@ class NewNetwork(NamedTuple):
     is_of_cluster: bool
 
 
-def new_network(body: Members) -> NewNetwork:
+def new_network(body: JsonObject) -> NewNetwork:
     """Return what `POST /networks/create` asks for. Raises InvalidArgument, and NotFound for a driver."""
     ipam, scope, driver = body.inner("IPAM"), body.text("Scope"), body.text("Driver")
     driver = BRIDGE if driver in ("", "default") else driver
@@ -44,5 +44,5 @@ def new_network(body: Members) -> NewNetwork:
     return NewNetwork(spec, driver == OVERLAY or scope == "swarm" or spec.config_only)
 
 
-def _subnet(sent: Members) -> Subnet:
+def _subnet(sent: JsonObject) -> Subnet:
     return Subnet(sent.text("Subnet"), sent.text("IPRange"), sent.text("Gateway"), sent.text_map("AuxiliaryAddresses"))

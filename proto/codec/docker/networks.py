@@ -48,7 +48,7 @@ def network_json(network: Network, view: NetworkNews, containers: Json, *, verbo
     """Return what `network inspect` prints. `containers` are those of this node."""
     spec = network.spec
     is_overlay = driver_of(network) == OVERLAY
-    found: Json = {
+    result: Json = {
         "Name": spec.name,
         "Id": network.id,
         "Created": rfc3339(network.created_at),
@@ -71,20 +71,20 @@ def network_json(network: Network, view: NetworkNews, containers: Json, *, verbo
         "Labels": dict(spec.labels),
     }
     if view.peers and is_overlay:
-        found["Peers"] = [{"Name": peer.hostname, "IP": peer.address} for peer in view.peers]
+        result["Peers"] = [{"Name": peer.hostname, "IP": peer.address} for peer in view.peers]
     if verbose and (services := _services(view)):
-        found["Services"] = services
-    return found
+        result["Services"] = services
+    return result
 
 
 def containers_in_view(network: Network, view: NetworkNews, here: Collection[str]) -> Json:
     """Return `Containers` by what managers know. `here` are the ids of this node's containers."""
-    found = {}
+    containers = {}
     for each in view.endpoints:
         if each.container_id in here:
-            address, *twins = with_prefix(each.address, network)
-            found[each.container_id] = _container(each.name, each.container_id, address, "".join(twins))
-    return found
+            address, *addresses6 = with_prefix(each.address, network)
+            containers[each.container_id] = _container(each.name, each.container_id, address, "".join(addresses6))
+    return containers
 
 
 def containers_on(

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from pyswarm.proto.codec.docker.container_list import Images, labels_of
-from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.docker.container_state import ContainerView
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.image_list import is_dangling
 from pyswarm.proto.codec.image_keeping import FOR_THE_CLUSTER, why_kept
@@ -31,13 +31,15 @@ class VolumeSelection(NamedTuple):
     """Unused volumes that match the filters but stay, with the reason."""
 
 
-def select_containers(containers: Iterable[Seen], images: Images, filters: Filters, *, now: float) -> list[Seen]:
+def select_containers(
+    containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
+) -> list[ContainerView]:
     """A container also has the labels of its image. A task's container that has not started yet is about to."""
     until = filters.until(now)
     return [
         each
         for each in containers
-        if (each.state == "exited" or (each.is_own and each.state == "created"))
+        if (each.state == "exited" or (each.is_standalone and each.state == "created"))
         and each.container.created_at < until
         and filters.labels(labels_of(each, images))
     ]

@@ -81,5 +81,5 @@ def _interface(counts: pb.InterfaceCounts) -> Json:
     }
 
 
-def _without_zeros(**members: Any) -> Json:
-    return {name: value for name, value in members.items() if value}
+def _without_zeros(**fields: Any) -> Json:
+    return {name: value for name, value in fields.items() if value}

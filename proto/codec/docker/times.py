@@ -12,13 +12,13 @@ NEVER: Final = "0001-01-01T00:00:00Z"
 _SECONDS = re.compile(r"-?[0-9]{1,11}(?:\.[0-9]{1,18})?")
 
 
-def rfc3339(moment: float) -> str:
+def rfc3339(timestamp: float) -> str:
     """Format a timestamp in UTC with nine decimals; 0 means never."""
-    return rfc3339_of_nanoseconds(nanoseconds(moment)) if moment else NEVER
+    return rfc3339_of_nanoseconds(nanoseconds(timestamp)) if timestamp else NEVER
 
 
-def rfc3339_of_nanoseconds(moment_ns: int) -> str:
-    seconds, nanos = divmod(moment_ns, 1_000_000_000)
+def rfc3339_of_nanoseconds(timestamp_ns: int) -> str:
+    seconds, nanos = divmod(timestamp_ns, 1_000_000_000)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanos:09d}Z"
 
 
@@ -28,15 +28,15 @@ def nanoseconds(seconds: float) -> int:
     return int(whole) * 1_000_000_000 + round(fraction * 1e9)
 
 
-def parse_moment(text: str, *, what: str) -> float:
+def parse_timestamp(text: str, *, what: str) -> float:
     """Parse a query's `since` or `until`: fractional seconds or RFC 3339. An empty text gives 0."""
     if not text:
         return 0.0
     if _SECONDS.fullmatch(text):
         return float(text)
     try:
-        moment = datetime.fromisoformat(text)
-        return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+        parsed = datetime.fromisoformat(text)
+        return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp()
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(
             f"invalid value for {what}: {text!r}", remedy="Write seconds since the epoch, as 1700000000.5."
@@ -57,6 +57,6 @@ def parse_time_or_age(text: str, *, now: float) -> float:
         ) from error
 
 
-def rfc3339_micros(moment: float) -> str:
+def rfc3339_micros(timestamp: float) -> str:
     """As `rfc3339` with six digits, as the cluster's objects have it."""
-    return f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if moment else NEVER
+    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if timestamp else NEVER

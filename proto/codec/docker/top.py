@@ -80,12 +80,12 @@ _FORMATS: Final = {
     "": "pid tname stat bsdtime args",
     "-": "pid tname time comm=CMD",
 }
-_CHOOSING: Final = "aAxew"
+_SELECTION_OPTIONS: Final = "aAxew"
 
 
 def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> dict[str, Any]:
     """Control characters are escaped, as `ps` hides them under dockerd. Raises InvalidArgument."""
-    columns = [_column(each) for each in _wanted(ps_args or "-ef")]
+    columns = [_column(each) for each in _requested_columns(ps_args or "-ef")]
     if len(columns) > COLUMNS_MAX:
         raise InvalidArgument(f"ps: more than {COLUMNS_MAX} columns")
     rows = [_Row(each, now, processes.machine_memory_bytes) for each in processes.processes]
@@ -95,9 +95,9 @@ def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> di
     }
 
 
-def _wanted(ps_args: str) -> list[str]:
+def _requested_columns(ps_args: str) -> list[str]:
     named: list[str] = []
-    usual = ""
+    preset = ""
     words = iter(ps_args.split())
     for word in words:
         for option, rest in _options(word):
@@ -105,12 +105,12 @@ def _wanted(ps_args: str) -> list[str]:
                 named += (rest or next(words, "")).split(",")
                 break
             if option in ("u", "f") and (option == "u" or word.startswith("-")):
-                usual = _FORMATS["u" if option == "u" else "-f"]
-            elif option not in _CHOOSING:
+                preset = _FORMATS["u" if option == "u" else "-f"]
+            elif option not in _SELECTION_OPTIONS:
                 raise InvalidArgument(
                     f"ps: the option {word!r} is not supported", remedy="There are -ef, aux, and -o with columns."
                 )
-    return named or (usual or _FORMATS["-" if ps_args.lstrip().startswith("-") else ""]).split()
+    return named or (preset or _FORMATS["-" if ps_args.lstrip().startswith("-") else ""]).split()
 
 
 def _options(word: str) -> Iterator[tuple[str, str]]:

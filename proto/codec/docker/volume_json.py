@@ -13,7 +13,7 @@ FILTERS: Final = ("dangling", "driver", "label", "name")
 
 def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> dict[str, Any]:
     """With `sizes`, by name, it has `UsageData`; -1 is the size of a volume that is mounted from elsewhere."""
-    told: dict[str, Any] = {
+    result: dict[str, Any] = {
         "CreatedAt": rfc3339(int(volume.created_at)).replace(".000000000", ""),
         "Driver": volume.driver or LOCAL,
         "Labels": dict(volume.labels) or None,
@@ -23,11 +23,11 @@ def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> di
         "Scope": "local",
     }
     if sizes is not None:
-        told["UsageData"] = {"RefCount": len(volume.containers), "Size": sizes.get(volume.name, -1)}
-    return told
+        result["UsageData"] = {"RefCount": len(volume.containers), "Size": sizes.get(volume.name, -1)}
+    return result
 
 
-def chosen(volumes: Iterable[pb.Volume], filters: Filters) -> list[pb.Volume]:
+def filter_volumes(volumes: Iterable[pb.Volume], filters: Filters) -> list[pb.Volume]:
     dangling = filters.flag("dangling")
     return [
         each

@@ -6,7 +6,7 @@ Limits on single words are not enough: variables, stages and triggers multiply w
 from collections.abc import Collection
 from typing import Final
 
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
+from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, SourceLocation
 
 EXPANDED_BYTES_MAX: Final = 16 << 20
 STEPS_MAX: Final = 5_000_000
@@ -26,7 +26,7 @@ class Budget:
         self._bytes = 0
         self._steps = 0
 
-    def charge_texts(self, texts: Collection[str], place: Place) -> None:
+    def charge_texts(self, texts: Collection[str], place: SourceLocation) -> None:
         """Count strings that the plan creates. Raises BudgetExceeded."""
         # Python stores up to four bytes for each character of a string that is not ASCII.
         self._bytes += sum(_BYTES_PER_STRING + len(text) * (1 if text.isascii() else 4) for text in texts)
@@ -36,7 +36,7 @@ class Budget:
                 remedy="Keep large values in files and COPY them: every RUN and every stage repeats all variables.",
             )
 
-    def charge_steps(self, count: int, place: Place) -> None:
+    def charge_steps(self, count: int, place: SourceLocation) -> None:
         """Raises BudgetExceeded."""
         self._steps += count
         if self._steps > STEPS_MAX:

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.dockerfile.place import Place
+from pyswarm.proto.codec.dockerfile.place import SourceLocation
 from pyswarm.proto.codec.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import HOST_GATEWAY
@@ -53,7 +53,7 @@ class RunMount(Struct, frozen=True):
     size_bytes: int = 0
 
 
-def run_mount(text: str, expanded: Callable[[str], str], place: Place) -> RunMount:
+def run_mount(text: str, expanded: Callable[[str], str], place: SourceLocation) -> RunMount:
     """Raises InvalidDockerfile."""
     try:
         written = fields(text)
@@ -147,7 +147,7 @@ class Platform(Struct, frozen=True):
         return "/".join(filter(None, ("linux", self.architecture, self.variant)))
 
 
-def parse_platform(text: str, own: Platform) -> Platform:
+def parse_platform(text: str, native: Platform) -> Platform:
     """Return the platform of `linux/arm64/v8`, `arm64` or `linux`; "" means `native`. Raises InvalidArgument."""
     if "," in text:
         raise InvalidArgument("an image is built for one platform at a time", remedy="Build each with its own tag.")
@@ -157,7 +157,7 @@ def parse_platform(text: str, own: Platform) -> Platform:
     if match is None or (match[2] and match[2] not in _ARCHITECTURES):
         raise InvalidArgument(f"{text!r} is no platform", remedy="Write linux/amd64, linux/arm64 or linux/arm/v7.")
     if not match[2]:
-        return own
+        return native
     architecture, variant = _ARCHITECTURES[match[2]], match[3] or ""
     if (architecture, variant) in (("arm64", "v8"), ("amd64", "v1")):
         return Platform(architecture)

@@ -78,14 +78,14 @@ def parse_dockerfile(text: str, file: str = "Dockerfile") -> Dockerfile:
 
 def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
     """Return instructions that stand by themselves, as an image's triggers do. Raises InvalidDockerfile."""
-    found: list[Instruction] = []
+    instructions: list[Instruction] = []
     for text in texts:
-        found += read_lines(text, what).instructions
-        if len(found) > INSTRUCTIONS_MAX:
+        instructions += read_lines(text, what).instructions
+        if len(instructions) > INSTRUCTIONS_MAX:
             raise InvalidDockerfile(f"{what} has more than {INSTRUCTIONS_MAX:,} instructions", remedy="Join some.")
-    for instruction in found:
+    for instruction in instructions:
         check(instruction)
-    return found
+    return instructions
 
 
 def is_our_frontend(reference: str) -> bool:
@@ -97,14 +97,14 @@ def is_our_frontend(reference: str) -> bool:
 def flags_of(instruction: Instruction) -> dict[str, list[str]]:
     """Return the values of an instruction's flags by name; a switch has "true" or "false". Raises InvalidDockerfile."""
     known, error = _FLAGS[instruction.keyword], instruction.place.error
-    found: dict[str, list[str]] = {}
+    flags: dict[str, list[str]] = {}
     for flag in instruction.flags:
         name, equals, value = flag.removeprefix("--").partition("=")
         word = f"--{name}"
         if name not in known:
             offered = ", ".join(f"--{each}" for each in known) or "no flags"
             raise error(f"unknown flag: {word}", f"{instruction.keyword} has {offered}.", word)
-        if name in found and name not in _REPEATED:
+        if name in flags and name not in _REPEATED:
             raise error(f"duplicate flag specified: {word}", "Give it once.", word)
         if name in _SWITCHES:
             value = value.lower() if equals else "true"
@@ -112,15 +112,15 @@ def flags_of(instruction: Instruction) -> dict[str, list[str]]:
                 raise error(f"expecting boolean value for flag {word}", f"Write {word}, or {word}=false.", word)
         elif not equals:
             raise error(f"missing a value on flag: {word}", f"Write {word}=VALUE.", word)
-        found.setdefault(name, []).append(value)
-    return found
+        flags.setdefault(name, []).append(value)
+    return flags
 
 
 def check(instruction: Instruction) -> None:
     """Raise InvalidDockerfile for an instruction that no variables could make right."""
     keyword, values, error = instruction.keyword, instruction.values, instruction.place.error
     if keyword not in _FLAGS:
-        raise error(f"unknown instruction: {keyword}", _instead_of(keyword))
+        raise error(f"unknown instruction: {keyword}", _remedy_for_unknown(keyword))
     flags_of(instruction)
     if keyword == "ONBUILD":
         _check_trigger(instruction)
@@ -143,7 +143,7 @@ def check(instruction: Instruction) -> None:
         raise error(f"{keyword} names can not be blank", "Write name=value, without blanks around the =.", "=")
 
 
-def _instead_of(keyword: str) -> str:
+def _remedy_for_unknown(keyword: str) -> str:
     if "\N{NO-BREAK SPACE}" in keyword:
         return "This is a no-break space, which only looks like a blank: replace it with a normal space."
     if keyword.startswith("```"):

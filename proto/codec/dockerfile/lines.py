@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct, structs
 
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
+from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, SourceLocation
 from pyswarm.proto.codec.dockerfile.values import cut_flags, cut_keyword, raw_words, values_of
 from pyswarm.proto.codec.dockerfile.words import unquoted
 
@@ -48,14 +48,14 @@ class Instruction(Struct, frozen=True):
     values: tuple[str, ...]
     is_json: bool
     written: str
-    place: Place
+    place: SourceLocation
     heredocs: tuple[Heredoc, ...] = ()
     trigger: "Instruction | None" = None
 
 
 class Lines(Struct, frozen=True):
     instructions: tuple[Instruction, ...]
-    directives: Mapping[str, tuple[str, Place]]
+    directives: Mapping[str, tuple[str, SourceLocation]]
     escape: str
     warnings: tuple[str, ...]
 
@@ -78,7 +78,7 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
         written, at, has_gap = _joined(rows, at, escape)
         if not written.strip():
             continue
-        place = Place(file, start + 1, tuple(row.rstrip("\r") for row in rows[start:at]))
+        place = SourceLocation(file, start + 1, tuple(row.rstrip("\r") for row in rows[start:at]))
         if "\0" in written:
             raise place.error("the instruction holds a NUL character", "Save the file as UTF-8.", "\0")
         if has_gap:
@@ -102,34 +102,34 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
     return Lines(tuple(instructions), directives, escape, tuple(warnings))
 
 
-def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, Place]]:
-    found: dict[str, tuple[str, Place]] = {}
+def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, SourceLocation]]:
+    directives: dict[str, tuple[str, SourceLocation]] = {}
     for number, row in enumerate(rows, start=1):
         match = _DIRECTIVE.fullmatch(row.strip())
         if match is None or match[1].lower() not in _DIRECTIVES:
             break
-        name, value, place = match[1].lower(), match[2].strip(), Place(file, number, (row.rstrip("\r"),))
-        if name in found:
+        name, value, place = match[1].lower(), match[2].strip(), SourceLocation(file, number, (row.rstrip("\r"),))
+        if name in directives:
             raise place.error(f"only one {name} parser directive can be used", "Remove one of them.", match[1])
         if name == "escape" and value not in ("\\", "`"):
             raise place.error(f"invalid escape token {value!r}", "Use \\ or `.", value)
-        found[name] = value, place
-    return found
+        directives[name] = value, place
+    return directives
 
 
 def _joined(rows: Sequence[str], at: int, escape: str) -> tuple[str, int, bool]:
     """Return the instruction that begins in a row, the row after it, and whether an empty one was among its own."""
     first = rows[at].rstrip("\r").lstrip()
-    part, goes_on = _continued("" if first.startswith("#") else first, escape)
+    part, continues = _continued("" if first.startswith("#") else first, escape)
     parts, has_gap = [part], False
     at += 1
-    while goes_on and at < len(rows):
+    while continues and at < len(rows):
         row = rows[at].rstrip("\r")
         at += 1
         if not row.strip():
             has_gap = True
         elif not row.lstrip().startswith("#"):
-            part, goes_on = _continued(row, escape)
+            part, continues = _continued(row, escape)
             parts.append(part)
     return "".join(parts), at, has_gap
 
@@ -139,7 +139,7 @@ def _continued(row: str, escape: str) -> tuple[str, bool]:
     return (bare[:-1], True) if bare.endswith(escape) and not bare.endswith(escape * 2) else (row, False)
 
 
-def _instruction(written: str, place: Place, escape: str, *, is_trigger: bool = False) -> Instruction:
+def _instruction(written: str, place: SourceLocation, escape: str, *, is_trigger: bool = False) -> Instruction:
     keyword, rest = cut_keyword(written)
     keyword = keyword.upper()
     flags, rest = cut_flags(rest, escape)
@@ -158,10 +158,10 @@ def heredoc_name(word: str) -> str:
 
 def _heredocs(instruction: Instruction, rows: Sequence[str], at: int, escape: str) -> tuple[tuple[Heredoc, ...], int]:
     """Return the heredocs that an instruction begins, and the row after the last."""
-    meant = instruction.trigger or instruction
-    if meant.keyword not in _WITH_HEREDOCS or meant.is_json or "<<" not in instruction.written:
+    effective = instruction.trigger or instruction
+    if effective.keyword not in _WITH_HEREDOCS or effective.is_json or "<<" not in instruction.written:
         return (), at
-    found = []
+    heredocs = []
     words = iter(raw_words(instruction.written, escape))
     for word in words:
         opening = f"{word} {next(words, '')}" if _HEREDOC_MARK.fullmatch(word) else word
@@ -174,6 +174,6 @@ def _heredocs(instruction: Instruction, rows: Sequence[str], at: int, escape: st
         if at == len(rows):
             raise instruction.place.error("unterminated heredoc", f"End it with a line that is {name} alone.", word)
         written = "".join(f"{row}\n" for row in rows[start:at])
-        found.append(Heredoc(name, written, strips_tabs, is_expanded=not {"'", '"'} & set(match[2])))
+        heredocs.append(Heredoc(name, written, strips_tabs, is_expanded=not {"'", '"'} & set(match[2])))
         at += 1
-    return tuple(found), at
+    return tuple(heredocs), at

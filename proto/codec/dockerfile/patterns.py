@@ -78,14 +78,14 @@ class State(NamedTuple):
     """
 
     last: int
-    going: frozenset[tuple[int, int]]
+    pending: frozenset[tuple[int, int]]
 
 
 class Patterns:
     """The last matching pattern wins; one that begins with `!` negates."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
-        self._takes_back = [pattern.startswith("!") for pattern in patterns]
+        self._is_negated = [pattern.startswith("!") for pattern in patterns]
         self._names = [_names(pattern.removeprefix("!").strip()) for pattern in patterns]
         self._wildcards = {name for names in self._names for name in names if has_wildcard(name)}
         self._steps_left = _FREE_STEPS
@@ -96,16 +96,16 @@ class Patterns:
 
         Raises InvalidArgument when the patterns take too long to match.
         """
-        self._steps_left += STEPS_PER_PATH_MAX - len(state.going)
+        self._steps_left += STEPS_PER_PATH_MAX - len(state.pending)
         if self._steps_left < 0:
             raise InvalidArgument(
                 f"the patterns of .dockerignore or COPY take more than {STEPS_PER_PATH_MAX:,} steps for each file",
                 remedy=_FEWER_PATTERNS,
             )
-        if not state.going:
+        if not state.pending:
             return state
         moved = []
-        for number, used in state.going:
+        for number, used in state.pending:
             wanted = self._names[number][used]
             if wanted == _ANY_DEPTH:
                 moved += [(number, used), (number, used + 1)]
@@ -113,28 +113,28 @@ class Patterns:
                 moved.append((number, used + 1))
         return self._settled(state.last, moved, keeps_all)
 
-    def _settled(self, last: int, places: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
-        going = set()
-        for number, used in places:
+    def _settled(self, last: int, positions: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
+        pending = set()
+        for number, used in positions:
             names = self._names[number]
             if used == len(names):
                 last = max(last, number)
                 continue
-            going.add((number, used))
+            pending.add((number, used))
             if names[used] == _ANY_DEPTH and used + 1 < len(names):
-                going.add((number, used + 1))
-        return State(last, frozenset(place for place in going if keeps_all or place[0] > last))
+                pending.add((number, used + 1))
+        return State(last, frozenset(position for position in pending if keeps_all or position[0] > last))
 
     def is_matched(self, state: State) -> bool:
-        return state.last >= 0 and not self._takes_back[state.last]
+        return state.last >= 0 and not self._is_negated[state.last]
 
     def is_on_the_way(self, state: State) -> bool:
         """Whether a pattern without `**` so far leads through this path."""
-        return any(_ANY_DEPTH not in self._names[number][: used + 1] for number, used in state.going)
+        return any(_ANY_DEPTH not in self._names[number][: used + 1] for number, used in state.pending)
 
     def may_change(self, state: State) -> bool:
         """Whether a path below may match differently than the directory itself."""
-        return any(self._takes_back[number] == self.is_matched(state) for number, _ in state.going)
+        return any(self._is_negated[number] == self.is_matched(state) for number, _ in state.pending)
 
 
 def _names(pattern: str) -> list[str]:
@@ -156,26 +156,26 @@ def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str]
     left_out = Patterns(without)
     wanted = Patterns([f"/{each}" for each in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])
     waiting = [("", left_out.top, wanted.top, iter(children("")))]
-    told = 1  # so many of the directories in `waiting` have been yielded
+    yielded = 1  # so many of the directories in `waiting` have been yielded
     while waiting:
         folder, above, wanted_above, rest = waiting[-1]
         name, is_directory = next(rest, ("", False))
         if not name:
             waiting.pop()
-            told = min(told, len(waiting))
+            yielded = min(yielded, len(waiting))
             continue
         path = f"{folder}/{name}" if folder else name
-        state, wish = left_out.below(above, name), wanted.below(wanted_above, name)
-        is_wanted = wanted.is_matched(wish) or (not is_directory and wanted.is_on_the_way(wish))
+        state, wanted_state = left_out.below(above, name), wanted.below(wanted_above, name)
+        is_wanted = wanted.is_matched(wanted_state) or (not is_directory and wanted.is_on_the_way(wanted_state))
         is_kept = is_wanted and not left_out.is_matched(state)
         if is_kept:
-            yield from (each[0] for each in waiting[told:])
-            told = len(waiting)
+            yield from (each[0] for each in waiting[yielded:])
+            yielded = len(waiting)
             yield path
         is_closed = left_out.is_matched(state) and not left_out.may_change(state)
-        if is_directory and not is_closed and (wanted.is_matched(wish) or wish.going):
-            waiting.append((path, state, wish, iter(children(path))))
-            told += is_kept
+        if is_directory and not is_closed and (wanted.is_matched(wanted_state) or wanted_state.pending):
+            waiting.append((path, state, wanted_state, iter(children(path))))
+            yielded += is_kept
 
 
 def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
@@ -185,8 +185,8 @@ def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
         *folders, name = path.split("/")
         state = wanted.top
         for folder in folders:
-            state = State(-1, wanted.below(state, folder, keeps_all=True).going)
+            state = State(-1, wanted.below(state, folder, keeps_all=True).pending)
         state = wanted.below(state, name, keeps_all=True)
-        if wanted.is_matched(state) or state.going:
+        if wanted.is_matched(state) or state.pending:
             return True
     return False

@@ -11,7 +11,7 @@ class InvalidDockerfile(InvalidArgument):
     """With file, line, column and a caret."""
 
 
-class Place(Struct, frozen=True):
+class SourceLocation(Struct, frozen=True):
     """The lines of one instruction as they are written; the first has the number `line`."""
 
     file: str

@@ -167,7 +167,7 @@ class Settings:
 
 
 def _health_flags(instruction: Instruction) -> dict[str, int]:
-    found = {}
+    options = {}
     for name, (value,) in flags_of(instruction).items():
         if name == "retries":
             number = whole_number(value, most=2**31 - 1)
@@ -180,8 +180,8 @@ def _health_flags(instruction: Instruction) -> dict[str, int]:
             remedy = "Give a whole number." if name == "retries" else "Give a time of 1ms or more, such as 30s."
             raise instruction.place.error(f"invalid --{name}: {value}", remedy, f"--{name}")
         if number:
-            found[_TIMES.get(name, "Retries")] = number
-    return found
+            options[_TIMES.get(name, "Retries")] = number
+    return options
 
 
 def _quoted(words: Iterable[str]) -> str:

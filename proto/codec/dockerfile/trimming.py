@@ -59,16 +59,16 @@ def _end(value: str, runs: Sequence[_Run], start: int, *, longest: bool) -> int 
     """Return where a match ends whose first run is at `start`."""
     at = start + len(runs[0])
     for number, run in enumerate(runs[1:], start=2):
-        places = range(at, len(value) + 1)
-        found = _find(value, run, places[::-1] if longest and number == len(runs) else places)
-        if found is None:
+        positions = range(at, len(value) + 1)
+        position = _find(value, run, positions[::-1] if longest and number == len(runs) else positions)
+        if position is None:
             return None
-        at = found + len(run)
+        at = position + len(run)
     return at
 
 
-def _find(value: str, run: _Run, places: range) -> int | None:
-    return next((at for at in places if _fits(value, run, at)), None)
+def _find(value: str, run: _Run, positions: range) -> int | None:
+    return next((at for at in positions if _fits(value, run, at)), None)
 
 
 def _fits(value: str, run: _Run, at: int) -> bool:

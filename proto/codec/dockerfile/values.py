@@ -4,7 +4,7 @@ import re
 
 import msgspec
 
-from pyswarm.proto.codec.dockerfile.place import Place
+from pyswarm.proto.codec.dockerfile.place import SourceLocation
 
 _BLANKS = re.compile(r"[\t\v\f\r ]+")
 _QUOTES = "'\""
@@ -59,7 +59,7 @@ def raw_words(text: str, escape: str) -> list[str]:
     return [word for word in (*words, text[start:]) if word]
 
 
-def values_of(keyword: str, rest: str, escape: str, place: Place) -> tuple[tuple[str, ...], bool]:
+def values_of(keyword: str, rest: str, escape: str, place: SourceLocation) -> tuple[tuple[str, ...], bool]:
     """Return an instruction's values, and whether they were JSON. Those of ENV and LABEL are name, value, name, ….
 
     Raises InvalidDockerfile.
@@ -86,7 +86,7 @@ def values_of(keyword: str, rest: str, escape: str, place: Place) -> tuple[tuple
     return (rest,), False
 
 
-def _json(text: str, place: Place) -> tuple[str, ...] | None:
+def _json(text: str, place: SourceLocation) -> tuple[str, ...] | None:
     if not text.startswith("["):
         return None
     try:
@@ -98,7 +98,7 @@ def _json(text: str, place: Place) -> tuple[str, ...] | None:
     return tuple(listed)
 
 
-def _pairs(keyword: str, rest: str, escape: str, place: Place) -> tuple[str, ...]:
+def _pairs(keyword: str, rest: str, escape: str, place: SourceLocation) -> tuple[str, ...]:
     words = raw_words(rest, escape)
     if not words:
         return ()

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 
 from pyswarm.proto.codec.dockerfile.budget import Budget
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
+from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, SourceLocation
 from pyswarm.proto.codec.dockerfile.trimming import replaced, steps_to_match, trimmed
 
 LENGTH_MAX = 1 << 20
@@ -21,7 +21,13 @@ def unquoted(word: str) -> str:
 
 
 def expand(
-    word: str, variables: Mapping[str, str], place: Place, escape: str = "\\", *, budget: Budget, quotes: bool = True
+    word: str,
+    variables: Mapping[str, str],
+    place: SourceLocation,
+    escape: str = "\\",
+    *,
+    budget: Budget,
+    quotes: bool = True,
 ) -> str:
     """Return the expanded word. With `quotes=False`, as in a heredoc, quotes are ordinary characters.
 
@@ -35,7 +41,7 @@ def expand(
 
 class _Reader:
     def __init__(
-        self, text: str, variables: Mapping[str, str], place: Place, escape: str, quotes: bool, budget: Budget
+        self, text: str, variables: Mapping[str, str], place: SourceLocation, escape: str, quotes: bool, budget: Budget
     ) -> None:
         self._budget = budget
         self._text = text

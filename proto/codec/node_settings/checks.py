@@ -38,17 +38,17 @@ def generic_resources(value: object) -> tuple[GenericResource, ...]:
 
 
 def devices(value: object) -> tuple[str, ...]:
-    found = tuple(text.rstrip("/") for text in texts(value))
-    if not all(text == "*" or "/" in text or text[:2] in ("a ", "b ", "c ") for text in found):
+    entries = tuple(text.rstrip("/") for text in texts(value))
+    if not all(text == "*" or "/" in text or text[:2] in ("a ", "b ", "c ") for text in entries):
         raise ValueError("neither a path, a name nor a rule")
-    return found
+    return entries
 
 
 def capabilities(value: object) -> tuple[str, ...]:
-    found = tuple(text.upper().removeprefix("CAP_") for text in texts(value))
-    if not set(found) <= {"ALL", *CAPABILITIES}:
+    names = tuple(text.upper().removeprefix("CAP_") for text in texts(value))
+    if not set(names) <= {"ALL", *CAPABILITIES}:
         raise ValueError("no capability")
-    return found
+    return names
 
 
 def namespaces(value: object) -> tuple[str, ...]:

@@ -20,7 +20,7 @@ Given = Mapping[str, object]
 
 
 @dataclass(frozen=True)
-class Reading:
+class ParsedConfig:
     """`given` holds the file's valid keys, and `settings` the record built from them."""
 
     settings: NodeSettings
@@ -28,20 +28,20 @@ class Reading:
     mistakes: tuple[str, ...] = ()
 
 
-def read_text(content: bytes) -> Reading:
+def read_text(content: bytes) -> ParsedConfig:
     """Read what the file holds."""
     text = ""
     try:
         text = _decoded(content)
         document = tomllib.loads(text)
     except RecursionError:
-        return Reading(settings_of({}), {}, ("it is not TOML: too many brackets in each other",))
+        return ParsedConfig(settings_of({}), {}, ("it is not TOML: too many brackets in each other",))
     except ValueError as error:
-        return Reading(settings_of({}), {}, (f"it is not TOML: {error}{_line_of(error, text)}",))
+        return ParsedConfig(settings_of({}), {}, (f"it is not TOML: {error}{_line_of(error, text)}",))
     return read_given(dict(_settings_in(document)))
 
 
-def read_given(written: Given) -> Reading:
+def read_given(written: Given) -> ParsedConfig:
     """Validate settings by name. Invalid ones count as not given."""
     given, mistakes = {}, []
     for name, value in written.items():
@@ -60,7 +60,7 @@ def read_given(written: Given) -> Reading:
         )
         given = {name: value for name, value in given.items() if not name.startswith("raft.")}
         settings = settings_of(given)
-    return Reading(settings, given, tuple(mistakes))
+    return ParsedConfig(settings, given, tuple(mistakes))
 
 
 def settings_of(given: Given) -> NodeSettings:
@@ -69,7 +69,7 @@ def settings_of(given: Given) -> NodeSettings:
     return NodeSettings(**values)
 
 
-USUAL = settings_of({})
+DEFAULT_SETTINGS = settings_of({})
 
 
 def complete(given: Given) -> dict[str, object]:

@@ -12,7 +12,7 @@ from pyswarm.proto.model.resources import GenericResource
 
 
 @dataclass(frozen=True)
-class About:
+class SettingInfo:
     """`read` returns the parsed value, or raises ValueError. `default` is the value of a missing key, as it would be
     written in the file. `section` is the key's TOML table.
     """
@@ -30,7 +30,7 @@ class NodeSettings:
 
     insecure_registries: Annotated[
         tuple[str, ...],
-        About(
+        SettingInfo(
             checks.texts,
             [],
             'a list of hosts, hosts with their port, or networks, as ["registry.lab:5000", "10.0.0.0/24"]',
@@ -39,7 +39,7 @@ class NodeSettings:
     ]
     labels: Annotated[
         tuple[tuple[str, str], ...],
-        About(
+        SettingInfo(
             checks.labels,
             [],
             'a list of NAME=VALUE, as ["disk=ssd"]',
@@ -48,7 +48,7 @@ class NodeSettings:
     ]
     node_generic_resources: Annotated[
         tuple[GenericResource, ...],
-        About(
+        SettingInfo(
             checks.generic_resources,
             [],
             'a list of KIND=NAME or KIND=NUMBER, every piece once, as ["gpu=GPU-7a1c", "licence=3"]',
@@ -57,7 +57,7 @@ class NodeSettings:
     ]
     log_level: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.log_level,
             "info",
             "one of debug, info, warning, error, critical",
@@ -66,7 +66,7 @@ class NodeSettings:
     ]
     cgroup_parent: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.relative_path,
             "pyswarm",
             "a relative path without `..`",
@@ -75,7 +75,7 @@ class NodeSettings:
     ]
     native_executor: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -84,7 +84,7 @@ class NodeSettings:
     ]
     subnet: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.subnet,
             "",
             'an IPv4 network, as "10.230.0.0/16"',
@@ -94,7 +94,7 @@ class NodeSettings:
     ]
     mesh_mark_bit: Annotated[
         int,
-        About(
+        SettingInfo(
             checks.bit,
             4,
             "a number from 0 to 31",
@@ -104,7 +104,7 @@ class NodeSettings:
     ]
     allow_direct_routing: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             False,
             "true or false",
@@ -114,7 +114,7 @@ class NodeSettings:
     ]
     ip_forward_no_drop: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             False,
             "true or false",
@@ -124,7 +124,7 @@ class NodeSettings:
     ]
     reserve_memory: Annotated[
         int | None,
-        About(
+        SettingInfo(
             checks.size_or_auto,
             "auto",
             'a size, as "512m" or "2g"; "auto"; 0 for no cap',
@@ -134,7 +134,7 @@ class NodeSettings:
     ]
     reserve_pids: Annotated[
         int | None,
-        About(
+        SettingInfo(
             checks.count_or_auto,
             "auto",
             'a whole number; "auto"; 0 for no cap',
@@ -144,7 +144,7 @@ class NodeSettings:
     ]
     reserve_cpus: Annotated[
         float,
-        About(
+        SettingInfo(
             checks.cpus,
             0,
             "a number of CPUs, as 0.5",
@@ -154,7 +154,7 @@ class NodeSettings:
     ]
     images_peers: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -164,7 +164,7 @@ class NodeSettings:
     ]
     images_upload_mbit: Annotated[
         float,
-        About(
+        SettingInfo(
             checks.rate,
             0,
             "a number of megabits a second, 1 at least; 0 for no limit",
@@ -174,7 +174,7 @@ class NodeSettings:
     ]
     images_remove_above_percent: Annotated[
         int,
-        About(
+        SettingInfo(
             checks.percent,
             85,
             "a whole number from 1 to 99; 0 for never",
@@ -184,7 +184,7 @@ class NodeSettings:
     ]
     docker_api_enabled: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -194,7 +194,7 @@ class NodeSettings:
     ]
     docker_api_group: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.text,
             "",
             "the name of a group",
@@ -204,7 +204,7 @@ class NodeSettings:
     ]
     docker_api_max_version: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.api_version,
             "1.44",
             'one of "1.24" to "1.44"',
@@ -214,7 +214,7 @@ class NodeSettings:
     ]
     docker_api_listen: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.address_and_port,
             "",
             'an IP address and a port, as "0.0.0.0:2376" or "[::]:2376"',
@@ -224,7 +224,7 @@ class NodeSettings:
     ]
     docker_api_certificate: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.text,
             "docker-api/cert.pem",
             "a file, whole or from `/etc/pyswarm` on",
@@ -234,7 +234,7 @@ class NodeSettings:
     ]
     docker_api_key: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.text,
             "docker-api/key.pem",
             "a file, whole or from `/etc/pyswarm` on",
@@ -244,7 +244,7 @@ class NodeSettings:
     ]
     docker_api_client_ca: Annotated[
         str,
-        About(
+        SettingInfo(
             checks.text,
             "",
             "a file, whole or from `/etc/pyswarm` on",
@@ -254,7 +254,7 @@ class NodeSettings:
     ]
     privileged: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             False,
             "true or false",
@@ -264,7 +264,7 @@ class NodeSettings:
     ]
     devices: Annotated[
         tuple[str, ...],
-        About(
+        SettingInfo(
             checks.devices,
             [],
             'a list of paths, CDI names or rules, with * for anything, as ["/dev/fuse", "/dev/ttyUSB*"]',
@@ -274,7 +274,7 @@ class NodeSettings:
     ]
     gpus: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -284,7 +284,7 @@ class NodeSettings:
     ]
     capabilities: Annotated[
         tuple[str, ...],
-        About(
+        SettingInfo(
             checks.capabilities,
             ["ALL"],
             'a list of capabilities or ALL, as ["NET_ADMIN"]',
@@ -294,7 +294,7 @@ class NodeSettings:
     ]
     namespaces: Annotated[
         tuple[str, ...],
-        About(
+        SettingInfo(
             checks.namespaces,
             [],
             "a list of pid, ipc, uts and cgroup",
@@ -304,7 +304,7 @@ class NodeSettings:
     ]
     new_privileges: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -314,7 +314,7 @@ class NodeSettings:
     ]
     unconfined: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             False,
             "true or false",
@@ -324,7 +324,7 @@ class NodeSettings:
     ]
     shm_size: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -334,7 +334,7 @@ class NodeSettings:
     ]
     tuning: Annotated[
         bool,
-        About(
+        SettingInfo(
             checks.yes_or_no,
             True,
             "true or false",
@@ -344,7 +344,7 @@ class NodeSettings:
     ]
     heartbeat_seconds: Annotated[
         float,
-        About(
+        SettingInfo(
             checks.seconds,
             0.1,
             "a number of seconds, less than a third of the shorter election time",
@@ -354,7 +354,7 @@ class NodeSettings:
     ]
     election_seconds: Annotated[
         tuple[float, float],
-        About(
+        SettingInfo(
             checks.range_of_seconds,
             [0.4, 0.8],
             "two numbers of seconds, the smaller one first",
@@ -370,18 +370,18 @@ class Key:
 
     name: str
     field: str
-    about: About
+    about: SettingInfo
 
 
 def _keys() -> dict[str, Key]:
-    found = {}
+    keys = {}
     hints = get_type_hints(NodeSettings, include_extras=True)
     for field in fields(NodeSettings):
         assert field.default is MISSING, "defaults belong in `SettingInfo`"
-        (about,) = hints[field.name].__metadata__
-        name = ".".join(filter(None, (about.section, field.name.replace("_", "-").removeprefix(f"{about.section}-"))))
-        found[name] = Key(name, field.name, about)
-    return found
+        (info,) = hints[field.name].__metadata__
+        name = ".".join(filter(None, (info.section, field.name.replace("_", "-").removeprefix(f"{info.section}-"))))
+        keys[name] = Key(name, field.name, info)
+    return keys
 
 
 KEYS = _keys()

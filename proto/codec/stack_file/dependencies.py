@@ -33,13 +33,13 @@ def dependencies_of(
 
     Docker's `stack deploy` ignores these names, so an unknown one is only a warning.
     """
-    found = (
+    dependencies = (
         _dependency(entry, name, stack=stack, services=services, warnings=warnings) for name, entry in _entries(service)
     )
-    return tuple(each for each in found if each is not None)
+    return tuple(each for each in dependencies if each is not None)
 
 
-def ordered(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]) -> list[ServiceSpec]:
+def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]) -> list[ServiceSpec]:
     """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
 
     Also warns when a service is awaited until it completes but always restarts. `specs` are in the order of the
@@ -47,14 +47,14 @@ def ordered(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]
     """
     names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
     of_name = {spec.name: spec for spec in specs}
-    while circle := _circle(of_name.values()):
-        first = names[circle[0]]
+    while cycle := _find_cycle(of_name.values()):
+        first = names[cycle[0]]
         warnings.append(
             f"{services.section(first).table.keys[KEY]}: services.{first}.{KEY} is ignored: "
-            f"{' waits for '.join(names[name] for name in circle)}, so none of them would ever start"
+            f"{' waits for '.join(names[name] for name in cycle)}, so none of them would ever start"
         )
-        for name in circle:
-            others = tuple(each for each in of_name[name].depends_on if each.service not in circle)
+        for name in cycle:
+            others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
             of_name[name] = replace(of_name[name], depends_on=others)
     for spec in of_name.values():
         for each in spec.depends_on:
@@ -67,7 +67,7 @@ def ordered(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]
     return [of_name[spec.name] for spec in specs]
 
 
-def _circle(specs: Iterable[ServiceSpec]) -> list[str]:
+def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
     """Return services that wait for each other, the first of them at the end again; nothing if there are none."""
     try:
         TopologicalSorter({s.name: [each.service for each in s.depends_on] for s in specs}).prepare()
@@ -85,7 +85,7 @@ def names_alone(depends_on: Node) -> Node:
     return document.Sequence(names, depends_on.place)
 
 
-def says_more_than_names(depends_on: Node) -> bool:
+def has_conditions(depends_on: Node) -> bool:
     """Whether anything is lost when `depends_on` becomes a list."""
     if not isinstance(depends_on, Table):
         return False
@@ -98,14 +98,17 @@ def _entries(service: Section) -> Iterator[tuple[str, Section]]:
     """Yield each named service with its options."""
     node = service.get(KEY)
     if isinstance(node, Table):
-        said = service.section(KEY)
-        yield from ((name, said.section(name)) for name in node.entries)
+        conditions = service.section(KEY)
+        yield from ((name, conditions.section(name)) for name in node.entries)
         return
-    said = service.section(CONDITIONS_KEY)
+    conditions = service.section(CONDITIONS_KEY)
     for item in service.items(KEY):
         name = service.text_of(KEY, item)
-        entry = said.section(name)
-        yield name, entry if name in said.table.entries else Section(Table({}, {}, item.place), f"{service.path}.{KEY}")
+        entry = conditions.section(name)
+        yield (
+            name,
+            entry if name in conditions.table.entries else Section(Table({}, {}, item.place), f"{service.path}.{KEY}"),
+        )
 
 
 def _dependency(

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from pyswarm.proto.codec.constraint import over_labels
+from pyswarm.proto.codec.constraint import label_preferences
 from pyswarm.proto.codec.stack_file.document import Scalar, Table, failure
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.codec.stack_file.vocabulary import (
@@ -126,7 +126,7 @@ def _mode(deploy: Section) -> ServiceMode:
         return ServiceMode(global_mode=GlobalMode())
     if mode == "global-job":
         return ServiceMode(global_job=GlobalJob())
-    count = deploy.whole("replicas", 1)
+    count = deploy.integer("replicas", 1)
     if mode == "replicated-job":
         return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=count, total_completions=count))
     return ServiceMode(replicated=ReplicatedMode(replicas=count))
@@ -143,27 +143,29 @@ def _resources(deploy: Section, warnings: list[str]) -> ResourceRequirements:
         reservations=Resources(
             reservations.cpus("cpus"),
             reservations.size("memory"),
-            reservations.whole("pids"),
+            reservations.integer("pids"),
             _generic_resources(reservations, warnings),
         ),
     )
 
 
 def _pids_limit(limits: Section) -> int:
-    return limits.whole("pids") or (PIDS_MAX if limits.get("pids") is not None else 0)
+    return limits.integer("pids") or (PIDS_MAX if limits.get("pids") is not None else 0)
 
 
 def _generic_resources(reservations: Section, warnings: list[str]) -> tuple[GenericResource, ...]:
-    found = []
+    resources = []
     for item in reservations.items("generic_resources"):
         if not isinstance(item, Table):
-            raise reservations.wrong("generic_resources", item, "a list of `discrete_resource_spec: {kind, value}`")
+            raise reservations.type_error(
+                "generic_resources", item, "a list of `discrete_resource_spec: {kind, value}`"
+            )
         entry = Section(item, reservations.name("generic_resources"))
         entry.check_keys(GENERIC_RESOURCE, warnings)
         discrete = entry.section("discrete_resource_spec")
         discrete.check_keys(DISCRETE_RESOURCE, warnings)
-        found.append(GenericResource(discrete.text("kind"), discrete.whole("value", 1)))
-    return tuple(found)
+        resources.append(GenericResource(discrete.text("kind"), discrete.integer("value", 1)))
+    return tuple(resources)
 
 
 def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> RestartPolicy:
@@ -177,7 +179,7 @@ def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> R
     return RestartPolicy(
         condition=_word(policy, "condition", _CONDITIONS, default.condition),
         delay_seconds=policy.duration("delay", default.delay_seconds),
-        max_attempts=policy.whole("max_attempts", default.max_attempts),
+        max_attempts=policy.integer("max_attempts", default.max_attempts),
         window_seconds=policy.duration("window", default.window_seconds),
         max_delay_seconds=policy.duration("max_delay", default.max_delay_seconds),
     )
@@ -192,7 +194,7 @@ def _restart(service: Section) -> RestartPolicy:
     name, colon, count = text.partition(":")
     attempts = whole_number(count, most=MAX_ATTEMPTS) if colon else 0
     if name not in _RESTARTS or attempts is None or (colon and name != "on-failure"):
-        raise service.wrong("restart", node, f"one of {', '.join(_RESTARTS)}, on-failure:COUNT")
+        raise service.type_error("restart", node, f"one of {', '.join(_RESTARTS)}, on-failure:COUNT")
     return RestartPolicy(condition=_RESTARTS[name], max_attempts=attempts)
 
 
@@ -202,17 +204,17 @@ def _placement(deploy: Section, warnings: list[str]) -> Placement:
     preferences = []
     for item in placement.items("preferences"):
         if not isinstance(item, Table):
-            raise placement.wrong("preferences", item, "a list of `spread: node.labels.NAME`")
+            raise placement.type_error("preferences", item, "a list of `spread: node.labels.NAME`")
         preference = Section(item, placement.name("preferences"))
         preference.check_keys(PREFERENCE, warnings)
         preferences.append(preference.text("spread"))
     return Placement(
         constraints=placement.texts("constraints"),
-        preferences=over_labels(preferences),
-        max_replicas=placement.whole("max_replicas_per_node"),
+        preferences=label_preferences(preferences),
+        max_replicas=placement.integer("max_replicas_per_node"),
         affinities=placement.texts("affinities"),
         strategy=placement.choice("strategy", _STRATEGIES, Placement().strategy),
-        priority=placement.whole("priority", least=-PRIORITY_MAX),
+        priority=placement.integer("priority", least=-PRIORITY_MAX),
     )
 
 
@@ -228,7 +230,7 @@ def _update_config(deploy: Section, key: str, warnings: list[str]) -> UpdateConf
             "as in Docker: a rollback is never rolled back"
         )
     return UpdateConfig(
-        parallelism=config.whole("parallelism", default.parallelism),
+        parallelism=config.integer("parallelism", default.parallelism),
         delay_seconds=config.duration("delay", default.delay_seconds),
         failure_action=action,
         monitor_seconds=config.duration("monitor", default.monitor_seconds),
@@ -244,7 +246,7 @@ def _move_config(deploy: Section, warnings: list[str]) -> MoveConfig:
     config.check_keys(MOVE_CONFIG, warnings)
     default = MoveConfig()
     return MoveConfig(
-        parallelism=config.whole("parallelism", default.parallelism),
+        parallelism=config.integer("parallelism", default.parallelism),
         order=config.choice("order", _ORDERS, default.order),
         rebalances=config.choice("rebalance", {"auto": True, "manual": False}, default.rebalances),
     )
@@ -261,7 +263,7 @@ def _schedule(deploy: Section, warnings: list[str]) -> CronSchedule | None:
         time_zone=schedule.text("time_zone", default.time_zone),
         concurrency=schedule.choice("concurrency", _CONCURRENCIES, default.concurrency),
         missed_run_window_seconds=schedule.duration("missed_run_window", default.missed_run_window_seconds),
-        keep_completed=schedule.whole("keep_completed", default.keep_completed),
-        keep_failed=schedule.whole("keep_failed", default.keep_failed),
+        keep_completed=schedule.integer("keep_completed", default.keep_completed),
+        keep_failed=schedule.integer("keep_failed", default.keep_failed),
         suspended=schedule.flag("suspend"),
     )

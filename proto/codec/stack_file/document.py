@@ -23,7 +23,7 @@ NODES_MAX = 100_000
 EXPANDED_CHARACTERS_MAX = 16 * 1024**2
 """Of all values once every alias is expanded, and again of all that variables add."""
 
-COMPLAINTS_MAX = 30
+ERRORS_MAX = 30
 """The most errors reported at once. Checking stops after that many."""
 
 _NULLS = frozenset({"", "~", "null", "Null", "NULL"})
@@ -31,7 +31,7 @@ _TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float"
 
 
 @dataclass(frozen=True)
-class Place:
+class FilePosition:
     """A position in a file; lines and columns count from 1."""
 
     file: str
@@ -59,7 +59,7 @@ class Scalar:
     """
 
     text: str
-    place: Place
+    place: FilePosition
     is_plain: bool = True
     gaps: tuple[int, ...] = ()
 
@@ -71,7 +71,7 @@ class Scalar:
 @dataclass(frozen=True)
 class Sequence:
     items: tuple["Node", ...]
-    place: Place
+    place: FilePosition
     extent: Extent = Extent()
 
 
@@ -80,31 +80,31 @@ class Table:
     """A YAML mapping; `keys` has the position of each key."""
 
     entries: Mapping[str, "Node"]
-    keys: Mapping[str, Place]
-    place: Place
+    keys: Mapping[str, FilePosition]
+    place: FilePosition
     extent: Extent = Extent()
 
 
 Node = Scalar | Sequence | Table
 
 
-def failure(place: Place, message: str, remedy: str = "") -> InvalidStackFile:
+def failure(place: FilePosition, message: str, remedy: str = "") -> InvalidStackFile:
     return InvalidStackFile(f"{place}: {message}", remedy=remedy)
 
 
-def raise_together(found: Iterable[InvalidStackFile]) -> None:
+def raise_together(errors: Iterable[InvalidStackFile]) -> None:
     """Raise the errors as one, a line each, so that the user need not fix them one run at a time."""
-    complaints = list(islice(found, COMPLAINTS_MAX))
-    if complaints:
-        remedies = dict.fromkeys(complaint.remedy for complaint in complaints if complaint.remedy)
-        raise InvalidStackFile("\n".join(c.message for c in complaints), remedy="\n".join(remedies))
+    reported = list(islice(errors, ERRORS_MAX))
+    if reported:
+        remedies = dict.fromkeys(error.remedy for error in reported if error.remedy)
+        raise InvalidStackFile("\n".join(c.message for c in reported), remedy="\n".join(remedies))
 
 
 def parse_document(text: str, file: str) -> Table:
     """Return the one mapping in `text`. Raises InvalidStackFile naming the place."""
     if len(text) > CHARACTERS_MAX:
         raise failure(
-            Place(file, 1, 1),
+            FilePosition(file, 1, 1),
             f"the file has more than {CHARACTERS_MAX:,} characters",
             "Is it the right file? Split it.",
         )
@@ -121,7 +121,7 @@ def parse_document(text: str, file: str) -> Table:
         raise _unreadable(text, position, file) from error
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        place = Place(file, mark.line + 1, mark.column + 1) if mark else Place(file, 1, 1)
+        place = FilePosition(file, mark.line + 1, mark.column + 1) if mark else FilePosition(file, 1, 1)
         problem = " ".join(part for part in (error.context, error.problem) if part)
         raise failure(place, f"malformed YAML on line {place.line}: {problem}", _yaml_remedy(text, place)) from error
     finally:
@@ -135,7 +135,7 @@ def parse_document(text: str, file: str) -> Table:
 
 def _unreadable(text: str, position: int, file: str) -> InvalidStackFile:
     before = text[:position]
-    place = Place(file, before.count("\n") + 1, position - before.rfind("\n"))
+    place = FilePosition(file, before.count("\n") + 1, position - before.rfind("\n"))
     return failure(
         place,
         f"malformed YAML on line {place.line}: character U+{ord(text[position]):04X} is not allowed",
@@ -143,7 +143,7 @@ def _unreadable(text: str, position: int, file: str) -> InvalidStackFile:
     )
 
 
-def _yaml_remedy(text: str, place: Place) -> str:
+def _yaml_remedy(text: str, place: FilePosition) -> str:
     near = text.splitlines()[max(place.line - 2, 0) : place.line]
     line = near[-1] if near else ""
     if "\t" in line[: len(line) - len(line.lstrip())]:
@@ -168,7 +168,9 @@ class _Composer:
         self._next()  # the stream starts
         event = self._next()
         if isinstance(event, yaml.StreamEndEvent):
-            raise failure(Place(self._file, 1, 1), "the file is empty", "Write `services:` with at least one service.")
+            raise failure(
+                FilePosition(self._file, 1, 1), "the file is empty", "Write `services:` with at least one service."
+            )
         root = self._node(self._next(), 0)
         self._next()  # the document ends
         after = self._next()
@@ -187,8 +189,8 @@ class _Composer:
     def _lines(self) -> list[str]:
         return self._text.splitlines()
 
-    def _place(self, event: Any) -> Place:
-        return Place(self._file, event.start_mark.line + 1, event.start_mark.column + 1)
+    def _place(self, event: Any) -> FilePosition:
+        return FilePosition(self._file, event.start_mark.line + 1, event.start_mark.column + 1)
 
     def _node(self, event: Any, depth: int) -> Node:
         place = self._place(event)
@@ -209,13 +211,13 @@ class _Composer:
             self._anchors[event.anchor] = node
         return node
 
-    def _alias(self, anchor: str, place: Place) -> Node:
+    def _alias(self, anchor: str, place: FilePosition) -> Node:
         node = self._anchors.get(anchor)
         if node is None:
             raise failure(place, f"unknown alias *{anchor}", f"Define it before its use: &{anchor}.")
         return node
 
-    def _sequence(self, place: Place, depth: int) -> Sequence:
+    def _sequence(self, place: FilePosition, depth: int) -> Sequence:
         items: list[Node] = []
         extent = Extent()
         while not isinstance(event := self._next(), yaml.SequenceEndEvent):
@@ -224,9 +226,9 @@ class _Composer:
             items.append(item)
         return Sequence(tuple(items), place, extent)
 
-    def _table(self, place: Place, depth: int) -> Table:
+    def _table(self, place: FilePosition, depth: int) -> Table:
         entries: dict[str, Node] = {}
-        keys: dict[str, Place] = {}
+        keys: dict[str, FilePosition] = {}
         merged: list[Table] = []
         extent = Extent()
         while not isinstance(event := self._next(), yaml.MappingEndEvent):
@@ -258,11 +260,11 @@ class _Composer:
         return Table(entries, keys, place, extent)
 
 
-def _too_deep(place: Place) -> InvalidStackFile:
+def _too_deep(place: FilePosition) -> InvalidStackFile:
     return failure(place, f"nested deeper than {DEPTH_MAX} levels", "Flatten the file.")
 
 
-def _grown(extent: Extent, child: Node, place: Place) -> Extent:
+def _grown(extent: Extent, child: Node, place: FilePosition) -> Extent:
     below = Extent(characters=len(child.text)) if isinstance(child, Scalar) else child.extent
     grown = Extent(extent.size + below.size, max(extent.height, below.height + 1), extent.characters + below.characters)
     if grown.characters > EXPANDED_CHARACTERS_MAX:
@@ -275,7 +277,7 @@ def _grown(extent: Extent, child: Node, place: Place) -> Extent:
     return grown
 
 
-def _merge_sources(value: Node, place: Place) -> list[Table]:
+def _merge_sources(value: Node, place: FilePosition) -> list[Table]:
     sources = value.items if isinstance(value, Sequence) else (value,)
     tables = [source for source in sources if isinstance(source, Table)]
     if len(tables) != len(sources):

@@ -12,7 +12,7 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping
 
-from pyswarm.proto.codec.stack_file.document import Place, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, failure
 from pyswarm.proto.codec.stack_file.interpolation import Interpolation
 
 _BETWEEN = re.compile(r"(?:\s|#[^\n]*+)*")
@@ -37,7 +37,7 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
     values: dict[str, str] = {}
     known = ChainMap(dict(environment), values)
     interpolation = Interpolation(known)
-    places = _Places(file, text)
+    places = _Positions(file, text)
     position = _after(_BETWEEN, text, 0)
     while position < len(text):
         place = places.of(position)
@@ -56,7 +56,7 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
     return values
 
 
-def _value(text: str, start: int, interpolation: Interpolation, place: Place) -> tuple[str, int]:
+def _value(text: str, start: int, interpolation: Interpolation, place: FilePosition) -> tuple[str, int]:
     """Return the value that begins at `start`, and where it ends."""
     if text[start : start + 1] in ("'", '"'):
         is_double = text[start] == '"'
@@ -67,13 +67,13 @@ def _value(text: str, start: int, interpolation: Interpolation, place: Place) ->
             raise failure(place, "something stands behind the quotation", "Put all of the value into it.")
         if not is_double:
             return quoted["text"].replace("\\'", "'"), quoted.end()
-        value = interpolation.text(_ESCAPE.sub(_meant, quoted["text"]), place, is_lenient=True)
+        value = interpolation.text(_ESCAPE.sub(_unescape, quoted["text"]), place, is_lenient=True)
         return value.replace(_ESCAPED_DOLLAR, "$"), quoted.end()
     end = _after(_LINE, text, start)
     return interpolation.text(_COMMENT.split(text[start:end], maxsplit=1)[0].strip(), place, is_lenient=True), end
 
 
-def _meant(escape: re.Match[str]) -> str:
+def _unescape(escape: re.Match[str]) -> str:
     letter = escape[1]
     if letter == "$":
         return _ESCAPED_DOLLAR
@@ -83,18 +83,18 @@ def _meant(escape: re.Match[str]) -> str:
 
 
 def _after(pattern: re.Pattern[str], text: str, position: int) -> int:
-    found = pattern.match(text, position)
-    return position if found is None else found.end()
+    match = pattern.match(text, position)
+    return position if match is None else match.end()
 
 
-class _Places:
+class _Positions:
     """Lines and columns of rising positions."""
 
     def __init__(self, file: str, text: str) -> None:
         self._file, self._text = file, text
         self._line, self._start = 1, 0
 
-    def of(self, position: int) -> Place:
+    def of(self, position: int) -> FilePosition:
         while 0 <= (end := self._text.find("\n", self._start)) < position:
             self._line, self._start = self._line + 1, end + 1
-        return Place(self._file, self._line, position - self._start + 1)
+        return FilePosition(self._file, self._line, position - self._start + 1)

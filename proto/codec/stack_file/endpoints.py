@@ -20,8 +20,8 @@ _PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 
 def ports_of(service: Section, warnings: list[str]) -> tuple[PortConfig, ...]:
     """Return the service's published ports. Raises InvalidStackFile."""
-    found = [(node, port) for node in service.items("ports") for port in _ports(service, node, warnings)]
-    return latest(found, lambda p: (p.published_port, p.protocol) if p.published_port else None)
+    entries = [(node, port) for node in service.items("ports") for port in _ports(service, node, warnings)]
+    return latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
 
 
 def _ports(service: Section, node: Node, warnings: list[str]) -> tuple[PortConfig, ...]:
@@ -66,7 +66,7 @@ def _port_number(port: Section, key: str, *, least: int) -> int:
     node = port.get(key)
     if node is None and least:
         raise failure(port.place, f"{port.path} has no {key}", "Write target: the port inside the container.")
-    number = port.whole(key, least=least)
+    number = port.integer(key, least=least)
     if number > PORT_MAX and node is not None:
-        raise port.wrong(key, node, f"at most {PORT_MAX}")
+        raise port.type_error(key, node, f"at most {PORT_MAX}")
     return number

@@ -20,7 +20,7 @@ def check_of(service: Section, key: str, warnings: list[str]) -> HealthConfig:
         test=test,
         interval_seconds=section.duration("interval"),
         timeout_seconds=section.duration("timeout"),
-        retries=section.whole("retries"),
+        retries=section.integer("retries"),
         start_period_seconds=section.duration("start_period"),
         start_interval_seconds=section.duration("start_interval"),
     )
@@ -34,7 +34,7 @@ def _test(section: Section) -> tuple[str, ...]:
         return ("CMD-SHELL", section.text("test"))
     test = section.texts("test")
     if not test or test[0] not in KINDS:
-        raise section.wrong("test", node, f"a line, or a list that begins with {', '.join(KINDS)}")
+        raise section.type_error("test", node, f"a line, or a list that begins with {', '.join(KINDS)}")
     return test
 
 
@@ -44,7 +44,7 @@ def pre_stop_of(service: Section, warnings: list[str]) -> tuple[str, ...]:
     if node is None:
         return ()
     if not isinstance(node, Sequence) or len(node.items) != 1 or not isinstance(node.items[0], Table):
-        raise service.wrong("pre_stop", node, "a list of one hook", "Write - command: ….")
+        raise service.type_error("pre_stop", node, "a list of one hook", "Write - command: ….")
     hook = Section(node.items[0], service.name("pre_stop"))
     hook.check_keys(PRE_STOP, warnings)
     command = hook.get("command")

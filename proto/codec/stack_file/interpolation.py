@@ -16,8 +16,8 @@ from dataclasses import replace
 
 from pyswarm.proto.codec.stack_file.document import (
     EXPANDED_CHARACTERS_MAX,
+    FilePosition,
     Node,
-    Place,
     Scalar,
     Sequence,
     Table,
@@ -38,7 +38,7 @@ class Interpolation:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment
-        self.unset: list[tuple[str, Place]] = []
+        self.unset: list[tuple[str, FilePosition]] = []
         self._missing: list[InvalidStackFile] = []
         self._added_characters = 0
 
@@ -62,12 +62,12 @@ class Interpolation:
             return Sequence(tuple(self.tree(item) for item in node.items), node.place, node.extent)
         return Table({key: self.tree(value) for key, value in node.entries.items()}, node.keys, node.place, node.extent)
 
-    def text(self, text: str, place: Place, depth: int = 0, *, is_lenient: bool = False) -> str:
+    def text(self, text: str, place: FilePosition, depth: int = 0, *, is_lenient: bool = False) -> str:
         """Return `text` with its variables replaced; a lenient one may have dollar signs that begin none."""
         return "".join(self._parts(text, place, depth, is_lenient=is_lenient)[0])
 
     def _parts(
-        self, text: str, place: Place, depth: int = 0, *, is_lenient: bool = False
+        self, text: str, place: FilePosition, depth: int = 0, *, is_lenient: bool = False
     ) -> tuple[list[str], tuple[int, ...]]:
         """Return the text's parts, and the offsets at which an unset variable expanded to nothing."""
         if depth > _NESTING_MAX:
@@ -92,7 +92,7 @@ class Interpolation:
             length += len(value)
         return [*result, text[position:]], tuple(gaps)
 
-    def _variable(self, text: str, start: int, place: Place, depth: int) -> tuple[str, int]:
+    def _variable(self, text: str, start: int, place: FilePosition, depth: int) -> tuple[str, int]:
         """Return the value of what follows the dollar sign, and where it ends."""
         if text.startswith("$", start):
             return "$", start + 1
@@ -106,7 +106,7 @@ class Interpolation:
             raise failure(place, f"invalid interpolation: ${text[start : start + 10]}", _REMEDY)
         return self._value_or_warning(match[0], place), match.end()
 
-    def _braced(self, expression: str, place: Place, depth: int) -> str:
+    def _braced(self, expression: str, place: FilePosition, depth: int) -> str:
         match = _NAME.match(expression)
         if match is None:
             raise failure(place, f"invalid interpolation: ${{{expression}}}", _REMEDY)
@@ -134,7 +134,7 @@ class Interpolation:
             return ""
         raise failure(place, f"invalid interpolation: ${{{expression}}}", _REMEDY)
 
-    def _value_or_warning(self, name: str, place: Place) -> str:
+    def _value_or_warning(self, name: str, place: FilePosition) -> str:
         value = self._environment.get(name)
         if value is None:
             self.unset.append((name, place))

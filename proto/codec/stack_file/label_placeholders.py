@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.placeholders import filled_in, names_in
+from pyswarm.proto.codec.placeholders import expand_placeholders, placeholder_names
 from pyswarm.proto.codec.stack_file.document import failure
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.model.spec import ContainerSpec, Mount
@@ -28,21 +28,21 @@ def with_labels_filled_in(
     container: ContainerSpec, labels: Mapping[str, str], service: Section, warnings: list[str]
 ) -> ContainerSpec:
     """Return `container` with `labels` in its environment, hostname and mounts. Raises InvalidStackFile."""
-    filling = _Filling({**labels, _IMAGE_LABEL: container.image}, service)
+    expander = _LabelExpander({**labels, _IMAGE_LABEL: container.image}, service)
     filled = replace(
         container,
-        env=tuple(map(filling.text, container.env)),
-        hostname=filling.text(container.hostname),
-        mounts=tuple(map(filling.mount, container.mounts)),
+        env=tuple(map(expander.text, container.env)),
+        hostname=expander.text(container.hostname),
+        mounts=tuple(map(expander.mount, container.mounts)),
     )
     warnings += (
         f"{service.place}: {service.path} has no label {name} under deploy.labels: its placeholder is left empty"
-        for name in sorted(filling.missing)
+        for name in sorted(expander.missing)
     )
     return filled
 
 
-class _Filling:
+class _LabelExpander:
     """Expands the labels of one service, and tracks the missing ones and the total size."""
 
     def __init__(self, labels: Mapping[str, str], service: Section) -> None:
@@ -60,10 +60,10 @@ class _Filling:
     def text(self, text: str) -> str:
         if ".Service.Labels" not in text:
             return text
-        names = names_in(text)
-        values = {name: self._value(found) for name in names if (found := _LABEL.fullmatch(name))}
-        filled = filled_in(text, values)
-        if names_in(filled) != [name for name in names if name not in values]:
+        names = placeholder_names(text)
+        values = {name: self._value(match) for name in names if (match := _LABEL.fullmatch(name))}
+        filled = expand_placeholders(text, values)
+        if placeholder_names(filled) != [name for name in names if name not in values]:
             message = f"{self._service.path}: the braces of a label that is filled in would be taken for a placeholder"
             raise failure(self._service.place, message, _WRITE_IT)
         return filled
@@ -71,8 +71,8 @@ class _Filling:
     def _values(self, texts: Mapping[str, str]) -> dict[str, str]:
         return {name: self.text(text) for name, text in texts.items()}
 
-    def _value(self, found: re.Match[str]) -> str:
-        name = "".join(found.groups(""))
+    def _value(self, match: re.Match[str]) -> str:
+        name = "".join(match.groups(""))
         if name not in self._labels:
             self.missing.add(name)
         value = self._labels.get(name, "")

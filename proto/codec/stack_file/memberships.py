@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.stack_file.document import Place, Scalar, Sequence, Table, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, Scalar, Sequence, Table, failure
 from pyswarm.proto.codec.stack_file.endpoints import ports_of
-from pyswarm.proto.codec.stack_file.networks import DEFAULT, Declared, declared_networks, specs_of, texts_by_name
+from pyswarm.proto.codec.stack_file.networks import DEFAULT, DeclaredNetwork, declared_networks, specs_of, texts_by_name
 from pyswarm.proto.codec.stack_file.reader import Section, did_you_mean
 from pyswarm.proto.codec.stack_file.vocabulary import NETWORK_USE
 from pyswarm.proto.codec.validate_references import alias_problems
@@ -21,7 +21,7 @@ _Uses = dict[str, NetworkReference]
 """A service's networks by their names in the cluster."""
 
 
-class Memberships(Struct, frozen=True):
+class ServiceNetworks(Struct, frozen=True):
     """`of_service` is keyed by service. `external` has the position of each network that must already exist.
 
     `is_implied`: the file has no `networks`, so it can be deployed without any.
@@ -29,11 +29,11 @@ class Memberships(Struct, frozen=True):
 
     of_service: Mapping[str, tuple[NetworkReference, ...]]
     networks: tuple[NetworkSpec, ...]
-    external: Mapping[str, Place]
+    external: Mapping[str, FilePosition]
     is_implied: bool
 
 
-def memberships_of(top: Section, *, stack: str, warnings: list[str]) -> Memberships:
+def service_networks_of(top: Section, *, stack: str, warnings: list[str]) -> ServiceNetworks:
     """Return the file's networks and who is attached to them. Raises InvalidStackFile."""
     declared = declared_networks(top, stack=stack, warnings=warnings)
     services = top.section("services")
@@ -49,7 +49,7 @@ def memberships_of(top: Section, *, stack: str, warnings: list[str]) -> Membersh
             used |= named.keys()
             uses[name] = _uses(service, name, named, declared, warnings)
     _add_links(entries, uses, warnings)
-    return Memberships(
+    return ServiceNetworks(
         {name: tuple(own[network] for network in sorted(own)) for name, own in uses.items()},
         specs_of(declared, used, stack=stack, warnings=warnings),
         {n.name: n.place for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN},
@@ -89,24 +89,24 @@ def _lost_with(mode: str, service: Section) -> str:
     return ""
 
 
-def _named(service: Section, declared: Mapping[str, Declared]) -> Iterator[tuple[str, Section]]:
+def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
     """Yield the key of each network that the service is on, with its options."""
     node, path = service.get("networks"), service.name("networks")
     if not _has_networks(service):
-        found = [(DEFAULT, service.place, Section(Table({}, {}, service.place), path))]
+        entries = [(DEFAULT, service.place, Section(Table({}, {}, service.place), path))]
     elif isinstance(node, Table):
-        found = [(key, node.keys[key], service.section("networks").section(key)) for key in node.entries]
+        entries = [(key, node.keys[key], service.section("networks").section(key)) for key in node.entries]
     else:
         items = service.items("networks")
-        found = [(service.text_of("networks", i), i.place, Section(Table({}, {}, i.place), path)) for i in items]
-    for key, place, use in found:
+        entries = [(service.text_of("networks", i), i.place, Section(Table({}, {}, i.place), path)) for i in items]
+    for key, place, use in entries:
         if key not in declared:
             raise failure(place, f'{path}: "{key}" is not among the networks of the file', _remedy(key, declared))
         yield key, use
 
 
 def _without_bridge(
-    service: Section, named: Mapping[str, Section], declared: Mapping[str, Declared], warnings: list[str]
+    service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: list[str]
 ) -> Mapping[str, Section]:
     """Leave out the built-in `bridge` where another network leads out: a task is on its node's bridge then anyway."""
     built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
@@ -121,7 +121,7 @@ def _without_bridge(
     return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
 
 
-def _remedy(key: str, declared: Mapping[str, Declared]) -> str:
+def _remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
     if key in BUILT_IN:
         return f"Write `network_mode: {key}`, or list it at the top of the file with `external: true`."
     guess = did_you_mean(key, declared)
@@ -129,7 +129,11 @@ def _remedy(key: str, declared: Mapping[str, Declared]) -> str:
 
 
 def _uses(
-    service: Section, name: str, named: Mapping[str, Section], declared: Mapping[str, Declared], warnings: list[str]
+    service: Section,
+    name: str,
+    named: Mapping[str, Section],
+    declared: Mapping[str, DeclaredNetwork],
+    warnings: list[str],
 ) -> _Uses:
     uses: _Uses = {}
     for key, use in named.items():

@@ -49,8 +49,8 @@ def _merged(key: str, base: Node, later: Node) -> Node:
             return later
         return merge_tables(base, later, has_names=key in _NAMING)
     if isinstance(base, Sequence) and isinstance(later, Sequence):
-        seen = {item.text for item in later.items if isinstance(item, Scalar)}
-        kept = tuple(item for item in base.items if not (isinstance(item, Scalar) and item.text in seen))
+        later_texts = {item.text for item in later.items if isinstance(item, Scalar)}
+        kept = tuple(item for item in base.items if not (isinstance(item, Scalar) and item.text in later_texts))
         return Sequence(kept + later.items, later.place)
     return later
 
@@ -92,7 +92,7 @@ def latest(found: abc.Sequence[tuple[Node, T]], identity: Callable[[T], Hashable
 
 
 def latest_of(
-    found: abc.Sequence[tuple[Node, T]],
+    entries: abc.Sequence[tuple[Node, T]],
     keys_of: Callable[[T], Iterable[Hashable]],
     *,
     is_replaced: Callable[[Iterable[object]], bool] = any,
@@ -101,7 +101,7 @@ def latest_of(
     kept = []
     later: dict[Hashable, set[str]] = {}
     """The files that have an entry with a key, of those behind the present one."""
-    for node, value in reversed(found):
+    for node, value in reversed(entries):
         keys = tuple(keys_of(value))
         if not keys or not is_replaced(later.get(key, set()) - {node.place.file} for key in keys):
             kept.append(value)

@@ -8,7 +8,7 @@ from typing import TypeVar
 from msgspec import Struct
 
 from pyswarm.proto.codec.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
-from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Table, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.proto.codec.stack_file.merge import latest
 from pyswarm.proto.codec.stack_file.payloads import mode_of
 from pyswarm.proto.codec.stack_file.reader import Section, did_you_mean
@@ -30,12 +30,12 @@ _WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
 """Options for SELinux and Docker Desktop, which Docker's `stack deploy` ignores."""
 
 
-_TMPFS_AS_ALWAYS = frozenset({"", "rw", "nosuid", "nodev", "noexec", "mode=1777"})
+_TMPFS_DEFAULTS = frozenset({"", "rw", "nosuid", "nodev", "noexec", "mode=1777"})
 """The options that every tmpfs has by default."""
 _TMPFS_MODE = 0o1777
 
 
-class Sources(Struct, frozen=True):
+class MountSources(Struct, frozen=True):
     """What mounts are made from: the file's volumes, and the folders from which `./` and `~` count ("": refused)."""
 
     volumes: Volumes
@@ -43,24 +43,24 @@ class Sources(Struct, frozen=True):
     home: str = ""
 
 
-def mounts_of(service: Section, sources: Sources, warnings: list[str]) -> tuple[Mount, ...]:
+def mounts_of(service: Section, sources: MountSources, warnings: list[str]) -> tuple[Mount, ...]:
     """Return the service's mounts. Raises InvalidStackFile."""
-    found = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
+    entries = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
     if (tmpfs := service.get("tmpfs")) is not None:
-        found += [(tmpfs, _tmpfs(tmpfs.place, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")]
-    return latest(found, lambda mount: mount.target)
+        entries += [(tmpfs, _tmpfs(tmpfs.place, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")]
+    return latest(entries, lambda mount: mount.target)
 
 
-def _tmpfs(place: Place, path: str, text: str) -> Mount:
+def _tmpfs(place: FilePosition, path: str, text: str) -> Mount:
     """Return the mount in `/run` or `/run:size=64m`."""
     target, _, options = text.partition(":")
     if not target.startswith("/"):
         raise failure(place, f'{path}: "{text}" is not absolute', "Write /path/in/container.")
-    wanted = [option for option in options.split(",") if option not in _TMPFS_AS_ALWAYS]
+    wanted = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
     return _argument(place, path, lambda at: tmpfs_mount(at, wanted), target)
 
 
-def _argument(place: Place, path: str, parse: Callable[[str], T], text: str) -> T:
+def _argument(place: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
     """Return what `parse` makes of the text. Raises InvalidStackFile with the place."""
     try:
         return parse(text)
@@ -68,13 +68,13 @@ def _argument(place: Place, path: str, parse: Callable[[str], T], text: str) -> 
         raise failure(place, f"{path}: {error.message}", error.remedy) from error
 
 
-def _mount(service: Section, node: Node, sources: Sources, warnings: list[str]) -> Mount:
+def _mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
     if isinstance(node, Table):
         return _long_mount(Section(node, service.name("volumes")), sources, warnings)
     return _short_mount(service, node, sources, warnings)
 
 
-def _long_mount(mount: Section, sources: Sources, warnings: list[str]) -> Mount:
+def _long_mount(mount: Section, sources: MountSources, warnings: list[str]) -> Mount:
     mount.check_keys(MOUNT, warnings)
     if mount.get("type") is None:
         raise failure(mount.place, f"{mount.path} has no type", "Write type: volume, type: bind or type: tmpfs.")
@@ -104,7 +104,7 @@ def _long_mount(mount: Section, sources: Sources, warnings: list[str]) -> Mount:
     elif source:
         source, volume, is_exclusive = _named(place, mount.path, source, sources.volumes)
     mode = mode_of(tmpfs, _TMPFS_MODE)
-    found = Mount(
+    parsed = Mount(
         type=mount_type,
         source=source,
         target=target,
@@ -118,11 +118,11 @@ def _long_mount(mount: Section, sources: Sources, warnings: list[str]) -> Mount:
         exclusive=(is_exclusive and not mount.flag("read_only"))
         or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
     )
-    found = _argument(
-        bind.place, bind.name("recursive"), partial(with_recursion, found), bind.text("recursive", "enabled")
+    parsed = _argument(
+        bind.place, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
     )
     return _argument(
-        bind.place, bind.name("propagation"), partial(with_service_propagation, found), bind.text("propagation")
+        bind.place, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
     )
 
 
@@ -135,7 +135,7 @@ def _creates_source(bind: Section, warnings: list[str]) -> bool:
         return False
 
 
-def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[str]) -> Mount:
+def _short_mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
     text = service.text_of("volumes", node)
     path = service.name("volumes")
     parts = text.split(":")
@@ -157,7 +157,7 @@ def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[
         source = _directory(node.place, path, source, sources)
     elif source:
         source, volume, is_exclusive = _named(node.place, path, source, sources.volumes)
-    found = Mount(
+    parsed = Mount(
         type=MountType.BIND if is_directory else MountType.VOLUME,
         source=source,
         target=target,
@@ -167,7 +167,7 @@ def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[
         exclusive=is_exclusive and "ro" not in options,
     )
     return with_service_propagation(
-        found, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
+        parsed, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
     )
 
 
@@ -176,7 +176,7 @@ def _reach(propagation: str) -> int:
     return ("private", "slave", "shared").index(propagation.removeprefix("r"))
 
 
-def _check_source(place: Place, path: str, written: Scalar, length: int) -> None:
+def _check_source(place: FilePosition, path: str, written: Scalar, length: int) -> None:
     """Refuse a source that a variable without a value has left empty or cut: the data would be somewhere else.
 
     Without a source a mount is a volume that goes with its task.
@@ -187,14 +187,14 @@ def _check_source(place: Place, path: str, written: Scalar, length: int) -> None
         raise failure(place, f'{path}: "{written.text}" has an empty source', "Name a volume or a directory before it.")
 
 
-def _named(place: Place, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
+def _named(place: FilePosition, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
     if key not in volumes:
         remedy = did_you_mean(key, volumes) if volumes else f"List it at the top of the file: `volumes: {{{key}: }}`."
         raise failure(place, f'{path}: the file has no volume "{key}"', remedy)
     return volumes[key]
 
 
-def _directory(place: Place, path: str, source: str, sources: Sources) -> str:
+def _directory(place: FilePosition, path: str, source: str, sources: MountSources) -> str:
     """Return the directory of the node, as an absolute path. Raises InvalidStackFile."""
     if not source:
         raise failure(place, f"{path}: a bind mount has no source", _ON_EVERY_NODE)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.stack_file.document import Place, Sequence, Table, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, Sequence, Table, failure
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.codec.stack_file.vocabulary import EXTERNAL, IPAM, NETWORK, SUBNET
 from pyswarm.proto.codec.validate_network import validate_network
@@ -23,31 +23,31 @@ FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
 
 BRIDGE_OPTIONS = "com.docker.network.bridge."
 
-_OF_ITS_OWN = ("driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv6", "labels")
+_DEFINITION_KEYS = ("driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv6", "labels")
 
 
-class Declared(Struct, frozen=True):
+class DeclaredNetwork(Struct, frozen=True):
     """An entry of `networks:`. `name` is that in the cluster; one that `is_external` has to be there."""
 
     name: str
     is_external: bool
     entry: Section
-    place: Place
+    place: FilePosition
 
 
-def declared_networks(top: Section, *, stack: str, warnings: list[str]) -> Mapping[str, Declared]:
+def declared_networks(top: Section, *, stack: str, warnings: list[str]) -> Mapping[str, DeclaredNetwork]:
     """Return the networks by their keys in the file, with `default` among them. Raises InvalidStackFile."""
     node = top.get("networks")
     is_nothing = isinstance(node, Sequence) and not node.items
     section = Section(Table({}, {}, top.place), "networks") if is_nothing else top.section("networks")
-    found = {}
+    declared = {}
     for key in dict.fromkeys((*section.table.entries, DEFAULT)):
         entry = section.section(key)
         entry.check_keys(NETWORK, warnings)
         is_external, older_name = _external(entry, warnings)
         name = entry.text("name") or older_name or (key if is_external else f"{stack}_{key}")
-        found[key] = Declared(name, is_external, entry, section.table.keys.get(key, top.place))
-    return found
+        declared[key] = DeclaredNetwork(name, is_external, entry, section.table.keys.get(key, top.place))
+    return declared
 
 
 def _external(entry: Section, warnings: list[str]) -> tuple[bool, str]:
@@ -63,13 +63,13 @@ def _external(entry: Section, warnings: list[str]) -> tuple[bool, str]:
 
 
 def specs_of(
-    declared: Mapping[str, Declared], used: Collection[str], *, stack: str, warnings: list[str]
+    declared: Mapping[str, DeclaredNetwork], used: Collection[str], *, stack: str, warnings: list[str]
 ) -> tuple[NetworkSpec, ...]:
     """Return the networks that the stack makes, of those with the keys in `used`. Raises InvalidStackFile."""
     specs: dict[str, NetworkSpec] = {}
     for network in (each for key, each in declared.items() if key in used):
         if network.is_external:
-            warnings += _unheeded(network.entry)
+            warnings += _external_warnings(network.entry)
             continue
         spec = _spec(network, stack, warnings)
         if specs.setdefault(spec.name.casefold(), spec) != spec:
@@ -78,13 +78,13 @@ def specs_of(
     return tuple(specs.values())
 
 
-def _unheeded(entry: Section) -> Iterator[str]:
-    for key in _OF_ITS_OWN:
+def _external_warnings(entry: Section) -> Iterator[str]:
+    for key in _DEFINITION_KEYS:
         if entry.get(key) is not None:
             yield f"{entry.table.keys[key]}: {entry.name(key)} is ignored: an external network is as it was made"
 
 
-def _spec(network: Declared, stack: str, warnings: list[str]) -> NetworkSpec:
+def _spec(network: DeclaredNetwork, stack: str, warnings: list[str]) -> NetworkSpec:
     entry = network.entry
     if entry.get("enable_ipv4") is not None and not entry.flag("enable_ipv4"):
         message = f"{entry.name('enable_ipv4')}: a network without IPv4 is not supported"
@@ -150,7 +150,7 @@ def _options(entry: Section, warnings: list[str]) -> dict[str, str]:
 def _subnets(ipam: Section, warnings: list[str]) -> Iterator[Subnet]:
     for node in ipam.items("config"):
         if not isinstance(node, Table):
-            raise ipam.wrong("config", node, "a list of mappings", "Write `- subnet: 10.20.0.0/20`.")
+            raise ipam.type_error("config", node, "a list of mappings", "Write `- subnet: 10.20.0.0/20`.")
         config = Section(node, ipam.name("config"))
         config.check_keys(SUBNET, warnings)
         subnet = Subnet(

@@ -10,17 +10,25 @@ from msgspec.structs import replace
 from pyswarm.proto.codec.affinity import with_stack_name
 from pyswarm.proto.codec.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.stack_file.dependencies import ordered
-from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Table, failure, parse_document, raise_together
+from pyswarm.proto.codec.stack_file.dependencies import without_cycles
+from pyswarm.proto.codec.stack_file.document import (
+    FilePosition,
+    Node,
+    Scalar,
+    Table,
+    failure,
+    parse_document,
+    raise_together,
+)
 from pyswarm.proto.codec.stack_file.interpolation import Interpolation
-from pyswarm.proto.codec.stack_file.memberships import memberships_of
+from pyswarm.proto.codec.stack_file.memberships import service_networks_of
 from pyswarm.proto.codec.stack_file.merge import merge_tables
-from pyswarm.proto.codec.stack_file.mounts import Sources
+from pyswarm.proto.codec.stack_file.mounts import MountSources
 from pyswarm.proto.codec.stack_file.networks_for_docker import with_networks_for_docker
-from pyswarm.proto.codec.stack_file.payloads import StackData, known_of
+from pyswarm.proto.codec.stack_file.payloads import StackData, declared_payloads
 from pyswarm.proto.codec.stack_file.reader import Section
-from pyswarm.proto.codec.stack_file.service import Around, service_of
-from pyswarm.proto.codec.stack_file.settled import settled
+from pyswarm.proto.codec.stack_file.service import StackContext, service_of
+from pyswarm.proto.codec.stack_file.settled import without_overridden
 from pyswarm.proto.codec.stack_file.text import text_of
 from pyswarm.proto.codec.stack_file.variables import ReadText, with_files_read
 from pyswarm.proto.codec.stack_file.vocabulary import SERVICE, TOP
@@ -43,7 +51,7 @@ class StackFile(Struct, frozen=True):
     secrets: tuple[StackData, ...] = ()
     configs: tuple[StackData, ...] = ()
     networks: tuple[NetworkSpec, ...] = ()
-    external_networks: Mapping[str, Place] = {}
+    external_networks: Mapping[str, FilePosition] = {}
     implies_networks: bool = True
 
 
@@ -84,26 +92,32 @@ def parse_stack(
 def _stack_of(top: Section, stack: str, environment: Mapping[str, str], read_text: ReadText, folder: str) -> StackFile:
     services = top.section("services")
     entries = [services.section(name) for name in services.table.entries]
-    raise_together([*top.refusals(TOP), *(refusal for entry in entries for refusal in entry.refusals(SERVICE))])
+    raise_together([*top.key_errors(TOP), *(refusal for entry in entries for refusal in entry.key_errors(SERVICE))])
     warnings: list[str] = []
     top.check_keys(TOP, warnings)
     if not entries:
         raise failure(services.place, "no services", "Write `services:` with at least one service.")
-    secrets = known_of(top, "secrets", stack=stack, environment=environment, warnings=warnings)
-    configs = known_of(top, "configs", stack=stack, environment=environment, warnings=warnings)
+    secrets = declared_payloads(top, "secrets", stack=stack, environment=environment, warnings=warnings)
+    configs = declared_payloads(top, "configs", stack=stack, environment=environment, warnings=warnings)
     volumes = volumes_of(top, stack=stack, warnings=warnings)
-    sources = Sources(volumes, folder, environment.get("HOME", "") if folder else "")
-    on = memberships_of(top, stack=stack, warnings=warnings)
+    sources = MountSources(volumes, folder, environment.get("HOME", "") if folder else "")
+    networks = service_networks_of(top, stack=stack, warnings=warnings)
     names = services.table.entries.keys()
-    around = Around(stack, names, environment, secrets, configs, sources, read_text, on.of_service)
+    context = StackContext(stack, names, environment, secrets, configs, sources, read_text, networks.of_service)
     specs = []
     for name in services.table.entries:
-        spec, said = _service(services, name, around)
+        spec, service_warnings = _service(services, name, context)
         specs.append(spec)
-        warnings += said
-    in_order = tuple(ordered(services, specs, warnings))
+        warnings += service_warnings
+    in_order = tuple(without_cycles(services, specs, warnings))
     return StackFile(
-        in_order, tuple(warnings), secrets.brought, configs.brought, on.networks, on.external, on.is_implied
+        in_order,
+        tuple(warnings),
+        secrets.to_create,
+        configs.to_create,
+        networks.networks,
+        networks.external,
+        networks.is_implied,
     )
 
 
@@ -125,7 +139,7 @@ def merged_text(
     `parse_stack`. Raises InvalidStackFile.
     """
     interpolation = None if environment is None else Interpolation(environment)
-    tree = with_networks_for_docker(settled(reduce(merge_tables, _documents(files, interpolation))))
+    tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
     services = tree.entries.get("services")
     if environment is not None and isinstance(services, Table):
         entries = {**tree.entries, "services": with_files_read(services, environment, read_text)}
@@ -173,10 +187,10 @@ def _check_version(document: Table) -> None:
         )
 
 
-def _service(services: Section, name: str, around: Around) -> tuple[ServiceSpec, list[str]]:
+def _service(services: Section, name: str, context: StackContext) -> tuple[ServiceSpec, list[str]]:
     section = services.section(name)
-    spec, warnings = service_of(section, name, around)
-    spec = _with_stack_names(spec, around.stack, services.table.entries.keys(), section)
+    spec, warnings = service_of(section, name, context)
+    spec = _with_stack_names(spec, context.stack, services.table.entries.keys(), section)
     try:
         raise_if_any(section.path, service_problems(spec))
     except InvalidArgument as error:

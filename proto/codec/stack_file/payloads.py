@@ -9,14 +9,14 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Table, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, Node, Scalar, Table, failure
 from pyswarm.proto.codec.stack_file.merge import latest_of
 from pyswarm.proto.codec.stack_file.reader import Section, did_you_mean
 from pyswarm.proto.codec.stack_file.vocabulary import PAYLOAD, PAYLOAD_USE
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ConfigReference, FileTarget, SecretReference
 
-What = Literal["secrets", "configs"]
+PayloadKind = Literal["secrets", "configs"]
 
 
 class StackData(Struct, frozen=True):
@@ -24,23 +24,25 @@ class StackData(Struct, frozen=True):
 
     name: str
     labels: Mapping[str, str]
-    place: Place
+    place: FilePosition
     file: str = ""
     content: bytes | None = None
     template_driver: str = ""
 
 
-class Known(Struct, frozen=True):
+class DeclaredPayloads(Struct, frozen=True):
     """The stack's secrets or configs: their names in the cluster by their keys in the file, and those to create."""
 
     names: Mapping[str, str]
-    brought: tuple[StackData, ...]
+    to_create: tuple[StackData, ...]
 
 
-def known_of(top: Section, what: What, *, stack: str, environment: Mapping[str, str], warnings: list[str]) -> Known:
+def declared_payloads(
+    top: Section, what: PayloadKind, *, stack: str, environment: Mapping[str, str], warnings: list[str]
+) -> DeclaredPayloads:
     """Return the top-level definitions. Raises InvalidStackFile."""
     section = top.section(what)
-    names, brought = {}, []
+    names, to_create = {}, []
     for key in section.table.entries:
         entry = section.section(key)
         entry.check_keys(PAYLOAD, warnings)
@@ -50,9 +52,9 @@ def known_of(top: Section, what: What, *, stack: str, environment: Mapping[str, 
         if external:
             _refuse_sources(entry, "is external")
         else:
-            data = _brought(entry, name, stack, environment)
-            brought.append(replace(data, template_driver=entry.text("template_driver")))
-    return Known(names, tuple(brought))
+            data = _stack_data(entry, name, stack, environment)
+            to_create.append(replace(data, template_driver=entry.text("template_driver")))
+    return DeclaredPayloads(names, tuple(to_create))
 
 
 def _external(entry: Section) -> tuple[bool, str]:
@@ -68,12 +70,12 @@ def _refuse_sources(entry: Section, why: str) -> None:
             raise failure(node.place, f"{entry.path} {why} and has a {key}", f"Remove {key}, or external.")
 
 
-def _brought(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
+def _stack_data(entry: Section, name: str, stack: str, environment: Mapping[str, str]) -> StackData:
     labels = {**{label: value or "" for label, value, _ in entry.pairs("labels")}, STACK_LABEL: stack}
     given = [key for key in ("file", "content", "environment") if entry.get(key) is not None]
     if len(given) != 1:
-        said = "nothing to hold" if not given else f"both {given[0]} and {given[1]}"
-        raise failure(entry.place, f"{entry.path} has {said}", "Write file: PATH, or external: true.")
+        problem = "nothing to hold" if not given else f"both {given[0]} and {given[1]}"
+        raise failure(entry.place, f"{entry.path} has {problem}", "Write file: PATH, or external: true.")
     if given == ["file"]:
         return StackData(name, labels, entry.place, file=entry.text("file"))
     if given == ["content"]:
@@ -84,29 +86,33 @@ def _brought(entry: Section, name: str, stack: str, environment: Mapping[str, st
     return StackData(name, labels, entry.place, content=environment[variable].encode())
 
 
-def secrets_used(service: Section, known: Known, warnings: list[str]) -> tuple[SecretReference, ...]:
+def secrets_used(service: Section, declared: DeclaredPayloads, warnings: list[str]) -> tuple[SecretReference, ...]:
     """Return the secrets a service uses. Raises InvalidStackFile."""
-    uses = _uses(service, "secrets", known, warnings)
+    uses = _uses(service, "secrets", declared, warnings)
     return tuple(SecretReference(secret_name=name, file=file) for name, file in uses)
 
 
-def configs_used(service: Section, known: Known, warnings: list[str]) -> tuple[ConfigReference, ...]:
+def configs_used(service: Section, declared: DeclaredPayloads, warnings: list[str]) -> tuple[ConfigReference, ...]:
     """Return the configs a service uses. Raises InvalidStackFile."""
-    uses = _uses(service, "configs", known, warnings)
+    uses = _uses(service, "configs", declared, warnings)
     return tuple(ConfigReference(config_name=name, file=file) for name, file in uses)
 
 
-def _uses(service: Section, what: What, known: Known, warnings: list[str]) -> tuple[tuple[str, FileTarget], ...]:
-    found = [(node, _use(service, what, node, known, warnings)) for node in service.items(what)]
+def _uses(
+    service: Section, what: PayloadKind, declared: DeclaredPayloads, warnings: list[str]
+) -> tuple[tuple[str, FileTarget], ...]:
+    entries = [(node, _use(service, what, node, declared, warnings)) for node in service.items(what)]
     # A later file's use of the same one replaces an earlier one's, whatever its target; so does another at its target.
-    return latest_of(found, lambda use: (("source", use[0]), ("target", use[1].name)))
+    return latest_of(entries, lambda use: (("source", use[0]), ("target", use[1].name)))
 
 
-def _use(service: Section, what: What, node: Node, known: Known, warnings: list[str]) -> tuple[str, FileTarget]:
+def _use(
+    service: Section, what: PayloadKind, node: Node, declared: DeclaredPayloads, warnings: list[str]
+) -> tuple[str, FileTarget]:
     if not isinstance(node, Table):
         key = service.text_of(what, node)
         # The file is called as in the stack file, not as in the cluster.
-        return _name(service, what, node, key, known), FileTarget(name=key)
+        return _name(service, what, node, key, declared), FileTarget(name=key)
     use = Section(node, service.name(what))
     use.check_keys(PAYLOAD_USE, warnings)
     key = use.text("source")
@@ -121,17 +127,17 @@ def _use(service: Section, what: What, node: Node, known: Known, warnings: list[
         in_place=use.choice("propagation", {"rolling": False, "in-place": True}, default.in_place),
         signal=use.text("signal"),
     )
-    return _name(service, what, node, key, known), target
+    return _name(service, what, node, key, declared), target
 
 
-def _name(service: Section, what: What, node: Node, key: str, known: Known) -> str:
-    if key not in known.names:
+def _name(service: Section, what: PayloadKind, node: Node, key: str, declared: DeclaredPayloads) -> str:
+    if key not in declared.names:
         raise failure(
             node.place,
             f'{service.name(what)}: "{key}" is not among the {what} of the file',
-            did_you_mean(key, known.names) if known.names else f"List it under {what}: at the top of the file.",
+            did_you_mean(key, declared.names) if declared.names else f"List it under {what}: at the top of the file.",
         )
-    return known.names[key]
+    return declared.names[key]
 
 
 def mode_of(use: Section, default: int) -> int:
@@ -145,5 +151,5 @@ def mode_of(use: Section, default: int) -> int:
     except ValueError:
         mode = -1
     if not 0 <= mode <= 0o7777:
-        raise use.wrong("mode", node, "a file mode such as 0440")
+        raise use.type_error("mode", node, "a file mode such as 0440")
     return mode

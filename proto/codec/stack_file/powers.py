@@ -35,20 +35,22 @@ _RATES = {
 }
 
 
-def with_powers(container: ContainerSpec, service: Section, read_text: ReadText, warnings: list[str]) -> ContainerSpec:
+def with_privileges(
+    container: ContainerSpec, service: Section, read_text: ReadText, warnings: list[str]
+) -> ContainerSpec:
     """Return the container with these keys of the service applied. Raises InvalidStackFile."""
-    asked = ContainerSpec(image="any")
+    requested = ContainerSpec(image="any")
     for key, change in _lenient_changes(service, read_text):
         try:
             alone = change(ContainerSpec(image="any"))
             raise_if_any(key, (*container_problems(alone), *task_problems(TaskSpec(alone))))
             raise_if_any(key, tuning_problems(alone.tuning or Tuning(), Resources()))
-            asked = change(asked)
+            requested = change(requested)
         except (SwarmError, OSError) as error:
             why = error.message if isinstance(error, SwarmError) else f"{error.filename}: {error.strerror}"
             why = why.removeprefix(f"{key}: ")
             warnings.append(f"{service.table.keys[key]}: {service.name(key)} is ignored: {why}")
-    confinement = asked.confinement or Confinement()
+    confinement = requested.confinement or Confinement()
     reservations = service.section("deploy").section("resources").section("reservations")
     requests = (*_requests(service, "gpus", warnings), *_requests(reservations, "devices", warnings))
     confinement = replace(
@@ -58,8 +60,8 @@ def with_powers(container: ContainerSpec, service: Section, read_text: ReadText,
         uts_namespace=service.text("uts"),
         cgroup_namespace=_namespace(service, "cgroup"),
     )
-    tuning = _tuning(service, asked.tuning or Tuning(), warnings)
-    container = replace(container, domainname=asked.domainname, new_privileges=asked.new_privileges)
+    tuning = _tuning(service, requested.tuning or Tuning(), warnings)
+    container = replace(container, domainname=requested.domainname, new_privileges=requested.new_privileges)
     return with_records(container, confinement, tuning)
 
 
@@ -84,8 +86,8 @@ def _namespace(service: Section, key: str) -> str:
     return "" if service.text(key) == "private" else service.text(key)
 
 
-def _confined(container: ContainerSpec, **members: object) -> ContainerSpec:
-    return replace(container, confinement=replace(container.confinement or Confinement(), **members))
+def _confined(container: ContainerSpec, **fields: object) -> ContainerSpec:
+    return replace(container, confinement=replace(container.confinement or Confinement(), **fields))
 
 
 def _with_devices(service: Section, container: ContainerSpec) -> ContainerSpec:
@@ -108,7 +110,9 @@ def _with_option(service: Section, node: Node, read_text: ReadText, container: C
     if options.seccomp and names_a_file(options.seccomp):
         options = replace(options, seccomp=read_text(options.seccomp).strip() or "{}")
     allowed = container.new_privileges if options.new_privileges is None else options.new_privileges
-    return replace(container, new_privileges=allowed, confinement=options.over(container.confinement or Confinement()))
+    return replace(
+        container, new_privileges=allowed, confinement=options.apply_to(container.confinement or Confinement())
+    )
 
 
 def _requests(section: Section, key: str, warnings: list[str]) -> Iterator[DeviceRequest]:
@@ -143,24 +147,24 @@ def _tuning(service: Section, tuning: Tuning, warnings: list[str]) -> Tuning:
     limits = []
     for entry in _entries(blkio, "weight_device"):
         entry.check_keys(BLKIO_WEIGHT, warnings)
-        limits.append(DeviceLimits(entry.text("path"), weight=entry.whole("weight")))
+        limits.append(DeviceLimits(entry.text("path"), weight=entry.integer("weight")))
     for key, member in _RATES.items():
         for entry in _entries(blkio, key):
             entry.check_keys(BLKIO_RATE, warnings)
-            rate = entry.size("rate") if key.endswith("bps") else entry.whole("rate")
+            rate = entry.size("rate") if key.endswith("bps") else entry.integer("rate")
             limits.append(replace(DeviceLimits(entry.text("path")), **{member: rate}))
     return replace(
         tuning,
-        cpu_shares=service.whole("cpu_shares"),
+        cpu_shares=service.integer("cpu_shares"),
         cpu_quota_us=_microseconds(service, "cpu_quota"),
         cpu_period_us=_microseconds(service, "cpu_period"),
         cpu_realtime_runtime_us=_microseconds(service, "cpu_rt_runtime"),
         cpu_realtime_period_us=_microseconds(service, "cpu_rt_period"),
         cpuset_cpus=service.text("cpuset"),
         memory_reservation_bytes=service.size("mem_reservation"),
-        swappiness="" if service.get("mem_swappiness") is None else str(service.whole("mem_swappiness")),
+        swappiness="" if service.get("mem_swappiness") is None else str(service.integer("mem_swappiness")),
         oom_kill_disable=service.flag("oom_kill_disable"),
-        blkio_weight=blkio.whole("weight"),
+        blkio_weight=blkio.integer("weight"),
         device_limits=merged_limits(limits),
     )
 
@@ -168,11 +172,11 @@ def _tuning(service: Section, tuning: Tuning, warnings: list[str]) -> Tuning:
 def _microseconds(service: Section, key: str) -> int:
     """A number alone counts microseconds."""
     has_unit = service.text(key).strip()[-1:].isalpha()
-    return round(service.duration(key) * 1e6) if has_unit else service.whole(key, least=-1)
+    return round(service.duration(key) * 1e6) if has_unit else service.integer(key, least=-1)
 
 
 def _entries(section: Section, key: str) -> Iterator[Section]:
     for item in section.items(key):
         if not isinstance(item, Table):
-            raise section.wrong(key, item, "a list of mappings")
+            raise section.type_error(key, item, "a list of mappings")
         yield Section(item, section.name(key))

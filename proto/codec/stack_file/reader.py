@@ -9,8 +9,8 @@ from difflib import get_close_matches
 from typing import TypeVar
 
 from pyswarm.proto.codec.command_words import split_words
-from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Sequence, Table, failure, raise_together
-from pyswarm.proto.codec.stack_file.vocabulary import Vocabulary
+from pyswarm.proto.codec.stack_file.document import FilePosition, Node, Scalar, Sequence, Table, failure, raise_together
+from pyswarm.proto.codec.stack_file.vocabulary import KnownKeys
 from pyswarm.proto.codec.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
@@ -30,23 +30,23 @@ class Section:
         self.path = path
         self.place = table.place
 
-    def check_keys(self, vocabulary: Vocabulary, warnings: list[str]) -> None:
+    def check_keys(self, known_keys: KnownKeys, warnings: list[str]) -> None:
         """Reject unknown and unsupported keys, and warn of ignored ones."""
-        raise_together(self.refusals(vocabulary))
+        raise_together(self.key_errors(known_keys))
         for key in self.table.entries:
-            if key in vocabulary.ignored:
+            if key in known_keys.ignored:
                 place, name = self.table.keys[key], self.name(key)
-                warnings.append(f"{place}: {name} is ignored: {vocabulary.ignored[key]}")
+                warnings.append(f"{place}: {name} is ignored: {known_keys.ignored[key]}")
 
-    def refusals(self, vocabulary: Vocabulary) -> Iterator[InvalidStackFile]:
+    def key_errors(self, known_keys: KnownKeys) -> Iterator[InvalidStackFile]:
         """Yield an error for each unknown or unsupported key."""
         for key, value in self.table.entries.items():
             place, name = self.table.keys[key], self.name(key)
-            if key in vocabulary.refused:
+            if key in known_keys.refused:
                 if not _is_empty(value):
-                    yield failure(place, f"{name} is not supported", vocabulary.refused[key])
-            elif key not in vocabulary.all_keys and not key.startswith("x-"):
-                yield failure(place, f"unknown key {name}", did_you_mean(key, vocabulary.all_keys))
+                    yield failure(place, f"{name} is not supported", known_keys.refused[key])
+            elif key not in known_keys.all_keys and not key.startswith("x-"):
+                yield failure(place, f"unknown key {name}", did_you_mean(key, known_keys.all_keys))
 
     def name(self, key: str) -> str:
         return f"{self.path}.{key}" if self.path else key
@@ -55,7 +55,7 @@ class Section:
         node = self.table.entries.get(key)
         return None if node is None or (isinstance(node, Scalar) and node.is_null) else node
 
-    def wrong(self, key: str, node: Node, wanted: str, remedy: str = "") -> InvalidStackFile:
+    def type_error(self, key: str, node: Node, wanted: str, remedy: str = "") -> InvalidStackFile:
         message = f"{self.name(key)} must be {wanted}, not {describe(node)}"
         return failure(node.place, message, remedy or f"Give {key.rpartition('.')[2]} {wanted}.")
 
@@ -65,7 +65,7 @@ class Section:
         if node is None:
             return Section(Table({}, {}, self.table.keys.get(key, self.place)), self.name(key))
         if not isinstance(node, Table):
-            raise self.wrong(key, node, "a mapping")
+            raise self.type_error(key, node, "a mapping")
         return Section(node, self.name(key))
 
     def items(self, key: str) -> tuple[Node, ...]:
@@ -73,7 +73,7 @@ class Section:
         if node is None:
             return ()
         if not isinstance(node, Sequence):
-            raise self.wrong(key, node, "a list")
+            raise self.type_error(key, node, "a list")
         return node.items
 
     def text(self, key: str, default: str = "") -> str:
@@ -86,9 +86,9 @@ class Section:
     def text_of(self, key: str, node: Node) -> str:
         """Return a scalar's text. Booleans are refused, since `yes` and `true` are not the same text."""
         if not isinstance(node, Scalar) or node.is_null:
-            raise self.wrong(key, node, "text")
+            raise self.type_error(key, node, "text")
         if node.is_plain and node.text.lower() in _BOOLEANS:
-            raise self.wrong(key, node, "text", f'Quote it if it is meant as text: "{node.text}".')
+            raise self.type_error(key, node, "text", f'Quote it if it is meant as text: "{node.text}".')
         return node.text
 
     def choice(self, key: str, choices: Mapping[str, T], default: T) -> T:
@@ -99,19 +99,19 @@ class Section:
         if not isinstance(node, Scalar) or node.text not in choices:
             known = ", ".join(choices)
             guess = did_you_mean(node.text, choices) if isinstance(node, Scalar) else ""
-            raise self.wrong(key, node, f"one of {known}", guess)
+            raise self.type_error(key, node, f"one of {known}", guess)
         return choices[node.text]
 
-    def whole(self, key: str, default: int = 0, *, least: int = 0) -> int:
+    def integer(self, key: str, default: int = 0, *, least: int = 0) -> int:
         node = self.get(key)
         if node is None:
             return default
         text = node.text.strip() if isinstance(node, Scalar) else ""
         digits = text.removeprefix("-")
         if not (digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX):
-            raise self.wrong(key, node, "a whole number")
+            raise self.type_error(key, node, "a whole number")
         if int(text) < least:
-            raise self.wrong(key, node, f"at least {least}")
+            raise self.type_error(key, node, f"at least {least}")
         return int(text)
 
     def flag(self, key: str) -> bool:
@@ -120,7 +120,7 @@ class Section:
             return False
         text = node.text.strip().lower() if isinstance(node, Scalar) else ""
         if text not in TRUE | FALSE:
-            raise self.wrong(key, node, "true or false")
+            raise self.type_error(key, node, "true or false")
         return text in TRUE
 
     def ratio(self, key: str) -> float:
@@ -132,7 +132,7 @@ class Section:
         except ValueError:
             value = -1.0
         if not 0.0 <= value <= 1.0:
-            raise self.wrong(key, node, "a number from 0 to 1")
+            raise self.type_error(key, node, "a number from 0 to 1")
         return value
 
     def duration(self, key: str, default: float = 0.0) -> float:
@@ -149,7 +149,7 @@ class Section:
         if node is None:
             return default
         if not isinstance(node, Scalar):
-            raise self.wrong(key, node, "a single value")
+            raise self.type_error(key, node, "a single value")
         try:
             return parse(node.text)
         except InvalidArgument as error:
@@ -163,13 +163,13 @@ class Section:
         if isinstance(node, Sequence):
             return self.texts(key)
         if not isinstance(node, Scalar):
-            raise self.wrong(key, node, "a list or a line of text")
+            raise self.type_error(key, node, "a list or a line of text")
         try:
             return split_words(node.text)
         except ValueError as error:
             raise failure(node.place, f"{self.name(key)}: {error}", "Close the quotation, or write a list.") from error
 
-    def pairs(self, key: str) -> tuple[tuple[str, str | None, Place], ...]:
+    def pairs(self, key: str) -> tuple[tuple[str, str | None, FilePosition], ...]:
         """Return `NAME: value` or `- NAME=value` as (name, value, place); None where no value is given."""
         node = self.get(key)
         if node is None:
@@ -179,12 +179,12 @@ class Section:
                 (name, self._pair_value(key, name, value), value.place) for name, value in node.entries.items()
             )
         if not isinstance(node, Sequence):
-            raise self.wrong(key, node, "a mapping or a list")
+            raise self.type_error(key, node, "a mapping or a list")
         pairs = []
         for item in node.items:
             name, equals, value = self.text_of(key, item).partition("=")
             if not name:
-                raise self.wrong(key, item, "NAME=value")
+                raise self.type_error(key, item, "NAME=value")
             pairs.append((name, value if equals else None, item.place))
         return tuple(pairs)
 

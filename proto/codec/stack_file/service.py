@@ -12,9 +12,9 @@ from pyswarm.proto.codec.stack_file.endpoints import ports_of
 from pyswarm.proto.codec.stack_file.health import check_of, pre_stop_of
 from pyswarm.proto.codec.stack_file.label_placeholders import with_labels_filled_in
 from pyswarm.proto.codec.stack_file.logging import log_driver_of
-from pyswarm.proto.codec.stack_file.mounts import Sources, mounts_of
-from pyswarm.proto.codec.stack_file.payloads import Known, configs_used, secrets_used
-from pyswarm.proto.codec.stack_file.powers import with_powers
+from pyswarm.proto.codec.stack_file.mounts import MountSources, mounts_of
+from pyswarm.proto.codec.stack_file.payloads import DeclaredPayloads, configs_used, secrets_used
+from pyswarm.proto.codec.stack_file.powers import with_privileges
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.codec.stack_file.surroundings import (
     hosts_of,
@@ -29,7 +29,7 @@ from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, ServiceSpec, TaskSpec
 
 
-class Around(Struct, frozen=True):
+class StackContext(Struct, frozen=True):
     """What a service's entry refers to.
 
     `services` are the names of all entries; `environment` gives values to variables that the file passes through
@@ -40,14 +40,14 @@ class Around(Struct, frozen=True):
     stack: str
     services: Collection[str]
     environment: Mapping[str, str]
-    secrets: Known
-    configs: Known
-    sources: Sources
+    secrets: DeclaredPayloads
+    configs: DeclaredPayloads
+    sources: MountSources
     read_text: ReadText
     networks: Mapping[str, tuple[NetworkReference, ...]]
 
 
-def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec, list[str]]:
+def service_of(service: Section, name: str, context: StackContext) -> tuple[ServiceSpec, list[str]]:
     """Return the spec of the service that the file calls `name`, and warnings. Raises InvalidStackFile."""
     warnings: list[str] = []
     service.check_keys(SERVICE, warnings)
@@ -60,12 +60,12 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
         image=service.text("image"),
         command=service.words("entrypoint"),
         args=service.words("command"),
-        env=variables_of(service, around.environment, around.read_text, warnings),
+        env=variables_of(service, context.environment, context.read_text, warnings),
         dir=service.text("working_dir"),
         user=service.text("user"),
         hostname=service.text("hostname"),
-        labels=_labels(service, around.stack),
-        mounts=mounts_of(service, around.sources, warnings),
+        labels=_labels(service, context.stack),
+        mounts=mounts_of(service, context.sources, warnings),
         stop_signal=service.text("stop_signal"),
         stop_grace_period_seconds=service.duration("stop_grace_period", ContainerSpec().stop_grace_period_seconds),
         capability_add=service.texts("cap_add"),
@@ -74,9 +74,9 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
         init=service.flag("init"),
         tty=service.flag("tty"),
         open_stdin=service.flag("stdin_open"),
-        oom_score_adj=service.whole("oom_score_adj", least=-1000),
-        secrets=secrets_used(service, around.secrets, warnings),
-        configs=configs_used(service, around.configs, warnings),
+        oom_score_adj=service.integer("oom_score_adj", least=-1000),
+        secrets=secrets_used(service, context.secrets, warnings),
+        configs=configs_used(service, context.configs, warnings),
         healthcheck=check_of(service, "healthcheck", warnings),
         readiness=check_of(service, "readiness", warnings),
         pre_stop=pre_stop_of(service, warnings),
@@ -89,19 +89,19 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
         ulimits=ulimits_of(service, warnings),
         groups=service.texts("group_add"),
     )
-    labels = _labels(service.section("deploy"), around.stack)
+    labels = _labels(service.section("deploy"), context.stack)
     container = with_labels_filled_in(container, labels, service, warnings)
     spec = ServiceSpec(
-        name=f"{around.stack}_{name}",
+        name=f"{context.stack}_{name}",
         labels=labels,
         task_template=with_gpus_reserved(
             TaskSpec(
-                container_spec=with_powers(container, service, around.read_text, warnings),
+                container_spec=with_privileges(container, service, context.read_text, warnings),
                 resources=deployment.resources,
                 restart_policy=deployment.restart_policy,
                 placement=deployment.placement,
                 log_driver=log_driver_of(service, warnings),
-                networks=around.networks[name],
+                networks=context.networks[name],
             )
         ),
         mode=deployment.mode,
@@ -110,7 +110,7 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
         move_config=deployment.move_config,
         schedule=deployment.schedule,
         volume_policy=deployment.volume_policy,
-        depends_on=dependencies_of(service, stack=around.stack, services=around.services, warnings=warnings),
+        depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
         endpoint_spec=EndpointSpec(mode=deployment.endpoint_mode, ports=ports_of(service, warnings)),
     )
     return spec, warnings

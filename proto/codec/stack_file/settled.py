@@ -14,7 +14,7 @@ from pyswarm.proto.errors import InvalidArgument
 Keys = Iterable[Hashable]
 
 
-def settled(top: Table) -> Table:
+def without_overridden(top: Table) -> Table:
     """Return the merged tree without the overridden entries in each service's lists."""
     services = top.entries.get("services")
     if not isinstance(services, Table):
@@ -28,8 +28,8 @@ def _service(service: Table) -> Table:
     for key, (keys_of, is_replaced) in _LISTS.items():
         node = entries.get(key)
         if isinstance(node, Sequence):
-            found = [(item, item) for item in node.items]
-            entries[key] = Sequence(latest_of(found, keys_of, is_replaced=is_replaced), node.place)
+            pairs = [(item, item) for item in node.items]
+            entries[key] = Sequence(latest_of(pairs, keys_of, is_replaced=is_replaced), node.place)
     return Table(entries, service.keys, service.place)
 
 

@@ -23,12 +23,12 @@ def hosts_of(service: Section) -> tuple[str, ...]:
 
 def sysctls_of(service: Section) -> dict[str, str]:
     """Return the kernel settings. Raises InvalidStackFile."""
-    found = {}
+    sysctls = {}
     for name, value, place in service.pairs("sysctls"):
         if value is None:
             raise failure(place, f"{service.name('sysctls')}.{name} has no value", "Write NAME: VALUE.")
-        found[name] = value
-    return found
+        sysctls[name] = value
+    return sysctls
 
 
 def ulimits_of(service: Section, warnings: list[str]) -> tuple[Ulimit, ...]:
@@ -39,10 +39,10 @@ def ulimits_of(service: Section, warnings: list[str]) -> tuple[Ulimit, ...]:
 
 def _ulimit(section: Section, name: str, node: Node, warnings: list[str]) -> Ulimit:
     if isinstance(node, Scalar):
-        value = section.whole(name, least=-1)
+        value = section.integer(name, least=-1)
         return Ulimit(name, value, value)
     limit = section.section(name)
     limit.check_keys(ULIMIT, warnings)
     if limit.get("soft") is None or limit.get("hard") is None:
         raise failure(limit.place, f"{limit.path} needs soft and hard", "Write both, or one number alone.")
-    return Ulimit(name, limit.whole("soft", least=-1), limit.whole("hard", least=-1))
+    return Ulimit(name, limit.integer("soft", least=-1), limit.integer("hard", least=-1))

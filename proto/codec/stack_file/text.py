@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from pyswarm.proto.codec.stack_file.dependencies import CONDITIONS_KEY, names_alone, says_more_than_names
+from pyswarm.proto.codec.stack_file.dependencies import CONDITIONS_KEY, has_conditions, names_alone
 from pyswarm.proto.codec.stack_file.document import Node, Scalar, Sequence, Table
 from pyswarm.proto.codec.stack_file.reader import FALSE, TRUE
 from pyswarm.proto.codec.units import parse_bytes
@@ -82,7 +82,7 @@ def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
     for key, value in table.entries.items():
         below = "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip(".")
         is_nothing = is_checked and not has_names and isinstance(value, Scalar) and value.is_null
-        if below == f"{_SERVICE}.depends_on" and says_more_than_names(value):
+        if below == f"{_SERVICE}.depends_on" and has_conditions(value):
             yield CONDITIONS_KEY, value, "x"
         if not is_nothing and below not in _NOT_FOR_DOCKER:
             yield key, names_alone(value) if below == f"{_SERVICE}.depends_on" else value, below

@@ -6,7 +6,7 @@ Pure: the caller supplies the function that reads files.
 from collections.abc import Callable, Iterator, Mapping
 
 from pyswarm.proto.codec.env_file import parse_env_file
-from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Sequence, Table, failure
+from pyswarm.proto.codec.stack_file.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.proto.codec.stack_file.dot_env import parse_dot_env
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.codec.stack_file.vocabulary import ENV_FILE
@@ -53,7 +53,7 @@ def _has_long_spelling(node: Node | None) -> bool:
 
 def _from_files(
     service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: list[str]
-) -> Iterator[tuple[str, str | None, Place]]:
+) -> Iterator[tuple[str, str | None, FilePosition]]:
     node = service.get("env_file")
     if node is None:
         return

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
-class Vocabulary:
+class KnownKeys:
     """Keys of one section. `ignored` maps to the reason, `refused` to the remedy."""
 
     supported: frozenset[str]
@@ -24,7 +24,7 @@ class Vocabulary:
 _MODELS = "Run the model as a service of its own."
 _LATER = "It is not available yet: remove it."
 
-TOP = Vocabulary(
+TOP = KnownKeys(
     frozenset({"version", "services", "secrets", "configs", "volumes", "networks"}),
     ignored={"name": "the stack's name is the one on the command line"},
     refused={
@@ -36,7 +36,7 @@ TOP = Vocabulary(
 _CLUSTER = "it has no effect in a cluster"
 _COMPOSE_ONLY = "it is about working with docker compose"
 
-SERVICE = Vocabulary(
+SERVICE = KnownKeys(
     frozenset(
         {"image", "command", "entrypoint", "environment", "env_file", "labels", "deploy", "ports", "volumes", "user"}
         | {"working_dir", "hostname", "stop_signal", "stop_grace_period", "cap_add", "cap_drop", "read_only"}
@@ -101,25 +101,25 @@ SERVICE = Vocabulary(
     },
 )
 
-HEALTHCHECK = Vocabulary(
+HEALTHCHECK = KnownKeys(
     frozenset({"test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"})
 )
 """`healthcheck`, and `readiness`, which is ours."""
 
-DEPENDENCY = Vocabulary(
+DEPENDENCY = KnownKeys(
     frozenset({"condition", "required"}),
     ignored={"restart": "what runs is left alone: restart it with `pyswarm service update --force`"},
 )
 """`depends_on` in its long spelling."""
 
-ENV_FILE = Vocabulary(frozenset({"path", "required", "format"}))
+ENV_FILE = KnownKeys(frozenset({"path", "required", "format"}))
 """`env_file` in its long spelling."""
 
-LOGGING = Vocabulary(frozenset({"driver", "options"}))
+LOGGING = KnownKeys(frozenset({"driver", "options"}))
 
-ULIMIT = Vocabulary(frozenset({"soft", "hard"}))
+ULIMIT = KnownKeys(frozenset({"soft", "hard"}))
 
-PRE_STOP = Vocabulary(
+PRE_STOP = KnownKeys(
     frozenset({"command"}),
     refused={
         "user": "The hook is executed as the container's user.",
@@ -130,7 +130,7 @@ PRE_STOP = Vocabulary(
 )
 """A hook that is executed before the container is stopped."""
 
-PAYLOAD = Vocabulary(
+PAYLOAD = KnownKeys(
     frozenset({"file", "content", "environment", "external", "name", "labels", "template_driver"}),
     refused={
         "driver": "Plugins are not available: name a file.",
@@ -139,68 +139,68 @@ PAYLOAD = Vocabulary(
 )
 """An entry of the top level's `secrets:` or `configs:`."""
 
-PAYLOAD_USE = Vocabulary(frozenset({"source", "target", "uid", "gid", "mode", "propagation", "signal"}))
+PAYLOAD_USE = KnownKeys(frozenset({"source", "target", "uid", "gid", "mode", "propagation", "signal"}))
 """A service's use of one, in its long spelling."""
 
-DEPLOY = Vocabulary(
+DEPLOY = KnownKeys(
     frozenset({"mode", "replicas", "labels", "resources", "restart_policy", "placement"})
     | {"update_config", "rollback_config", "move_config", "schedule", "endpoint_mode", "volume_policy"}
 )
-RESOURCES = Vocabulary(frozenset({"limits", "reservations"}))
-LIMITS = Vocabulary(frozenset({"cpus", "memory", "pids"}))
-RESERVATIONS = Vocabulary(frozenset({"cpus", "memory", "pids", "generic_resources", "devices"}))
-DEVICE = Vocabulary(frozenset({"source", "target", "permissions"}))
-DEVICE_REQUEST = Vocabulary(frozenset({"capabilities", "count", "device_ids", "driver", "options"}))
-BLKIO = Vocabulary(
+RESOURCES = KnownKeys(frozenset({"limits", "reservations"}))
+LIMITS = KnownKeys(frozenset({"cpus", "memory", "pids"}))
+RESERVATIONS = KnownKeys(frozenset({"cpus", "memory", "pids", "generic_resources", "devices"}))
+DEVICE = KnownKeys(frozenset({"source", "target", "permissions"}))
+DEVICE_REQUEST = KnownKeys(frozenset({"capabilities", "count", "device_ids", "driver", "options"}))
+BLKIO = KnownKeys(
     frozenset({"weight", "weight_device", "device_read_bps", "device_write_bps", "device_read_iops"})
     | {"device_write_iops"}
 )
-BLKIO_WEIGHT = Vocabulary(frozenset({"path", "weight"}))
-BLKIO_RATE = Vocabulary(frozenset({"path", "rate"}))
-GENERIC_RESOURCE = Vocabulary(frozenset({"discrete_resource_spec"}))
-DISCRETE_RESOURCE = Vocabulary(frozenset({"kind", "value"}))
-RESTART_POLICY = Vocabulary(frozenset({"condition", "delay", "max_attempts", "window", "max_delay"}))
-PLACEMENT = Vocabulary(
+BLKIO_WEIGHT = KnownKeys(frozenset({"path", "weight"}))
+BLKIO_RATE = KnownKeys(frozenset({"path", "rate"}))
+GENERIC_RESOURCE = KnownKeys(frozenset({"discrete_resource_spec"}))
+DISCRETE_RESOURCE = KnownKeys(frozenset({"kind", "value"}))
+RESTART_POLICY = KnownKeys(frozenset({"condition", "delay", "max_attempts", "window", "max_delay"}))
+PLACEMENT = KnownKeys(
     frozenset({"constraints", "preferences", "max_replicas_per_node", "affinities", "strategy", "priority"})
 )
-PREFERENCE = Vocabulary(frozenset({"spread"}))
-UPDATE_CONFIG = Vocabulary(
+PREFERENCE = KnownKeys(frozenset({"spread"}))
+UPDATE_CONFIG = KnownKeys(
     frozenset({"parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order"})
     | {"progress_deadline", "canary"}
 )
-SCHEDULE = Vocabulary(
+SCHEDULE = KnownKeys(
     frozenset({"cron", "time_zone", "concurrency", "missed_run_window", "keep_completed", "keep_failed", "suspend"})
 )
-MOVE_CONFIG = Vocabulary(frozenset({"parallelism", "order", "rebalance"}))
-PORT = Vocabulary(
+MOVE_CONFIG = KnownKeys(frozenset({"parallelism", "order", "rebalance"}))
+PORT = KnownKeys(
     frozenset({"name", "target", "published", "protocol", "mode", "host_ip"}),
     ignored={"app_protocol": "ports are carried as they are"},
 )
 _EXCLUSIVE = {"exclusive": "Write `x-exclusive: true`, which Docker tolerates."}
-MOUNT = Vocabulary(
+MOUNT = KnownKeys(
     frozenset({"type", "source", "target", "read_only", "tmpfs", "volume", "bind"}),
     ignored={"consistency": "it matters on desktops only"},
     refused={"image": "Use a volume that the image fills, or a config.", **_EXCLUSIVE},
 )
-BIND = Vocabulary(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _CLUSTER})
-TMPFS = Vocabulary(frozenset({"size", "mode"}))
-VOLUME_OPTIONS = Vocabulary(frozenset({"nocopy", "subpath"}), refused={"labels": _LATER})
-VOLUME = Vocabulary(frozenset({"driver", "driver_opts", "external", "labels", "name"}), refused=_EXCLUSIVE)
+BIND = KnownKeys(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _CLUSTER})
+TMPFS = KnownKeys(frozenset({"size", "mode"}))
+VOLUME_OPTIONS = KnownKeys(frozenset({"nocopy", "subpath"}), refused={"labels": _LATER})
+VOLUME = KnownKeys(frozenset({"driver", "driver_opts", "external", "labels", "name"}), refused=_EXCLUSIVE)
 """An entry of the top level's `volumes:`."""
 
-NETWORK = Vocabulary(
+NETWORK = KnownKeys(
     frozenset({"name", "driver", "driver_opts", "ipam", "external", "internal", "attachable", "labels"})
     | {"enable_ipv4", "enable_ipv6"}
 )
 """An entry of the top level's `networks:`."""
-EXTERNAL = Vocabulary(frozenset({"name"}))
-IPAM = Vocabulary(frozenset({"driver", "config", "options"}))
-SUBNET = Vocabulary(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
+EXTERNAL = KnownKeys(frozenset({"name"}))
+IPAM = KnownKeys(frozenset({"driver", "config", "options"}))
+SUBNET = KnownKeys(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
 
 _OWN_ADDRESS = "each task gets an address of its own, and is found by its service's name"
 _BY_NAME = "Remove it: a task's links are in the order of their networks' names, from eth0."
 
-NETWORK_USE = Vocabulary(
+NETWORK_USE = KnownKeys(
     frozenset({"aliases", "driver_opts"}),
     ignored={"ipv4_address": _OWN_ADDRESS, "ipv6_address": _OWN_ADDRESS},
     refused={

@@ -6,24 +6,24 @@ from pathlib import Path
 
 import pytest
 from lib.builders import FakeClock
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.builder.agent import forwarded_agent
-from pyswarm.agent_runtime.builder.conversation import Conversation
+from pyswarm.agent_runtime.builder.conversation import BuildSession
 from pyswarm.proto.v1 import build_pb2 as pb
 
 
 @pytest.mark.parametrize("turns", range(10))
 async def test_it_closes_when_its_step_ends_just_as_a_connection_breaks(tmp_path: Path, turns: int):
-    talk, path = Conversation(FakeClock()), tmp_path / "agent"
+    session, path = BuildSession(FakeClock()), tmp_path / "agent"
 
     async def step() -> None:
-        async with forwarded_agent(talk, "default", path, (os.getuid(), os.getgid()), 0o600):
+        async with forwarded_agent(session, "default", path, (os.getuid(), os.getgid()), 0o600):
             _, writer = await asyncio.open_unix_connection(path)
-            asked = await talk.outputs.get()
-            await talk.hear(pb.BuildAnswer(number=asked.question.number, error="no agent runs"))
+            asked = await session.outputs.get()
+            await session.deliver(pb.BuildAnswer(number=asked.question.number, error="no agent runs"))
             for _ in range(turns):
                 await asyncio.sleep(0)
             writer.close()
 
-    await asyncio.wait_for(step(), PATIENCE_SECONDS)
+    await asyncio.wait_for(step(), TIMEOUT_SECONDS)

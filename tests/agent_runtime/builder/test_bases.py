@@ -28,8 +28,8 @@ async def test_a_base_is_pulled_for_its_platform_and_not_pushed_again(node: Buil
         assert (own.text("for"), other.text("for"), other.config["architecture"]) == ("amd64", "arm64", "arm64")
         assert (await node.config_of(f"{registry.host}/base:1"))["architecture"] == "amd64"
 
-        said = {step.status async for step in node.stub.PushImage(runtime_pb2.PushImageRequest(reference=name))}
-        assert {"Mounted from base", "Pushed"} <= said
+        statuses = {step.status async for step in node.stub.PushImage(runtime_pb2.PushImageRequest(reference=name))}
+        assert {"Mounted from base", "Pushed"} <= statuses
         pulled = await node.build(f"FROM {name}", pull=True)
         assert (pulled.text("f"), pulled.config["rootfs"]) == ("x", own.config["rootfs"])
         with pytest.raises(NotFound, match=r"^Dockerfile:1:1: "):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lib.building import BuildHost, tar_of
 from lib.engine import running_engine
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.registry import docker_registry
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_sco
 
 async def pyswarm(node: BuildHost, *words: str, data: bytes = b"", status: int = 0) -> bytes:
     whole = (*node.pyswarm, *words)
-    done = await asyncio.to_thread(subprocess.run, whole, input=data, capture_output=True, timeout=PATIENCE_SECONDS)
+    done = await asyncio.to_thread(subprocess.run, whole, input=data, capture_output=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == status, done.stderr.decode()
     return done.stderr if status else done.stdout
 
@@ -27,8 +27,8 @@ async def pyswarm(node: BuildHost, *words: str, data: bytes = b"", status: int =
 async def test_a_context_on_standard_input_goes_to_several_outputs(node: BuildHost, tmp_path: Path) -> None:
     context = tar_of({"other": "FROM scratch\nCOPY f /", "f": "x" * 3_000_000})
     outputs = ("-o", "-", "-o", str(tmp_path / "files"), "-o", f"type=docker,name=saved,dest={tmp_path}/image")
-    said = await pyswarm(node, "build", "-q", "-f", "other", *outputs, "-", data=context)
-    with tarfile.open(fileobj=io.BytesIO(said)) as files, tarfile.open(tmp_path / "image") as image:
+    output = await pyswarm(node, "build", "-q", "-f", "other", *outputs, "-", data=context)
+    with tarfile.open(fileobj=io.BytesIO(output)) as files, tarfile.open(tmp_path / "image") as image:
         assert (files.getnames(), (tmp_path / "files/f").stat().st_size) == (["f"], 3_000_000)
         assert json.load(image.extractfile("manifest.json"))[0]["RepoTags"] == ["saved:latest"]
 
@@ -41,12 +41,12 @@ async def test_a_context_on_standard_input_goes_to_several_outputs(node: BuildHo
 
 async def test_a_build_pushes_with_the_nodes_login_and_pulls_with_a_clients(node: BuildHost, tmp_path: Path) -> None:
     with docker_registry(wants_login=True) as registry:
-        name, told = f"{registry.host}/pushed:1", tmp_path / "told"
+        name, metadata_file = f"{registry.host}/pushed:1", tmp_path / "told"
         await pyswarm(node, "login", "-u", "me", "--password-stdin", registry.host, data=b"secret")
         text = b"FROM scratch\nCOPY <<f /\npushed\nf"
-        await pyswarm(node, "build", "--push", "-t", name, "--metadata-file", str(told), "-", data=text)
+        await pyswarm(node, "build", "--push", "-t", name, "--metadata-file", str(metadata_file), "-", data=text)
         link = registry.storage / "docker/registry/v2/repositories/pushed/_manifests/tags/1/current/link"
-        assert json.loads(told.read_text())["containerimage.digest"] == link.read_text()
+        assert json.loads(metadata_file.read_text())["containerimage.digest"] == link.read_text()
         await pyswarm(node, "logout", registry.host)
 
         context = tar_of({"Dockerfile": f"FROM {name}\nLABEL a=b"})

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from lib.building import BuildHost, Built, tar_of, write_files
-from lib.patience import PATIENCE_SECONDS
+from lib.building import BuildHost, BuildOutcome, tar_of, write_files
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.build import Directory, Offered
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -25,9 +25,9 @@ pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 async def layers_of(node: BuildHost, image: str) -> list[dict[str, tarfile.TarInfo]]:
     """Return an image's layers through `save`, which verifies each one's digest."""
-    pieces = node.stub.SaveImages(runtime_pb2.SaveImagesRequest(references=[image]))
+    chunks = node.stub.SaveImages(runtime_pb2.SaveImagesRequest(references=[image]))
     found = []
-    with tarfile.open(fileobj=io.BytesIO(b"".join([piece.data async for piece in pieces]))) as saved:
+    with tarfile.open(fileobj=io.BytesIO(b"".join([chunk.data async for chunk in chunks]))) as saved:
         for diff_id in (await node.config_of(image))["rootfs"]["diff_ids"]:
             with tarfile.open(fileobj=saved.extractfile(f"blobs/sha256/{diff_id[7:]}")) as layer:
                 found.append({entry.name: entry for entry in layer})
@@ -47,7 +47,7 @@ CMD cat /app/out; id -u
 """
     context = node.context({"word": "hello", "unused": "x"})
     first = await node.build(text, context, arguments={"WHO": "you"}, tags=["app"])
-    assert first.said == "hello you yes buildkitsandbox []\n"
+    assert first.log_text == "hello you yes buildkitsandbox []\n"
     assert await node.run("app", image="app") == (0, ["hello you yes buildkitsandbox []", "1000"])
     assert [entry.get("created_by") for entry in first.config["history"][1:]] == [
         "COPY --chown=web /src/out /app/ # buildkit",
@@ -65,7 +65,7 @@ CMD cat /app/out; id -u
     os.utime(context / "word", (1, 1))
     changed = await node.build(text, context, arguments={"WHO": "you"})
     assert (len(changed.done), changed.text("app/out")[:5]) == (3, "hallo")
-    assert node.halves() == []
+    assert node.temporary_paths() == []
 
 
 async def test_a_tar_is_unpacked_again_only_when_it_is_another(node: BuildHost) -> None:
@@ -160,35 +160,35 @@ END
     context, more = node.context({"f": "file\n"}), {"more": Directory(node.context({"m": "more\n"}))}
     named = {"more": pb.BuildContext(directory="more")}
     built = await node.build(text, context, Offered(more, secrets={"key": b"s3cret"}), named_contexts=named)
-    assert built.said.split() == ["tool", "file", "tool", "more", "s3cret", "440:5", "key", "read-only"]
+    assert built.log_text.split() == ["tool", "file", "tool", "more", "s3cret", "440:5", "key", "read-only"]
     assert (await layers_of(node, built.result.image_id))[-1] == {}
 
     other = Offered(more, secrets={"key": b"other"})
     assert (await node.build(text, context, other, named_contexts=named)).done == []
-    anew = await node.build(text, context, other, named_contexts=named, no_cache=True)
-    assert anew.said.split()[:5] == ["tool", "file", "again", "more", "other"]
+    rebuilt = await node.build(text, context, other, named_contexts=named, no_cache=True)
+    assert rebuilt.log_text.split()[:5] == ["tool", "file", "again", "more", "other"]
 
 
-async def test_a_cache_that_begins_with_a_stages_files_begins_anew_when_they_change(node: BuildHost) -> None:
+async def test_a_cache_mount_seeded_from_a_stage_is_reset_when_its_files_change(node: BuildHost) -> None:
     text = "FROM scratch AS seed\nCOPY f /\nFROM base\nRUN --mount=type=cache,target=/seeded,from=seed cat /seeded/f"
-    assert [(await node.build(text, {"f": word})).said for word in ("one", "two")] == ["one", "two"]
+    assert [(await node.build(text, {"f": word})).log_text for word in ("one", "two")] == ["one", "two"]
 
 
 async def test_the_node_may_be_an_extra_host(node: BuildHost) -> None:
-    wishes = {"extra_hosts": ["node:host-gateway"], "no_cache": True}
+    options = {"extra_hosts": ["node:host-gateway"], "no_cache": True}
     text = "FROM base\nRUN grep -w node /etc/hosts || echo none"
-    assert (await node.build(text, network="host", **wishes)).said.split() == ["127.0.0.1", "node"]
-    assert (await node.build(text, **wishes)).said == "none\n"
+    assert (await node.build(text, network="host", **options)).log_text.split() == ["127.0.0.1", "node"]
+    assert (await node.build(text, **options)).log_text == "none\n"
 
 
-async def until_said(built: Built, text: str, heard: asyncio.Event) -> None:
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while text not in built.said:
+async def until_printed(built: BuildOutcome, text: str, heard: asyncio.Event) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while text not in built.log_text:
             heard.clear()
             await heard.wait()
 
 
-class Watched(Built):
+class Watched(BuildOutcome):
     def __init__(self) -> None:
         super().__init__()
         self.heard = asyncio.Event()
@@ -201,7 +201,7 @@ class Watched(Built):
 async def test_a_secret_is_on_no_disk_and_a_caller_that_goes_away_ends_its_step(node: BuildHost) -> None:
     text, watched = "FROM base\nRUN --mount=type=secret,id=k,env=K echo $K waits; sleep 1000", Watched()
     building = asyncio.create_task(node.build(text, offered=Offered(secrets={"k": b"n0t-on-disk"}), into=watched))
-    await until_said(watched, "n0t-on-disk waits", watched.heard)
+    await until_printed(watched, "n0t-on-disk waits", watched.heard)
     (container,) = (await node.stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
     folder = node.paths.containers / container.id
     files = [path for path in (*folder.iterdir(), *folder.glob("log/*")) if path.is_file()]
@@ -209,38 +209,38 @@ async def test_a_secret_is_on_no_disk_and_a_caller_that_goes_away_ends_its_step(
     assert not [path for path in files if b"n0t-on-disk" in path.read_bytes()]
     building.cancel()
     await node.gone(container.pid)
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while node.halves():
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while node.temporary_paths():
             await node.builder.ListBuildCache(pb.ListBuildCacheRequest())
 
 
 @pytest.mark.parametrize(("sharing", "seen"), [("locked", "first"), ("private", "")])
 async def test_a_cache_in_use_is_waited_for_or_doubled(node: BuildHost, sharing: str, seen: str) -> None:
     run, one, other = f"FROM base\nRUN --mount=type=cache,target=/{sharing},sharing={sharing}", Watched(), Watched()
-    holding = (
+    holder_dockerfile = (
         f"{run} touch /{sharing}/early; echo in; until [ -e /go ]; do usleep 2000; done; mv /*/early /{sharing}/first"
     )
-    first = asyncio.create_task(node.build(holding, into=one))
-    await until_said(one, "in", one.heard)
+    first = asyncio.create_task(node.build(holder_dockerfile, into=one))
+    await until_printed(one, "in", one.heard)
     (container,) = (await node.stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
     second = asyncio.create_task(node.build(f"{run} ls /{sharing}", into=other))
     # A whole other build passes meanwhile, so that the second has had its time.
     await (second if sharing == "private" else node.build("FROM base\nRUN true\nRUN :", no_cache=True))
     Path(f"/proc/{container.pid}/root/go").touch()
     await asyncio.gather(first, second)
-    assert other.said.strip() == seen
+    assert other.log_text.strip() == seen
 
 
 async def test_stages_run_side_by_side_and_equal_steps_of_two_builds_once(node: BuildHost) -> None:
     meeting = "RUN --mount=type=cache,target=/c touch /c/{} && until [ -e /c/{} ]; do usleep 2000; done; echo met"
     text = f"FROM base AS a\n{meeting.format('a', 'b')}\nFROM base\n{meeting.format('b', 'a')}\nCOPY --from=a /root /r"
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         one, other = await asyncio.gather(node.build(text), node.build(text))
-    assert (one.said + other.said, one.result.image_id) == ("met\nmet\n", other.result.image_id)
+    assert (one.log_text + other.log_text, one.result.image_id) == ("met\nmet\n", other.result.image_id)
 
 
-async def test_a_run_that_fails_says_where_and_keeps_nothing(node: BuildHost) -> None:
-    built = Built()
+async def test_a_failing_run_reports_its_location_and_stores_nothing(node: BuildHost) -> None:
+    built = BuildOutcome()
     with pytest.raises(FailedPrecondition) as failure:
         await node.build("FROM base\n\n  RUN echo why >&2; exit 3\nRUN echo never", into=built)
     assert failure.value.message.splitlines() == [
@@ -248,7 +248,7 @@ async def test_a_run_that_fails_says_where_and_keeps_nothing(node: BuildHost) ->
         " 3 |   RUN echo why >&2; exit 3",
         "   |   ^",
     ]
-    assert (built.said, built.news[-1].exit_code, node.halves()) == ("why\n", 3, [])
+    assert (built.log_text, built.news[-1].exit_code, node.temporary_paths()) == ("why\n", 3, [])
     with pytest.raises(FailedPrecondition, match=r"(?s)Dockerfile:2:1: .*nosuch.*in the stage"):
         await node.build('FROM base\nRUN ["nosuch"]')
     with pytest.raises(NotFound, match='Dockerfile:2:1: "/none": not found'):
@@ -257,8 +257,8 @@ async def test_a_run_that_fails_says_where_and_keeps_nothing(node: BuildHost) ->
 
 async def test_an_epoch_makes_one_image_of_two_builds_without_a_cache(node: BuildHost) -> None:
     text = "FROM base\nWORKDIR /w\nCOPY f .\nRUN mkdir d && cp f d/ && ln -s f l\nENV A=b"
-    wishes = {"arguments": {"SOURCE_DATE_EPOCH": "1000"}, "no_cache": True}
-    one, other = await node.build(text, {"f": "x"}, **wishes), await node.build(text, {"f": "x"}, **wishes)
+    options = {"arguments": {"SOURCE_DATE_EPOCH": "1000"}, "no_cache": True}
+    one, other = await node.build(text, {"f": "x"}, **options), await node.build(text, {"f": "x"}, **options)
     assert (len(other.done), one.result.digest) == (3, other.result.digest)
     assert (one.config["created"], one.files["w/l"].mtime) == ("1970-01-01T00:16:40Z", 1000)
 
@@ -266,7 +266,7 @@ async def test_an_epoch_makes_one_image_of_two_builds_without_a_cache(node: Buil
 async def test_the_triggers_of_a_base_run_first_and_once(node: BuildHost) -> None:
     await node.build("FROM base\nONBUILD COPY f /\nONBUILD RUN <<E\ncat /f\nE", tags=["triggers"])
     built = await node.build("FROM triggers\nRUN echo own", {"f": "triggered\n"})
-    assert (built.said, "OnBuild" in built.config["config"]) == ("triggered\nown\n", False)
+    assert (built.log_text, "OnBuild" in built.config["config"]) == ("triggered\nown\n", False)
 
 
 async def test_a_step_may_have_the_callers_agent_sign_and_cannot_change_it(node: BuildHost) -> None:
@@ -283,13 +283,13 @@ async def test_a_step_may_have_the_callers_agent_sign_and_cannot_change_it(node:
     async with await asyncio.start_unix_server(agent, node.root / "agent"):
         offered = Offered(agents={"default": str(node.root / "agent")})
         building = asyncio.create_task(node.build(text, offered=offered, into=watched))
-        await until_said(watched, "/run/buildkit/ssh_agent.0\n", watched.heard)
+        await until_printed(watched, "/run/buildkit/ssh_agent.0\n", watched.heard)
         (container,) = (await node.stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
         for _ in range(20):
-            reader, writer = await asyncio.open_unix_connection(f"/proc/{container.pid}/root{watched.said.strip()}")
+            reader, writer = await asyncio.open_unix_connection(f"/proc/{container.pid}/root{watched.log_text.strip()}")
             writer.write(remove_all + sign)
             writer.write_eof()
-            assert await asyncio.wait_for(reader.read(), PATIENCE_SECONDS) == failure + sign.upper()
+            assert await asyncio.wait_for(reader.read(), TIMEOUT_SECONDS) == failure + sign.upper()
             writer.close()
         Path(f"/proc/{container.pid}/root/go").touch()
         assert "run" not in (await building).files
@@ -349,7 +349,7 @@ async def test_a_container_becomes_an_image_a_list_of_changes_and_a_tar(node: Bu
     assert (config["author"], config["config"]["Env"]) == ("me", ["PATH=/bin", "BASE=yes", "OWN=1"])
     assert await node.run("kept", image="kept") == (0, ["new"])
 
-    data = b"".join([piece.data async for piece in node.builder.ExportContainer(runtime_pb2.ContainerId(id="live"))])
+    data = b"".join([chunk.data async for chunk in node.builder.ExportContainer(runtime_pb2.ContainerId(id="live"))])
     await node.remove("live", force=True)
     imported = await node.import_tar(data, changes=["CMD cat /tmp/new; ls /home /mounted/here"])
     assert await node.run("flat", image=imported.image_id) == (0, ["new", "/home:", "", "/mounted/here:"])
@@ -411,5 +411,5 @@ RUN --mount=type=tmpfs,target=/home/cargo/registry/src --mount=type=cache,target
 END
 """
     built = await node.build(text, {"f": "file\n", "README": "own\n", "target/old": ""})
-    assert built.said.split() == ["file", "made", "tmpfs"]
+    assert built.log_text.split() == ["file", "made", "tmpfs"]
     assert (await layers_of(node, built.result.image_id))[-1] == {}

@@ -13,7 +13,7 @@ import pytest
 from lib import kill_at_step
 from lib.building import BuildHost, build_host
 from lib.mortal_builder import mortals
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import OutcomeUnknown, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -46,10 +46,10 @@ async def work(node: BuildHost, context: Path, number: int) -> None:
     await node.builder.PruneBuildCache(pb.PruneBuildCacheRequest(all=True, kinds=["regular", "exec.cachemount"]))
 
 
-async def look(node: BuildHost, context: Path, number: int) -> None:
+async def check_recovery(node: BuildHost, context: Path, number: int) -> None:
     """Check the state left by a daemon that was killed in this `work`, and reset the node."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while node.halves():
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while node.temporary_paths():
             await node.stub.GetVersion(runtime_pb2.GetVersionRequest())
     listed = await node.stub.ListContainers(runtime_pb2.ListContainersRequest())
     assert [(each.id, each.state) for each in listed.containers] == [("live", runtime_pb2.CONTAINER_RUNNING)]
@@ -71,40 +71,40 @@ async def test_wherever_it_is_killed_the_next_one_goes_on(layer: Path) -> None:
         context, last, deaths = node.context({"f": "-2"}), -1, 0
         async with mortals(node) as daemons:
             async with daemons.daemon(-1) as pid:
-                await look(node, context, -2)
+                await check_recovery(node, context, -2)
                 os.kill(pid, signal.SIGUSR2)
                 await work(node, context, last)
                 os.kill(pid, signal.SIGUSR2)
-                async with asyncio.timeout(PATIENCE_SECONDS):
-                    while kill_at_step.SAID not in node.log():
+                async with asyncio.timeout(TIMEOUT_SECONDS):
+                    while kill_at_step.STEP_COUNT_PREFIX not in node.log():
                         await node.stub.GetVersion(runtime_pb2.GetVersionRequest())
-            steps = int(node.log().rpartition(kill_at_step.SAID)[2].split()[0])
+            steps = int(node.log().rpartition(kill_at_step.STEP_COUNT_PREFIX)[2].split()[0])
             stride = steps // PLACES if PLACES else 1
             places = [at for at in range(stride // 2, steps, stride) if FIRST <= at < END]
             for at in places:
                 async with daemons.daemon(at) as pid:
-                    await look(node, context, last)
+                    await check_recovery(node, context, last)
                     print(f"step {at} of {steps}", end="\r", flush=True)
                     os.kill(pid, signal.SIGUSR2)
                     deaths, last = deaths + 1, at
                     with suppress(Unavailable, OutcomeUnknown):
                         await work(node, context, at)
                         deaths -= 1
-        await look(node, context, last)
+        await check_recovery(node, context, last)
         print(f"killed at {deaths} of {steps} steps")
         # How many steps the work takes differs a little from time to time: a late place may never be reached.
         assert deaths >= sum(at < 0.7 * steps for at in places)
         assert "Traceback" not in node.log(), node.log()
 
 
-async def test_a_daemon_that_is_told_to_stop_ends_its_builds_first(layer: Path) -> None:
+async def test_a_stopping_daemon_cancels_its_builds_first(layer: Path) -> None:
     async with build_host(layer) as node:
         events = node.stub.WatchEvents(runtime_pb2.WatchEventsRequest(since=1))
         building = asyncio.create_task(node.build("FROM base\nRUN sleep 1000"))
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await anext(event async for event in events if event.action == "start")
         await node.kill_daemon(signal.SIGTERM)
         with pytest.raises(Unavailable):
             await building
-        assert (node.halves(), "Traceback" in node.log()) == ([], False)
+        assert (node.temporary_paths(), "Traceback" in node.log()) == ([], False)
         await node.start_daemon()

@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.growth import GROWTH_MAX, growth
 
-from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, collected, pruned
+from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, select_for_gc, select_for_prune
 from pyswarm.agent_runtime.builder.plan.keys import key_of
 from pyswarm.agent_runtime.builder.plan.stages import plan
-from pyswarm.agent_runtime.builder.plan.steps import Options, Plan, Step, Wish
+from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Options, Plan, Step
 from pyswarm.proto.codec.dockerfile.flags import Platform
 from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
 from pyswarm.proto.errors import InvalidArgument
@@ -24,9 +24,13 @@ DAY, GB = 86400, 10**9
 def planned(text: str, **options: Any) -> Plan:
     wanted, bases = Options(**{"own": AMD, "platform": AMD} | options), {}
     while not isinstance(found := plan(parse_dockerfile(text), wanted, bases), Plan):
-        for wish in found.images:
+        for image in found.images:
             config = {"Env": ["PATH=/bin", "OF=base"]}
-            bases[wish] = {"architecture": wish.platform.architecture, "config": config, "rootfs": {"diff_ids": ["x"]}}
+            bases[image] = {
+                "architecture": image.platform.architecture,
+                "config": config,
+                "rootfs": {"diff_ids": ["x"]},
+            }
     return found
 
 
@@ -39,9 +43,9 @@ def test_only_the_stages_that_the_target_needs_are_planned_each_after_its_own() 
     text += "FROM ONE AS end\nCOPY --from=d x y"
     found = planned(text)
     assert [(number, stage.base) for number, stage in found.stages.items()] == [
-        (1, Wish("docker.io/library/b:latest", AMD)),
-        (0, Wish("docker.io/library/a:latest", AMD)),
-        (-1, Wish("docker.io/library/d:latest", AMD)),
+        (1, BaseImageRef("docker.io/library/b:latest", AMD)),
+        (0, BaseImageRef("docker.io/library/a:latest", AMD)),
+        (-1, BaseImageRef("docker.io/library/d:latest", AMD)),
         (3, 0),
     ]
     assert list(planned(text, target="two").stages) == [1]
@@ -108,7 +112,7 @@ def key(text: str, below: str = "below", contents: str = "", **options: Any) -> 
     return key_of(last(f"FROM a AS s\nFROM a AS t\nFROM a\n{text}", **options).action, below, [contents], None)
 
 
-def test_a_key_depends_on_what_a_step_is_told_and_reads() -> None:
+def test_a_key_depends_on_a_steps_arguments_and_inputs() -> None:
     runs = ["RUN x", "RUN y", "ENV a=b\nRUN x", "ARG a=c\nRUN x", "USER u\nRUN x", "WORKDIR /w\nRUN x"]
     runs += ["RUN --network=none x", "RUN --mount=type=cache,target=/c x", "WORKDIR /w", "USER u\nWORKDIR /w"]
     copies = ["COPY a b", "COPY a b/", "COPY --chown=1 a b", "COPY --chmod=1 a b", "COPY --link a b", "ADD a b"]
@@ -147,16 +151,19 @@ def record(name: str, gigabytes: float, days: float, kind: str = STEP, **more: A
     return Record(name, kind, "", int(gigabytes * GB), 0, (100 - days) * DAY, **more)
 
 
-def going(records: list[Record], free: int = 500) -> list[str]:
-    return sorted(each.id for each in collected(records, now=100 * DAY, disk_bytes=1000 * GB, free_bytes=free * GB))
+def evicted(records: list[Record], free: int = 500) -> list[str]:
+    return sorted(each.id for each in select_for_gc(records, now=100 * DAY, disk_bytes=1000 * GB, free_bytes=free * GB))
 
 
-def test_the_cache_is_collected_by_age_size_and_the_room_on_the_disk() -> None:
-    assert going([record("context", 0.4, 3, "source.local"), record("step", 50, 59)]) == []
-    assert going([record("old", 0.4, 3, "source.local"), record("new", 0.4, 1, "exec.cachemount")]) == ["old"]
-    assert going([record("old", 0, 61), record("above", 0, 1, parent="old"), record("other", 0, 1)]) == ["above", "old"]
-    assert going([record("a", 60, 3, is_in_use=True), record("b", 60, 2), record("c", 30, 1)]) == ["b"]
-    assert going([record("a", 9, 3), record("b", 9, 2), record("image's", 90, 9, is_shared=True)], free=0) == ["a"]
+def test_the_cache_is_collected_by_age_size_and_free_disk_space() -> None:
+    assert evicted([record("context", 0.4, 3, "source.local"), record("step", 50, 59)]) == []
+    assert evicted([record("old", 0.4, 3, "source.local"), record("new", 0.4, 1, "exec.cachemount")]) == ["old"]
+    assert evicted([record("old", 0, 61), record("above", 0, 1, parent="old"), record("other", 0, 1)]) == [
+        "above",
+        "old",
+    ]
+    assert evicted([record("a", 60, 3, is_in_use=True), record("b", 60, 2), record("c", 30, 1)]) == ["b"]
+    assert evicted([record("a", 9, 3), record("b", 9, 2), record("image's", 90, 9, is_shared=True)], free=0) == ["a"]
 
 
 def _many_stages(size: int) -> Any:
@@ -166,7 +173,7 @@ def _many_stages(size: int) -> Any:
 
 
 def _many_records(size: int) -> Any:
-    return partial(pruned, [record(str(n), 1, n, parent=str(n - 1)) for n in range(size)], lambda _: True)
+    return partial(select_for_prune, [record(str(n), 1, n, parent=str(n - 1)) for n in range(size)], lambda _: True)
 
 
 @pytest.mark.parametrize("shape", [_many_stages, _many_records])

@@ -10,7 +10,7 @@ from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns, walk
 from pyswarm.proto.codec.dockerfile.settings import changed_config
 from pyswarm.proto.errors import InvalidArgument
 
-OPTIONS = Options(own=Platform("amd64"), platform=Platform("amd64"))
+OPTIONS = Options(native=Platform("amd64"), platform=Platform("amd64"))
 BYTES, STEPS = "more than 16 MiB in total", "more than 5,000,000 steps"
 
 

@@ -41,10 +41,10 @@ async def test_a_login_in_an_address_opens_submodules_too_and_is_kept_nowhere(
         plain = await node.build(f"FROM scratch\nADD http://me:next@{at}/top.git /")
         assert list(plain.files) == [".gitmodules", "Dockerfile", "file", "sub", "sub/inner"]
     script = "tar -x && git describe && git status --short && git -C sub log --format=%s"
-    told = await asyncio.to_thread(
+    result = await asyncio.to_thread(
         subprocess.run, ["sh", "-c", script], input=built.exported, cwd=tmp_path, capture_output=True
     )
-    assert told.stdout == b"v1\na\n", told.stderr
+    assert result.stdout == b"v1\na\n", result.stderr
 
 
 async def test_secrets_open_a_repository_and_no_server_that_it_leads_to(node: BuildHost, repositories: Path) -> None:
@@ -54,14 +54,14 @@ async def test_secrets_open_a_repository_and_no_server_that_it_leads_to(node: Bu
             {"GIT_AUTH_TOKEN": b"t0ken\n"},
             {"GIT_AUTH_TOKEN": b"for others", f"GIT_AUTH_HEADER.{at}": b"Bearer t0ken"},
         ):
-            wishes = {"offered": Offered(secrets=secrets), "arguments": {"BUILDKIT_CONTEXT_KEEP_GIT_DIR": "1"}}
-            built = await node.build("", address=f"http://{at}/top.git", **wishes)
+            options = {"offered": Offered(secrets=secrets), "arguments": {"BUILDKIT_CONTEXT_KEEP_GIT_DIR": "1"}}
+            built = await node.build("", address=f"http://{at}/top.git", **options)
             assert {"sub/inner", ".git/HEAD"} <= built.files.keys()
             with pytest.raises(Unavailable, match="git has failed"):
-                await node.build("", address=f"http://{at}/moved/top.git", **wishes)
+                await node.build("", address=f"http://{at}/moved/top.git", **options)
         with pytest.raises(InvalidArgument, match="GIT_AUTH_TOKEN"):
             await node.build("", None, Offered(secrets={"GIT_AUTH_TOKEN": b"a\nb"}), address=f"http://{at}/top.git")
-    assert (files_with(node, "t0ken"), node.halves()) == ([], [])
+    assert (files_with(node, "t0ken"), node.temporary_paths()) == ([], [])
 
 
 async def test_a_key_of_the_callers_opens_a_repository_over_ssh(node: BuildHost) -> None:

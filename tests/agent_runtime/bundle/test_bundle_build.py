@@ -18,7 +18,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-HOST = build.HostFacts(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
+HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
 IMAGE = {"Entrypoint": ["/entry"], "Cmd": ["serve"], "Env": ["A=1", "B=2"], "WorkingDir": "/srv"}
 
 
@@ -61,7 +61,7 @@ def test_an_image_without_a_command_needs_one() -> None:
         spec_of({})
 
 
-def test_ones_own_environment_wins_and_a_bare_name_unsets() -> None:
+def test_the_containers_environment_overrides_the_images_and_a_bare_name_unsets() -> None:
     env = spec_of(env=["B=9", "C=3=x", "A"]).process.env
     path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     assert set(env) == {"B=9", "C=3=x", path, "HOSTNAME=task1"}
@@ -113,7 +113,7 @@ def test_outer_mounts_come_before_inner_ones() -> None:
 
 
 def test_capabilities_the_machine_lacks_are_left_out() -> None:
-    host = build.HostFacts(frozenset({"CAP_CHOWN"}), 1000, "p", cgroup_v2=True)
+    host = build.HostInfo(frozenset({"CAP_CHOWN"}), 1000, "p", cgroup_v2=True)
     spec = build.build("t", pb.ContainerConfig(image="i", args=["x"]), {}, host)
     assert spec.process.capabilities.bounding == ("CAP_CHOWN",)
     assert spec.process.rlimits[0].hard == 1000
@@ -188,7 +188,7 @@ def test_a_container_on_a_network_asks_names_as_they_are_unless_it_wants_otherwi
     pytest.param(["127.0.0.1", "::1", "10.0.0.2"], ["172.30.0.1", "10.0.0.2"], id="once, in its turn"),
     pytest.param(["2001:db8::53", "fe80::1%eth0", "10.0.0.2"], ["10.0.0.2"], id="IPv6 is not there"),
 ])  # fmt: skip
-def test_containers_ask_the_machines_name_servers(machine: list[str], servers: list[str]) -> None:
+def test_containers_use_the_hosts_dns_servers(machine: list[str], servers: list[str]) -> None:
     text = "".join(f"nameserver {server}\n" for server in machine)
     config = pb.ContainerConfig(machines_resolver="172.30.0.1")
     assert etc_files.resolv_conf(config, text) == "".join(f"nameserver {server}\n" for server in servers)
@@ -216,7 +216,7 @@ def test_a_program_encodes_every_operation_and_ends_in_execve() -> None:
     assert program.operations[-1].label == "execute /entry"
 
 
-def test_rights_are_given_up_after_the_rootfs_is_ready_and_before_anything_is_executed() -> None:
+def test_privileges_are_dropped_after_the_rootfs_is_ready_and_before_execve() -> None:
     program, _ = program_of(spec_of())
     order = [operation.call for operation in program.operations]
     assert order.index("unshare") > max(i for i, o in enumerate(program.operations) if o.label == "join the cgroup")
@@ -258,7 +258,7 @@ def test_the_slots_of_what_is_handed_over_do_not_overlap() -> None:
     ("from_end", "number", "text", "code"),
     [(0, 0, "not found in $PATH", 127), (1, errno.ENOENT, "no such file", 127), (1, errno.EACCES, "Permission", 126)],
 )
-def test_failures_are_put_into_words(from_end: int, number: int, text: str, code: int) -> None:
+def test_start_failures_have_a_message_and_exit_code(from_end: int, number: int, text: str, code: int) -> None:
     spec = spec_of()
     program, _ = program_of(spec)
     name, index = spec.process.args[0], len(program.operations) - from_end

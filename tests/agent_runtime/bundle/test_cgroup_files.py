@@ -3,7 +3,14 @@
 import msgspec
 import pytest
 
-from pyswarm.agent_runtime.bundle.cgroup_files import InForce, cpu_weight, io_weight, v1_files, v1_ignored, v2_files
+from pyswarm.agent_runtime.bundle.cgroup_files import (
+    CurrentLimits,
+    cpu_weight,
+    io_weight,
+    v1_files,
+    v1_ignored,
+    v2_files,
+)
 from pyswarm.agent_runtime.bundle.spec_linux import (
     BlockIO,
     CpuLimit,
@@ -50,7 +57,7 @@ _KEPT, _NONE = str(32 << 20), "9223372036854771712"
     pytest.param(_NONE, ["reservation", "kernel"], id="one that takes them and ignores them"),
     pytest.param("", [], id="one without these files, or with cgroup v2"),
 ])  # fmt: skip
-def test_limits_that_a_kernel_ignores_are_told(shown: str, ignored: list[str]) -> None:
+def test_limits_that_the_kernel_ignores_are_reported(shown: str, ignored: list[str]) -> None:
     wanted = MemoryLimit(limit=64 << 20, reservation=32 << 20, kernel=32 << 20)
     assert v1_ignored(wanted, lambda _file: shown) == ignored
     assert v1_ignored(MemoryLimit(reservation=-1, kernel=-1), lambda _file: shown) == []
@@ -66,15 +73,15 @@ def test_v2_files_count_swap_alone() -> None:
 
 
 def test_what_is_not_changed_stays_in_force() -> None:
-    before = InForce(cpu_quota=50_000, cpu_period=200_000)
+    before = CurrentLimits(cpu_quota=50_000, cpu_period=200_000)
     assert written(v2_files(Resources(cpu=CpuLimit(period=300_000)), before)) == [("cpu.max", "50000 300000")]
     assert written(v2_files(Resources(cpu=CpuLimit(quota=70_000)), before)) == [("cpu.max", "70000 200000")]
     swap = Resources(memory=MemoryLimit(swap=150))
-    assert written(v2_files(swap, InForce(memory=100))) == [("memory.swap.max", "50")]
+    assert written(v2_files(swap, CurrentLimits(memory=100))) == [("memory.swap.max", "50")]
 
 
 def test_v1_limits_never_exceed_others_on_their_way() -> None:
-    before = InForce(cpu_quota=50_000, cpu_period=100_000)
+    before = CurrentLimits(cpu_quota=50_000, cpu_period=100_000)
     shorter = Resources(cpu=CpuLimit(period=10_000, quota=3000))
     assert written(v1_files(shorter, before)) == [("cpu.cfs_quota_us", "3000"), ("cpu.cfs_period_us", "10000")]
     unlimited = Resources(memory=MemoryLimit(limit=-1))
@@ -115,9 +122,9 @@ def test_what_is_seldom_asked_for_has_its_files_too() -> None:
 
 def test_the_limit_of_memory_and_swap_is_raised_first_and_lowered_last() -> None:
     memory = Resources(memory=MemoryLimit(limit=200, swap=200))
-    assert v1_files(memory, InForce(memory_and_swap=100))[0].file == "memory.memsw.limit_in_bytes"
-    assert v1_files(memory, InForce(memory_and_swap=300))[0].file == "memory.limit_in_bytes"
-    assert v1_files(memory, InForce())[0].file == "memory.limit_in_bytes"
+    assert v1_files(memory, CurrentLimits(memory_and_swap=100))[0].file == "memory.memsw.limit_in_bytes"
+    assert v1_files(memory, CurrentLimits(memory_and_swap=300))[0].file == "memory.limit_in_bytes"
+    assert v1_files(memory, CurrentLimits())[0].file == "memory.limit_in_bytes"
 
 
 @pytest.mark.parametrize(("shares", "weight"), [(2, 1), (512, 59), (1024, 100), (262_144, 10_000), (1, 1)])

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from pyswarm.agent_runtime.bundle import runtime_spec
 from pyswarm.agent_runtime.bundle.become import NO_FILTER
 from pyswarm.agent_runtime.bundle.compile import compile_container
-from pyswarm.agent_runtime.bundle.ground import MachinesGround
+from pyswarm.agent_runtime.bundle.ground import HostMounts
 from pyswarm.agent_runtime.bundle.handover import of_command_line
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable
@@ -164,4 +164,4 @@ def test_any_config_is_compiled_or_refused_by_naming_a_member(path: tuple[Any, .
     except InvalidConfig:  # whose constructor wants a field; anything else fails the test
         return
     given_slots = of_command_line(spec, cgroup_files=2)
-    compile_container(spec, given_slots, MachinesGround(), seccomp=NO_FILTER, is_directory=frozenset()).encode()
+    compile_container(spec, given_slots, HostMounts(), seccomp=NO_FILTER, is_directory=frozenset()).encode()

@@ -8,7 +8,7 @@ from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-HOST = build.HostFacts(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False, cgroup_names=("memory",))
+HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False, cgroup_names=("memory",))
 
 
 def program_of(task: str, *, user: str = "") -> Program:

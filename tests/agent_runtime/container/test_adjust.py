@@ -44,7 +44,7 @@ async def start_listener(host: RuntimeHost) -> None:
     await host.follow_until("box", "up")
 
 
-async def test_a_paused_container_stands_still_until_it_may_go_on(host: RuntimeHost) -> None:
+async def test_a_paused_container_is_frozen_until_it_is_unpaused(host: RuntimeHost) -> None:
     await start_listener(host)
     paused = await pause(host, "box")
     assert (paused.state, paused.pid > 0) == (pb.CONTAINER_PAUSED, True)

@@ -11,7 +11,7 @@ import termios
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
@@ -27,7 +27,7 @@ def command(host: RuntimeHost, *words: str) -> list[str]:
 async def read_until(descriptor: int, text: bytes) -> bytes:
     seen = b""
     while text not in seen:
-        ready, _, _ = await asyncio.to_thread(select.select, [descriptor], [], [], PATIENCE_SECONDS)
+        ready, _, _ = await asyncio.to_thread(select.select, [descriptor], [], [], TIMEOUT_SECONDS)
         assert ready, seen
         seen += os.read(descriptor, 4096)
     return seen
@@ -37,7 +37,7 @@ async def test_streams_and_exit_status_pass_through(shared_host: RuntimeHost) ->
     await shared_host.start("box", "sh", "-c", ECHO, open_stdin=True)
     words = command(shared_host, "box")
     done = await asyncio.to_thread(
-        subprocess.run, words, input=b"end\n", capture_output=True, timeout=PATIENCE_SECONDS, check=False
+        subprocess.run, words, input=b"end\n", capture_output=True, timeout=TIMEOUT_SECONDS, check=False
     )
     assert (done.returncode, done.stdout, done.stderr) == (5, b"out end\n", b"err end\n")
 
@@ -54,7 +54,7 @@ async def test_the_detach_keys_let_go_of_a_terminal(shared_host: RuntimeHost) ->
             os.write(master, b"stty size; echo is $((6 * 7))\n")
             assert b"33 99\r\n" in await read_until(master, b"is 42\r\n")
             os.write(master, typed)
-            assert await asyncio.to_thread(client.wait, PATIENCE_SECONDS) == 0
+            assert await asyncio.to_thread(client.wait, TIMEOUT_SECONDS) == 0
             assert termios.tcgetattr(slave) == before
         finally:
             client.kill()
@@ -71,7 +71,7 @@ async def test_signals_are_the_containers_unless_they_shall_not_be(shared_host: 
             assert client.stdout is not None
             await read_until(client.stdout.fileno(), b"tick")
             client.send_signal(signal.SIGTERM)
-            assert await asyncio.to_thread(client.wait, PATIENCE_SECONDS) == status
+            assert await asyncio.to_thread(client.wait, TIMEOUT_SECONDS) == status
         finally:
             client.kill()
             client.stdout.close()
@@ -79,7 +79,7 @@ async def test_signals_are_the_containers_unless_they_shall_not_be(shared_host: 
 
 async def test_what_cannot_be_is_refused(shared_host: RuntimeHost) -> None:
     await shared_host.start("shell", "sh", tty=True, open_stdin=True)
-    for words, said in (
+    for words, message in (
         (("shell",), b"because stdin is not a terminal"),
         (("--detach-keys", "nonsense", "shell"), b'invalid detach keys "nonsense"'),
         (("nobody",), b"no such container: nobody"),
@@ -89,8 +89,8 @@ async def test_what_cannot_be_is_refused(shared_host: RuntimeHost) -> None:
             command(shared_host, *words),
             input=b"",
             capture_output=True,
-            timeout=PATIENCE_SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
         )
         assert done.returncode == 1
-        assert said in done.stderr
+        assert message in done.stderr

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from pyswarm.agent_runtime.container.exec_streams import Streams
-from pyswarm.agent_runtime.container.execs import Execs
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.exec_streams import ExecStreams
+from pyswarm.agent_runtime.container.execs import ExecLauncher
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -26,15 +26,15 @@ def is_open(descriptor: int) -> bool:
 async def test_nothing_is_closed_before_its_preparation_ends_nor_left_open_after(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    record = Record("box", pb.ContainerConfig(), Created(created_at=0.0, image_id="", layers=(), image={}))
+    record = ContainerRecord("box", pb.ContainerConfig(), Created(created_at=0.0, image_id="", layers=(), image={}))
     unused: Any = None
-    execs = Execs(unused, unused, lambda _: (record, os.open(os.devnull, os.O_RDONLY)), SYSTEM_ENTROPY)
+    execs = ExecLauncher(unused, unused, lambda _: (record, os.open(os.devnull, os.O_RDONLY)), SYSTEM_ENTROPY)
     begun, may_go_on = threading.Event(), threading.Event()
     were_open: list[bool] = []
     opened_late: list[int] = []
 
-    def prepare(_record: Record, pidfd: int, _config: Any, streams: Streams, opened: ExitStack) -> None:
-        used = (pidfd, *streams.childs_ends)
+    def prepare(_record: ContainerRecord, pidfd: int, _config: Any, streams: ExecStreams, opened: ExitStack) -> None:
+        used = (pidfd, *streams.child_ends)
         begun.set()
         may_go_on.wait()
         were_open.extend(map(is_open, used))
@@ -42,7 +42,7 @@ async def test_nothing_is_closed_before_its_preparation_ends_nor_left_open_after
         opened.callback(os.close, opened_late[0])
 
     monkeypatch.setattr(execs, "_prepare", prepare)
-    streams = Streams(tty=False, stdin=False)
+    streams = ExecStreams(tty=False, stdin=False)
     starting = asyncio.create_task(execs.start(pb.ExecConfig(container="box", args=["true"]), streams))
     await asyncio.to_thread(begun.wait)
 

@@ -102,7 +102,7 @@ async def test_it_is_refused(host: RuntimeHost, attempt: str) -> None:
     assert code != 0, lines
 
 
-async def test_no_device_but_the_usual_ones_can_be_opened_whatever_nodes_are_made(host: RuntimeHost) -> None:
+async def test_only_the_default_devices_can_be_opened_whatever_nodes_are_made(host: RuntimeHost) -> None:
     """Also of kinds that this machine does not have: those of others are refused as well."""
     nodes = ("b 8 0", "b 254 0", "b 259 0", "b 7 0", "c 1 1", "c 1 11", "c 10 200", "c 10 229")
     tries = [f"mknod /tmp/node {node} && (: < /tmp/node); rm /tmp/node" for node in nodes]
@@ -288,7 +288,7 @@ async def test_binds_show_the_machines_directory_and_read_only_ones_cannot_be_wr
     assert (tmp_path / "made").read_text() == "inside\n"
 
 
-async def test_only_who_asks_for_it_sees_what_the_machine_mounts_later(host: RuntimeHost, tmp_path: Path) -> None:
+async def test_later_host_mounts_are_visible_only_with_rslave(host: RuntimeHost, tmp_path: Path) -> None:
     (tmp_path / "later").mkdir()
     mount("tmpfs", tmp_path, "tmpfs", 0, "")
     try:
@@ -372,7 +372,7 @@ async def test_a_containers_root_cannot_look_into_our_processes(host: RuntimeHos
     assert set(lines) <= {"/bin/busybox"}
 
 
-async def test_the_environment_is_the_images_with_ones_own_over_it(host: RuntimeHost) -> None:
+async def test_the_containers_environment_overrides_the_images(host: RuntimeHost) -> None:
     _, lines = await host.run("env", "env", env=["A=1", "FROM_IMAGE=no"])
     assert {"A=1", "FROM_IMAGE=no", "HOME=/root"} <= set(lines)
     assert not any(line.startswith(("PYTHON", "VIRTUAL_ENV", "LC_")) for line in lines)

@@ -8,7 +8,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -122,8 +122,8 @@ async def test_volumes_and_mounts_are_the_containers(host: RuntimeHost, tmp_path
     await copied(host, "box:/bound/b", f"{tmp_path}/b")
     assert (host.paths.volumes / "data/_data/a").read_text() == "a"
     assert (tmp_path / "b").read_text() == "b"
-    code, _, said = await host.command("cp", f"{tmp_path}/a", "box:/bound")
-    assert (code, b"Read-only" in said) == (1, True), said
+    code, _, stderr = await host.command("cp", f"{tmp_path}/a", "box:/bound")
+    assert (code, b"Read-only" in stderr) == (1, True), stderr
     await host.remove("box", force=True)
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="data"))
 
@@ -134,8 +134,8 @@ async def test_files_are_there_before_a_container_is_started_and_while_it_is(hos
     await copied(host, f"{tmp_path}/early", "box:/home")
     passwd = pb.FileRequest(id="box", path="/etc/passwd")
     start = host.stub.StartContainer(pb.ContainerId(id="box"))
-    found = await asyncio.gather(start, *(host.stub.StatFile(passwd, timeout=PATIENCE_SECONDS) for _ in range(20)))
-    assert all(stat.S_ISREG(each.mode) for each in found[1:])
+    results = await asyncio.gather(start, *(host.stub.StatFile(passwd, timeout=TIMEOUT_SECONDS) for _ in range(20)))
+    assert all(stat.S_ISREG(each.mode) for each in results[1:])
     assert await host.follow_until("box", "early") == ["early"]
 
 
@@ -159,8 +159,8 @@ async def test_no_link_leads_out_of_the_container(host: RuntimeHost, tmp_path: P
     await host.start("box", "sh", "-c", f"{links}echo ready; exec sleep 1000")
     await host.follow_until("box", "ready")
     for source in ("/a/absolute", "/a/up", "/a/folder/secret"):
-        code, out, said = await host.command("cp", "-L", f"box:{source}", "-")
-        assert (code, out, b"could not find" in said) == (1, b"", True), source
+        code, out, stderr = await host.command("cp", "-L", f"box:{source}", "-")
+        assert (code, out, b"could not find" in stderr) == (1, b"", True), source
     (tmp_path / "new").write_text("new")
     for target in ("/a/absolute", "/a/up", "/a/folder/secret"):
         assert (await host.command("cp", f"{tmp_path}/new", f"box:{target}"))[0] == 1, target
@@ -183,7 +183,7 @@ async def test_what_belongs_to_the_kernel_is_left_out(host: RuntimeHost) -> None
     assert (await host.command("cp", "box:/proc/version", "-"))[0] == 1
 
 
-async def test_what_cannot_be_copied_is_told(host: RuntimeHost, tmp_path: Path) -> None:
+async def test_copy_errors_are_reported(host: RuntimeHost, tmp_path: Path) -> None:
     await make(host, "ended")
     (tmp_path / "a").touch()
     for words, why in (
@@ -200,7 +200,7 @@ async def test_what_cannot_be_copied_is_told(host: RuntimeHost, tmp_path: Path) 
         (("/a", "/b"), b"CONTAINER:/path"),
         (("box:/a", "box:/b"), b"between containers is not supported"),
     ):
-        code, _, said = await host.command("cp", *words)
-        assert (code, why in said) == (1, True), (words, said)
-    code, _, said = await host.command("cp", "-", "box:/tmp", data=b"no tar at all")
-    assert (code, b"archive is broken" in said) == (1, True), said
+        code, _, stderr = await host.command("cp", *words)
+        assert (code, why in stderr) == (1, True), (words, stderr)
+    code, _, stderr = await host.command("cp", "-", "box:/tmp", data=b"no tar at all")
+    assert (code, b"archive is broken" in stderr) == (1, True), stderr

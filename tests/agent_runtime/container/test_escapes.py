@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.errors import FailedPrecondition
@@ -50,11 +50,11 @@ async def execute(host: RuntimeHost, container: str, *args: str, **config: Any) 
     async def send() -> AsyncIterator[pb.ExecInput]:
         yield pb.ExecInput(start=pb.ExecConfig(container=container, args=args, **config))
 
-    said = b""
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    text = b""
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         async for output in host.stub.ExecContainer(send()):
-            said += output.stdout + output.stderr
-    return output.end.exit_code, output.end.error, said.decode()
+            text += output.stdout + output.stderr
+    return output.end.exit_code, output.end.error, text.decode()
 
 
 # A process that joins (setns races, ptrace across exec, descriptors and memory of ours)
@@ -119,8 +119,8 @@ async def test_a_hostile_container_sees_nothing_of_ours_in_processes_that_join_i
 
 async def test_a_process_that_joins_has_only_its_streams_and_is_in_no_ancestors_cgroup(host: RuntimeHost) -> None:
     await host.start("box", "sleep", "1000")
-    _, _, said = await execute(host, "box", "sh", "-c", "ls /proc/self/fd; cat /proc/self/cgroup")
-    lines = said.splitlines()
+    _, _, text = await execute(host, "box", "sh", "-c", "ls /proc/self/fd; cat /proc/self/cgroup")
+    lines = text.splitlines()
     assert lines[:4] == ["0", "1", "2", "3"]
     assert {line.split(":", 2)[2] for line in lines[4:]} == {"/"}
 
@@ -130,16 +130,16 @@ async def test_a_working_directory_that_the_image_made_a_link_to_a_descriptor_le
     await host.start("links", "sh", "-c", script)
     await host.follow_until("links", "made")
     for number in range(3, 12):
-        code, error, said = await execute(host, "links", "cat", "work/main/README.md", dir=f"/fd{number}")
-        assert code != 0, said
+        code, error, text = await execute(host, "links", "cat", "work/main/README.md", dir=f"/fd{number}")
+        assert code != 0, text
         assert "working directory" in error
 
 
 async def test_inheritable_and_ambient_capabilities_are_empty_for_every_user(host: RuntimeHost) -> None:
     await host.start("box", "sleep", "1000")
     for user in ("", "web"):
-        _, _, said = await execute(host, "box", "grep", "-E", "^Cap(Inh|Amb)", "/proc/self/status", user=user)
-        assert [int(line.split()[1], 16) for line in said.splitlines()] == [0, 0]
+        _, _, text = await execute(host, "box", "grep", "-E", "^Cap(Inh|Amb)", "/proc/self/status", user=user)
+        assert [int(line.split()[1], 16) for line in text.splitlines()] == [0, 0]
 
 
 # Mounts: symlink exchange, fake devices, procfs

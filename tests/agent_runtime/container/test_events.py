@@ -12,8 +12,8 @@ import pytest_asyncio
 from lib.attached import attached
 from lib.runtime_host import RuntimeHost
 
-from pyswarm.agent_runtime.container.events import MOST_WAITING, REMEMBERED, Events
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.events import HISTORY_SIZE, MAX_QUEUED_EVENTS, Events
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.proto.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -21,7 +21,9 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 kernel = pytest.mark.kernel
 on_one_loop = pytest.mark.asyncio(loop_scope="module")
-RECORD = Record("box", pb.ContainerConfig(image="web:1", labels={"tier": "a"}), Created(0.0, "sha256:1", (), {}))
+RECORD = ContainerRecord(
+    "box", pb.ContainerConfig(image="web:1", labels={"tier": "a"}), Created(0.0, "sha256:1", (), {})
+)
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -30,7 +32,7 @@ async def box(shared_host: RuntimeHost) -> RuntimeHost:
 
 
 @asynccontextmanager
-async def told_of(host: RuntimeHost, last: str) -> AsyncIterator["asyncio.Task[list[pb.ContainerEvent]]"]:
+async def events_until(host: RuntimeHost, last: str) -> AsyncIterator["asyncio.Task[list[pb.ContainerEvent]]"]:
     """Listen from now on, up to an event of this name."""
     async with asyncio.TaskGroup() as tasks:
         yield tasks.create_task(host.hear(time.time(), last))
@@ -38,8 +40,8 @@ async def told_of(host: RuntimeHost, last: str) -> AsyncIterator["asyncio.Task[l
 
 @kernel
 @on_one_loop
-async def test_a_life_is_told_from_its_beginning_to_its_end(box: RuntimeHost) -> None:
-    async with told_of(box, "destroy") as hearing:
+async def test_every_step_of_the_lifecycle_has_an_event(box: RuntimeHost) -> None:
+    async with events_until(box, "destroy") as collecting:
         script = "trap 'exit 3' TERM; echo up; while :; do sleep 1000 & wait; done"
         await box.start("life", "sh", "-c", script, labels={"a": "b"})
         await box.follow_until("life", "up")
@@ -54,7 +56,7 @@ async def test_a_life_is_told_from_its_beginning_to_its_end(box: RuntimeHost) ->
             pass
         await box.stop("life")
         await box.remove("life")
-    events = await hearing
+    events = await collecting
     assert [event.action for event in events if event.action != "detach"] == [
         "create", "start", "pause", "unpause", "update", "exec_start", "exec_die", "attach", "kill", "die", "stop",
         "destroy",
@@ -70,12 +72,12 @@ async def test_a_life_is_told_from_its_beginning_to_its_end(box: RuntimeHost) ->
 
 @kernel
 @on_one_loop
-async def test_running_out_of_memory_is_told_before_the_end(box: RuntimeHost) -> None:
-    async with told_of(box, "die") as hearing:
+async def test_the_oom_event_comes_before_die(box: RuntimeHost) -> None:
+    async with events_until(box, "die") as collecting:
         # tail keeps what it reads: all of it, as there is no line's end.
         await box.start("hungry", "tail", "/dev/zero", limits=types.Resources(memory_bytes=32 * 1024 * 1024))
         await box.wait("hungry")
-    events = await hearing
+    events = await collecting
     assert [event.action for event in events] == ["create", "start", "oom", "die"]
     assert events[-1].attributes["exitCode"] == "137"
 
@@ -83,11 +85,11 @@ async def test_running_out_of_memory_is_told_before_the_end(box: RuntimeHost) ->
 @kernel
 @on_one_loop
 async def test_what_cannot_start_dies_with_the_reason(box: RuntimeHost) -> None:
-    async with told_of(box, "die") as hearing:
+    async with events_until(box, "die") as collecting:
         await box.create("missing", "/no/such/program")
         with pytest.raises(Exception, match="no such"):
             await box.stub.StartContainer(pb.ContainerId(id="missing"))
-    events = await hearing
+    events = await collecting
     assert [event.action for event in events] == ["create", "die"]
     assert events[-1].attributes["exitCode"] == "127"
     assert "/no/such/program" in events[-1].attributes["error"]
@@ -95,12 +97,12 @@ async def test_what_cannot_start_dies_with_the_reason(box: RuntimeHost) -> None:
 
 @kernel
 @on_one_loop
-async def test_health_is_told_when_it_is_another_one_and_shown(box: RuntimeHost) -> None:
+async def test_a_health_change_is_emitted_and_shown(box: RuntimeHost) -> None:
     async def report(status: str, streak: int = 0, output: str = "") -> pb.Container:
         health = pb.ContainerHealth(status=status, failing_streak=streak, output=output)
         return await box.stub.ReportHealth(pb.ReportHealthRequest(id="box", health=health))
 
-    async with told_of(box, "die") as hearing:
+    async with events_until(box, "die") as collecting:
         await box.create("box", "sleep", "1000")
         with pytest.raises(FailedPrecondition, match="not running"):
             await report("starting")
@@ -114,12 +116,12 @@ async def test_health_is_told_when_it_is_another_one_and_shown(box: RuntimeHost)
         health = (await box.get("box")).health
         assert (health.status, health.failing_streak, health.output) == ("unhealthy", 3, "no answer")
         await box.kill("box")
-    actions = [event.action for event in await hearing]
+    actions = [event.action for event in await collecting]
     assert actions == ["create", "start", "health_status: healthy", "health_status: unhealthy", "kill", "die"]
 
 
 @kernel
-async def test_what_happened_without_a_daemon_is_told_by_the_next(host: RuntimeHost) -> None:
+async def test_the_next_daemon_emits_what_happened_without_a_daemon(host: RuntimeHost) -> None:
     started = await host.start("brief", "sh", "-c", "trap 'exit 5' TERM; echo up; while :; do sleep 1000 & wait; done")
     await host.follow_until("brief", "up")
     await host.kill_daemon()
@@ -131,26 +133,26 @@ async def test_what_happened_without_a_daemon_is_told_by_the_next(host: RuntimeH
     assert [(event.action, event.attributes["exitCode"]) async for event in call] == [("die", "5")]
 
 
-async def test_the_past_is_told_from_a_moment_on_and_is_bounded() -> None:
+async def test_the_history_is_bounded_and_replayed_from_a_timestamp() -> None:
     events = Events(SystemClock())
-    for number in range(REMEMBERED + 10):
-        events.tell("update", RECORD, number=number)
+    for number in range(HISTORY_SIZE + 10):
+        events.emit("update", RECORD, number=number)
     middle = time.time()
-    events.tell("die", RECORD, exitCode=1)
-    told = [event.attributes["number"] async for event in events.listen(1.0, middle)]
-    assert (len(told), told[-1]) == (REMEMBERED - 1, str(REMEMBERED + 9))
+    events.emit("die", RECORD, exitCode=1)
+    numbers = [event.attributes["number"] async for event in events.listen(1.0, middle)]
+    assert (len(numbers), numbers[-1]) == (HISTORY_SIZE - 1, str(HISTORY_SIZE + 9))
     (last,) = [event async for event in events.listen(middle, time.time() + 0.01)]
     assert dict(last.attributes) == {"tier": "a", "image": "web:1", "name": "box", "exitCode": "1"}
     assert [event async for event in events.listen(0.0, time.time())] == []
 
 
-async def test_a_listener_that_is_too_slow_is_told_so_after_what_it_has_room_for() -> None:
+async def test_a_slow_subscriber_gets_its_queued_events_and_then_an_error() -> None:
     events = Events(SystemClock())
-    events.tell("create", RECORD)
+    events.emit("create", RECORD)
     async with aclosing(events.listen(1.0, 0.0)) as listening:
         await anext(listening)
-        for _ in range(MOST_WAITING + 5):
-            events.tell("update", RECORD)
-        assert [(await anext(listening)).action for _ in range(MOST_WAITING)] == ["update"] * MOST_WAITING
+        for _ in range(MAX_QUEUED_EVENTS + 5):
+            events.emit("update", RECORD)
+        assert [(await anext(listening)).action for _ in range(MAX_QUEUED_EVENTS)] == ["update"] * MAX_QUEUED_EVENTS
         with pytest.raises(Unavailable, match="faster than they were read"):
             await anext(listening)

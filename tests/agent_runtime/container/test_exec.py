@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -25,7 +25,7 @@ async def host(shared_host: RuntimeHost) -> RuntimeHost:
 
 
 @dataclass(frozen=True)
-class Said:
+class ExecResult:
     code: int
     error: str
     stdout: bytes
@@ -36,17 +36,17 @@ def inputs(*args: str, then: Sequence[pb.ExecInput] = (), **config: Any) -> list
     return [pb.ExecInput(start=pb.ExecConfig(**{"container": "box", "args": args, **config})), *then]
 
 
-async def execute(host: RuntimeHost, *args: str, then: Sequence[pb.ExecInput] = (), **config: Any) -> Said:
+async def execute(host: RuntimeHost, *args: str, then: Sequence[pb.ExecInput] = (), **config: Any) -> ExecResult:
     async def send() -> AsyncIterator[pb.ExecInput]:
         for message in inputs(*args, then=then, **config):
             yield message
 
     stdout, stderr = bytearray(), bytearray()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         async for output in host.stub.ExecContainer(send()):
             stdout += output.stdout
             stderr += output.stderr
-    return Said(output.end.exit_code, output.end.error, bytes(stdout), bytes(stderr))
+    return ExecResult(output.end.exit_code, output.end.error, bytes(stdout), bytes(stderr))
 
 
 def sh(script: str) -> tuple[str, str, str]:
@@ -54,8 +54,8 @@ def sh(script: str) -> tuple[str, str, str]:
 
 
 async def test_output_comes_by_stream_and_the_exit_code_is_the_programs(host: RuntimeHost) -> None:
-    said = await execute(host, *sh("echo out; echo err >&2; exit 7"))
-    assert said == Said(7, "", b"out\n", b"err\n")
+    result = await execute(host, *sh("echo out; echo err >&2; exit 7"))
+    assert result == ExecResult(7, "", b"out\n", b"err\n")
 
 
 async def test_a_program_killed_by_a_signal_reports_128_plus_its_number(host: RuntimeHost) -> None:
@@ -65,10 +65,10 @@ async def test_a_program_killed_by_a_signal_reports_128_plus_its_number(host: Ru
 async def test_it_is_in_every_namespace_and_cgroup_of_its_container(host: RuntimeHost) -> None:
     pid = (await host.get("box")).pid
     script = "for n in cgroup ipc mnt net pid uts; do readlink /proc/self/ns/$n; done; readlink /proc/self/ns/user"
-    said = await execute(host, *sh(script))
+    result = await execute(host, *sh(script))
     kinds = ("cgroup", "ipc", "mnt", "net", "pid", "uts", "user")
-    assert said.stdout.decode().split() == [os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds]
-    said = await execute(host, "cat", "/proc/self/cgroup")
+    assert result.stdout.decode().split() == [os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds]
+    result = await execute(host, "cat", "/proc/self/cgroup")
     ours = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
     assert ours
     member = await asyncio.create_task(execute(host, *sh("cat /proc/self/stat; cat /proc/self/cgroup")))
@@ -82,8 +82,8 @@ async def test_it_is_in_every_namespace_and_cgroup_of_its_container(host: Runtim
 
 async def test_it_counts_against_the_containers_limits(host: RuntimeHost) -> None:
     before = host.cgroups.processes("box")
-    said = await execute(host, "sleep", "1000", detach=True)
-    assert said.code == 0
+    result = await execute(host, "sleep", "1000", detach=True)
+    assert result.code == 0
     assert len(host.cgroups.processes("box") - before) == 1
 
 
@@ -93,15 +93,15 @@ async def test_it_has_the_rights_of_the_containers_first_process_and_no_more(hos
     def rights(text: str) -> list[str]:
         return [line for line in text.splitlines() if line.split(":")[0] in wanted]
 
-    said = await execute(host, "cat", "/proc/self/status")
+    result = await execute(host, "cat", "/proc/self/status")
     own = Path(f"/proc/{(await host.get('box')).pid}/status").read_text()
-    assert rights(said.stdout.decode()) == rights(own)
+    assert rights(result.stdout.decode()) == rights(own)
     assert any(line.startswith("CapInh:\t0000000000000000") for line in rights(own))
 
 
 async def test_another_user_has_its_ids_groups_home_and_no_capabilities(host: RuntimeHost) -> None:
-    said = await execute(host, *sh("id -u; id -G; echo $HOME; grep CapEff /proc/self/status"), user="web")
-    uid, _, home, effective = said.stdout.decode().splitlines()
+    result = await execute(host, *sh("id -u; id -G; echo $HOME; grep CapEff /proc/self/status"), user="web")
+    uid, _, home, effective = result.stdout.decode().splitlines()
     assert uid != "0"
     assert home
     assert effective.split()[1] == "0" * 16
@@ -109,20 +109,20 @@ async def test_another_user_has_its_ids_groups_home_and_no_capabilities(host: Ru
 
 async def test_another_user_keeps_the_home_that_was_set_for_the_container(host: RuntimeHost) -> None:
     await host.start("homed", "sleep", "1000", env=["HOME=/srv"])
-    said = await execute(host, *sh("echo $HOME"), container="homed", user="web")
-    assert said.stdout == b"/srv\n"
+    result = await execute(host, *sh("echo $HOME"), container="homed", user="web")
+    assert result.stdout == b"/srv\n"
 
 
-async def test_environment_and_directory_are_the_containers_with_ones_own_over_it(host: RuntimeHost) -> None:
-    said = await execute(host, *sh("echo $FROM_IMAGE $MORE; pwd"), env=["MORE=too"], dir="/tmp")
-    assert said.stdout == b"yes too\n/tmp\n"
+async def test_the_execs_environment_and_directory_override_the_containers(host: RuntimeHost) -> None:
+    result = await execute(host, *sh("echo $FROM_IMAGE $MORE; pwd"), env=["MORE=too"], dir="/tmp")
+    assert result.stdout == b"yes too\n/tmp\n"
 
 
 async def test_input_is_handed_on_until_it_ends(host: RuntimeHost) -> None:
     data = bytes(range(256)) * 4096
-    pieces = [pb.ExecInput(data=data[at : at + 65536]) for at in range(0, len(data), 65536)]
-    said = await execute(host, "cat", stdin=True, then=[*pieces, pb.ExecInput(close=True)])
-    assert (said.code, said.stdout == data) == (0, True)
+    chunks = [pb.ExecInput(data=data[at : at + 65536]) for at in range(0, len(data), 65536)]
+    result = await execute(host, "cat", stdin=True, then=[*chunks, pb.ExecInput(close=True)])
+    assert (result.code, result.stdout == data) == (0, True)
 
 
 async def test_without_input_it_reads_an_end_at_once(host: RuntimeHost) -> None:
@@ -130,33 +130,33 @@ async def test_without_input_it_reads_an_end_at_once(host: RuntimeHost) -> None:
 
 
 async def test_large_output_arrives_whole(host: RuntimeHost) -> None:
-    said = await execute(host, *sh("head -c 20000000 /dev/zero"))
-    assert said.stdout == bytes(20_000_000)
+    result = await execute(host, *sh("head -c 20000000 /dev/zero"))
+    assert result.stdout == bytes(20_000_000)
 
 
 async def test_a_terminal_is_one_with_a_size_that_follows(host: RuntimeHost) -> None:
-    said = await execute(
+    result = await execute(
         host, *sh("test -t 0 && test -t 1 && test -t 2 && stty size; echo $TERM"), tty=True,
         size=pb.TerminalSize(rows=33, columns=101),
     )  # fmt: skip
-    assert said.stdout == b"33 101\r\nxterm\r\n"
+    assert result.stdout == b"33 101\r\nxterm\r\n"
     resize = [pb.ExecInput(resize=pb.TerminalSize(rows=5, columns=6)), pb.ExecInput(data=b"go\n")]
-    said = await execute(host, *sh("read x; stty size"), tty=True, stdin=True, then=resize)
-    assert said.stdout.endswith(b"5 6\r\n")
+    result = await execute(host, *sh("read x; stty size"), tty=True, stdin=True, then=resize)
+    assert result.stdout.endswith(b"5 6\r\n")
 
 
 async def test_control_c_on_a_terminal_interrupts_the_program(host: RuntimeHost) -> None:
-    said = await execute(host, "sleep", "1000", tty=True, stdin=True, then=[pb.ExecInput(data=b"\x03")])
-    assert said.code == 130
+    result = await execute(host, "sleep", "1000", tty=True, stdin=True, then=[pb.ExecInput(data=b"\x03")])
+    assert result.code == 130
 
 
 @pytest.mark.parametrize(("program", "code"), [("missing", 127), ("/missing", 127), ("/etc", 126)])
-async def test_a_program_that_cannot_be_executed_says_so_as_a_shell_would(
+async def test_a_program_that_cannot_be_executed_has_a_shells_exit_code(
     host: RuntimeHost, program: str, code: int
 ) -> None:
-    said = await execute(host, program)
-    assert said.code == code
-    assert program in said.error
+    result = await execute(host, program)
+    assert result.code == code
+    assert program in result.error
 
 
 async def test_only_a_running_container_can_be_joined(host: RuntimeHost) -> None:
@@ -178,8 +178,8 @@ async def test_it_goes_on_when_its_caller_goes_away(host: RuntimeHost) -> None:
     assert (await call.read()).pid > 0
     assert (await call.read()).stdout.startswith(b"much")
     call.cancel()
-    said = await execute(host, *sh("sleep 0.3; ps | grep -c '[w]hile'"))
-    assert said.stdout.split() == [b"1"]
+    result = await execute(host, *sh("sleep 0.3; ps | grep -c '[w]hile'"))
+    assert result.stdout.split() == [b"1"]
 
 
 async def test_it_outlives_the_daemon_and_is_not_taken_for_one_started_later(host: RuntimeHost) -> None:
@@ -187,8 +187,8 @@ async def test_it_outlives_the_daemon_and_is_not_taken_for_one_started_later(hos
     spawner = host.spawner_pid()
     await host.kill_daemon()
     await host.start_daemon()
-    said = await execute(host, *sh("touch /go; until ! ps | grep -q '[u]ntil test'; do :; done; exit 4"))
-    assert said.code == 4
+    result = await execute(host, *sh("touch /go; until ! ps | grep -q '[u]ntil test'; do :; done; exit 4"))
+    assert result.code == 4
     assert host.spawner_pid() == spawner
 
 
@@ -206,8 +206,8 @@ async def test_after_its_timeout_it_is_killed_whether_or_not_anybody_listens(hos
 
 
 async def test_only_standard_streams_are_open(host: RuntimeHost) -> None:
-    said = await execute(host, "ls", "/proc/self/fd")
-    assert said.stdout.split() == [b"0", b"1", b"2", b"3"]  # 3 is ls's own
+    result = await execute(host, "ls", "/proc/self/fd")
+    assert result.stdout.split() == [b"0", b"1", b"2", b"3"]  # 3 is ls's own
 
 
 @pytest.mark.parametrize("number", range(3, 24))

@@ -9,7 +9,7 @@ import termios
 
 import pytest
 import pytest_asyncio
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
@@ -39,12 +39,12 @@ async def test_on_a_terminal_it_is_a_shell_and_the_detach_keys_let_go_of_it(host
         seen = b""
         os.set_blocking(master, False)
         while b"is 42\r\n" not in seen:
-            ready, _, _ = await asyncio.to_thread(select.select, [master], [], [], PATIENCE_SECONDS)
+            ready, _, _ = await asyncio.to_thread(select.select, [master], [], [], TIMEOUT_SECONDS)
             assert ready, seen
             seen += os.read(master, 4096)
         assert len(host.cgroups.processes("box")) == 2
         os.write(master, b"\x10\x11")
-        assert await asyncio.to_thread(client.wait, PATIENCE_SECONDS) == 0
+        assert await asyncio.to_thread(client.wait, TIMEOUT_SECONDS) == 0
         assert termios.tcgetattr(slave) == before
         assert len(host.cgroups.processes("box")) == 2, "the shell goes on"
     finally:

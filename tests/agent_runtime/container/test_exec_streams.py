@@ -4,14 +4,14 @@ import asyncio
 import os
 from pathlib import Path
 
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
-from pyswarm.agent_runtime.container.exec_streams import Streams
+from pyswarm.agent_runtime.container.exec_streams import ExecStreams
 
 
-async def test_input_under_way_reaches_its_reader_alone_when_its_descriptor_is_used_anew(tmp_path: Path) -> None:
-    streams = Streams(tty=False, stdin=True)
-    number, reader = streams.stdin, os.dup(streams.childs_ends[0])
+async def test_pending_input_reaches_only_its_reader_when_its_descriptor_is_reused(tmp_path: Path) -> None:
+    streams = ExecStreams(tty=False, stdin=True)
+    number, reader = streams.stdin, os.dup(streams.child_ends[0])
     sent = os.urandom(300_000)
     writing = asyncio.create_task(streams.write(sent))
     await asyncio.sleep(0)  # the pipe is full
@@ -21,7 +21,7 @@ async def test_input_under_way_reaches_its_reader_alone_when_its_descriptor_is_u
         others.append(os.open(tmp_path / "others", os.O_RDWR | os.O_CREAT))
 
     taken = await asyncio.to_thread(_read_all, reader)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await writing
 
     assert taken == sent

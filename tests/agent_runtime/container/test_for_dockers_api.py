@@ -33,7 +33,7 @@ async def put(host: RuntimeHost, path: str, archive: bytes, **how: Any) -> None:
 
 
 async def test_compressed_archives_are_unpacked_in_a_container_that_has_never_run(shared_host: RuntimeHost) -> None:
-    await shared_host.create_own("c", "sh", "-c", "cat /0 /1 /2")
+    await shared_host.create_standalone("c", "sh", "-c", "cat /0 /1 /2")
     modes: tuple[Mode, ...] = ("w:gz", "w:bz2", "w:xz")
     for number, mode in enumerate(modes):
         await put(shared_host, "/", tar_of(str(number), f"{mode}\n".encode(), mode))
@@ -50,7 +50,7 @@ async def test_files_go_into_the_mounts_of_one_that_has_never_run_though_its_roo
         types.Mount(type=types.VOLUME, target="/new/volume"),
         types.Mount(type=types.BIND, source=str(tmp_path), target="/bound"),
     ]
-    created = await shared_host.create_own("c", "true", mounts=mounts, read_only=True)
+    created = await shared_host.create_standalone("c", "true", mounts=mounts, read_only=True)
     for each in created.mounts:
         await put(shared_host, each.mount.target, tar_of("f", b"hi"))
         assert Path(each.directory, "f").read_bytes() == b"hi"
@@ -61,7 +61,7 @@ async def test_files_go_into_the_mounts_of_one_that_has_never_run_though_its_roo
 async def test_a_directory_is_replaced_and_the_owner_changed_only_if_that_is_asked_for(
     shared_host: RuntimeHost,
 ) -> None:
-    await shared_host.create_own("c", "stat", "-c", "%u:%g %F", "/kept", "/dir", user="7:8")
+    await shared_host.create_standalone("c", "stat", "-c", "%u:%g %F", "/kept", "/dir", user="7:8")
     await put(shared_host, "/", tar_of("kept", b"x"))
     await put(shared_host, "/", tar_of("dir/inner", b"x"))
     with pytest.raises(InvalidArgument, match="cannot overwrite directory"):
@@ -71,21 +71,21 @@ async def test_a_directory_is_replaced_and_the_owner_changed_only_if_that_is_ask
     assert await shared_host.lines("c") == ["5:0 regular file", "7:8 regular file"]
 
 
-async def test_a_file_is_told_with_its_size_its_time_and_where_it_leads(shared_host: RuntimeHost) -> None:
-    await shared_host.create_own("c", "sh", "-c", "ln -s ../f /etc/near; ln -s etc/near /far; echo into the log")
+async def test_stat_reports_size_time_and_link_target(shared_host: RuntimeHost) -> None:
+    await shared_host.create_standalone("c", "sh", "-c", "ln -s ../f /etc/near; ln -s etc/near /far; echo into the log")
     await put(shared_host, "/", tar_of("f", b"12345"))
     await shared_host.live("c")
     file, link = [await shared_host.stub.StatFile(pb.FileRequest(id="c", path=path)) for path in ("/f", "/far")]
     assert (file.name, file.size_bytes, file.modified_ns, file.link_target) == ("f", 5, 1000 * 10**9, "")
     assert (link.name, link.link, link.link_target) == ("far", "etc/near", "/f")
-    await shared_host.create_own("other", "true")
+    await shared_host.create_standalone("other", "true")
     usage = await shared_host.stub.GetDiskUsage(pb.GetDiskUsageRequest(containers_only=True, ids=["c", "gone"]))
     assert dict(usage.written) == {"c": len("12345" + "../f" + "etc/near")}
 
 
 @pytest.mark.parametrize("joined", [False, True])
-async def test_a_log_tells_which_line_had_no_newline(shared_host: RuntimeHost, joined: bool) -> None:
-    await shared_host.create_own("c", "sh", "-c", "echo a; echo b; head -c 1500000 /dev/zero; echo; printf hi")
+async def test_a_log_marks_lines_without_a_newline(shared_host: RuntimeHost, joined: bool) -> None:
+    await shared_host.create_standalone("c", "sh", "-c", "echo a; echo b; head -c 1500000 /dev/zero; echo; printf hi")
     await shared_host.live("c")
 
     async def read(tail: int) -> bytes:
@@ -96,7 +96,7 @@ async def test_a_log_tells_which_line_had_no_newline(shared_host: RuntimeHost, j
     assert await read(1) == b"hi"
 
 
-async def test_details_and_processes_are_told_of_one_that_runs(shared_host: RuntimeHost) -> None:
+async def test_a_running_container_has_detailed_stats_and_processes(shared_host: RuntimeHost) -> None:
     await shared_host.start("c", "sleep", "1000", user="0:9")
     (stats,) = (await shared_host.stub.GetStats(pb.GetStatsRequest(ids=["c"], details=True))).stats
     assert stats.details.machine_cpu_ns > stats.cpu_ns
@@ -122,8 +122,8 @@ async def test_a_privileged_exec_has_more_capabilities_and_its_events_have_its_i
         config = pb.ExecConfig(
             container="c", args=["grep", "CapEff", "/proc/self/status"], privileged=privileged, id="e1"
         )
-        said = [output.stdout async for output in shared_host.stub.ExecContainer(iter([pb.ExecInput(start=config)]))]
-        held.append(int(b"".join(said).split()[1], 16))
+        chunks = [output.stdout async for output in shared_host.stub.ExecContainer(iter([pb.ExecInput(start=config)]))]
+        held.append(int(b"".join(chunks).split()[1], 16))
     sys_admin = 1 << 21
     assert (held[0], held[1] & sys_admin) == (0, sys_admin)
     assert [event.attributes["execID"] for event in await shared_host.hear(since, "exec_die")] == ["e1", "e1"]

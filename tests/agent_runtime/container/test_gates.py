@@ -6,14 +6,14 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import EITHER_EXECUTOR
 
 from pyswarm.agent_runtime.container.prepare import memory_file
 from pyswarm.agent_runtime.container.record import ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import Gate, SpawnerClient, StartFailed
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
-from pyswarm.agent_runtime.kernel.calls import Calls, close_all
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 from pyswarm.agent_runtime.kernel.program import GATE_SLOT, READY, REPORT_SLOT, Slot, Writer
 
 pytestmark = pytest.mark.kernel
@@ -37,12 +37,12 @@ class Daemon:
         await self.spawner.connect()
         folder = self.state.path("box")
         folder.mkdir()
-        calls = Calls()
+        calls = SyscallBatch()
         program = memory_file(calls, _that_waits(*command))
         opened = [calls.make()[program], *(os.open(each, os.O_RDONLY) for each in (folder, self._layer))]
         try:
             return await self.spawner.hold(
-                "box", opened, into_cgroup=False, terminal=False, when_sent=lambda: None, seconds=PATIENCE_SECONDS
+                "box", opened, into_cgroup=False, terminal=False, when_sent=lambda: None, seconds=TIMEOUT_SECONDS
             )
         finally:
             close_all(opened)
@@ -72,7 +72,7 @@ async def daemon(tmp_path: Path, layer: Path, request: pytest.FixtureRequest) ->
 
 
 def start(daemon: Daemon, gate: Gate) -> None:
-    daemon.state.show_process("box")
+    daemon.state.publish_process("box")
     gate.open()
 
 
@@ -80,7 +80,7 @@ async def test_one_that_was_let_go_is_the_next_daemons(daemon: Daemon) -> None:
     gate = await daemon.hold("sh", "-c", "read line; exit 7")
     start(daemon, gate)
     assert await daemon.replaced(gate) == {"box"}
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         ended = await daemon.ended.get()
     assert ended == daemon.state.exit_record("box")
     await daemon.spawner.release("box")
@@ -88,16 +88,16 @@ async def test_one_that_was_let_go_is_the_next_daemons(daemon: Daemon) -> None:
 
 async def test_one_whose_daemon_died_before_it_let_it_go_was_never_started(daemon: Daemon) -> None:
     gate = await daemon.hold("sleep", "1000")
-    daemon.state.show_process("box")
+    daemon.state.publish_process("box")
     assert await daemon.replaced(gate) == set()
     assert daemon.state.process_record("box") is None
 
 
-async def test_why_it_could_not_be_executed_is_told_to_its_daemon_and_written_down_for_the_next(daemon: Daemon) -> None:
+async def test_an_execve_failure_is_reported_to_the_daemon_and_recorded_for_the_next(daemon: Daemon) -> None:
     gate = await daemon.hold("nosuch")
     start(daemon, gate)
     with pytest.raises(StartFailed) as failed:
-        await gate.passed(seconds=PATIENCE_SECONDS)
+        await gate.passed(seconds=TIMEOUT_SECONDS)
     gate.close()
     ended = daemon.state.exit_record("box")
     assert ended is not None, "the spawner would write into a directory that is being erased"

@@ -39,7 +39,9 @@ async def test_a_privileged_container_has_everything(shared_host: RuntimeHost):
     code, lines = await shared_host.shell(script, confinement=types.Confinement(privileged=True))
     own = next(line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("CapBnd"))
     assert (code, _reasons(lines)) == (0, [own[8:], "0", "0", "rw", _ALLOWED, "/dev/kmsg", "below/cgroup.procs"])
-    assert not any((top / shared_host.cgroups.apart).exists() for top in shared_host.cgroups.layout.hierarchies)
+    assert not any(
+        (top / shared_host.cgroups.separate_parent).exists() for top in shared_host.cgroups.layout.hierarchies
+    )
 
 
 async def test_devices_are_there_with_the_rights_that_were_asked_for(shared_host: RuntimeHost, tmp_path: Path):
@@ -69,7 +71,7 @@ async def test_what_the_node_lacks_is_named(shared_host: RuntimeHost, wanted: ty
         await shared_host.start("box", "true", confinement=wanted)
 
 
-async def test_a_gpu_comes_with_what_its_specification_says(shared_host: RuntimeHost, tmp_path: Path):
+async def test_a_gpu_comes_with_the_edits_of_its_cdi_specification(shared_host: RuntimeHost, tmp_path: Path):
     (tmp_path / "libgpu.so.550").write_text("driver\n")
     (tmp_path / "libgpu.so.1").symlink_to("libgpu.so.550")
     hook = {"hookName": "createContainer", "path": "/usr/bin/nvidia-ctk"}
@@ -101,7 +103,7 @@ async def test_a_gpu_comes_with_what_its_specification_says(shared_host: Runtime
     assert _reasons(lines) == ["/dev/gpu1 yes /gl", "driver", _ALLOWED]
 
 
-async def test_namespaces_may_be_the_nodes_and_nobody_is_left_in_them(shared_host: RuntimeHost):
+async def test_namespaces_may_be_the_hosts_and_no_process_is_left_in_them(shared_host: RuntimeHost):
     kinds = ("pid", "ipc", "uts", "cgroup")
     wanted = types.Confinement(**{f"{kind}_namespace": "host" for kind in kinds})
     script = f"for k in {' '.join(kinds)}; do readlink /proc/self/ns/$k; done; echo $HOSTNAME; sleep 999 & echo $!"
@@ -123,7 +125,7 @@ async def test_processes_and_shared_memory_may_be_another_containers(shared_host
         await shared_host.start("box", "true", confinement=types.Confinement(ipc_namespace="container:private"))
 
 
-async def test_somebodys_filter_holds_for_all_processes(shared_host: RuntimeHost):
+async def test_a_custom_seccomp_profile_applies_to_all_processes(shared_host: RuntimeHost):
     rules = [
         {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 28},
         {"names": ["execve"], "action": "SCMP_ACT_ERRNO", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
@@ -169,11 +171,13 @@ async def test_a_tuning_is_in_force_and_an_update_outlives_the_daemon(shared_hos
     await shared_host.kill_daemon()
     await shared_host.start_daemon()
     assert (await shared_host.get("box")).config.tuning == update.tuning
-    assert f"{shared_host.cgroups.apart}/mine/apart" in Path(f"/proc/{apart.pid}/cgroup").read_text()
+    assert f"{shared_host.cgroups.separate_parent}/mine/apart" in Path(f"/proc/{apart.pid}/cgroup").read_text()
     (stats,) = (await shared_host.stub.GetStats(pb.GetStatsRequest(ids=["apart"]))).stats
     assert stats.pids == 1
     await shared_host.remove("apart", force=True)
-    assert not any((top / shared_host.cgroups.apart).exists() for top in shared_host.cgroups.layout.hierarchies)
+    assert not any(
+        (top / shared_host.cgroups.separate_parent).exists() for top in shared_host.cgroups.layout.hierarchies
+    )
 
 
 @pytest.mark.long

@@ -68,7 +68,7 @@ async def test_nothing_of_the_machine_is_open_in_one_that_waits(host: RuntimeHos
 
 
 @pytest.mark.parametrize(("args", "code"), [(["nosuch"], 127), (["/etc/passwd"], 126)])
-async def test_its_start_tells_that_its_program_cannot_be_executed(
+async def test_the_start_reports_a_program_that_cannot_be_executed(
     host: RuntimeHost, args: list[str], code: int
 ) -> None:
     await host.create("box", *args)
@@ -80,7 +80,7 @@ async def test_its_start_tells_that_its_program_cannot_be_executed(
     assert "box" not in host.cgroups.names()
 
 
-async def test_what_is_in_the_way_of_a_start_is_told_by_it_and_may_be_gone_by_then(
+async def test_a_problem_at_creation_is_reported_by_the_start_unless_it_is_gone_by_then(
     host: RuntimeHost, tmp_path: Path
 ) -> None:
     volume = types.Mount(type=types.BIND, source=str(tmp_path / "late"), target="/late")
@@ -158,7 +158,7 @@ async def test_its_limits_are_changed_while_it_waits(host: RuntimeHost) -> None:
     assert (usage.memory_limit, usage.pids_limit) == (48 * MIB, 9)
 
 
-async def test_nobody_may_join_or_pause_or_signal_one_that_waits(host: RuntimeHost) -> None:
+async def test_a_held_container_rejects_exec_pause_and_signals(host: RuntimeHost) -> None:
     await host.create("box", "sleep", "1000")
     call = host.stub.ExecContainer(iter([pb.ExecInput(start=pb.ExecConfig(container="box", args=["true"]))]))
     with pytest.raises(FailedPrecondition, match="not running"):
@@ -230,7 +230,7 @@ async def run(host: RuntimeHost, name: str, *args: str, remove: bool) -> pb.Cont
     return await host.stub.RunContainer(request, timeout=60)
 
 
-async def test_a_run_tells_its_end_and_leaves_what_it_is_to_leave(host: RuntimeHost) -> None:
+async def test_a_run_returns_the_exit_status_and_removes_only_on_request(host: RuntimeHost) -> None:
     stopped = await run(host, "kept", "sh", "-c", "echo words; exit 7", remove=False)
     assert (stopped.state, stopped.exit_code) == (pb.STOPPED, 7)
     assert 0 < stopped.created_at <= stopped.started_at <= stopped.finished_at
@@ -263,7 +263,7 @@ async def test_what_was_not_erased_when_the_daemon_was_killed_is_erased_by_the_n
     assert (await host.stub.ListContainers(pb.ListContainersRequest())).containers == []
 
 
-async def test_a_run_that_cannot_start_says_why_and_is_removed(host: RuntimeHost) -> None:
+async def test_a_run_that_cannot_start_reports_why_and_is_removed(host: RuntimeHost) -> None:
     with pytest.raises(FailedPrecondition, match="not found in"):
         await run(host, "wrong", "nosuch", remove=True)
     with pytest.raises(NotFound):

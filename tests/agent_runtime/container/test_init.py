@@ -5,7 +5,7 @@ import signal
 
 import pytest
 import pytest_asyncio
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.bundle.defaults import INIT_POINT
@@ -23,7 +23,7 @@ async def box(shared_host: RuntimeHost) -> RuntimeHost:
 
 
 async def execute(host: RuntimeHost, script: str) -> str:
-    config = pb.ExecConfig(container="box", args=["sh", "-c", script], timeout_seconds=PATIENCE_SECONDS)
+    config = pb.ExecConfig(container="box", args=["sh", "-c", script], timeout_seconds=TIMEOUT_SECONDS)
     outputs = [output async for output in host.stub.ExecContainer(iter([pb.ExecInput(start=config)]))]
     assert not outputs[-1].end.timed_out
     return b"".join(output.stdout for output in outputs).decode().strip()

@@ -16,8 +16,8 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.kill_at_step import SAID, VARIABLE
-from lib.patience import PATIENCE_SECONDS
+from lib.kill_at_step import STEP_COUNT_PREFIX, VARIABLE
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -34,12 +34,12 @@ Life = Callable[[RuntimeHost], Coroutine[Any, Any, None]]
 
 async def until(holds: Callable[[], bool]) -> None:
     """Wait for something in another process that no event announces."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while not holds():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 
 
-async def live(host: RuntimeHost) -> None:
+async def run_lifecycle(host: RuntimeHost) -> None:
     """Take a container through its whole lifecycle."""
     await host.start("c", "sh", "-c", LIFE)
 
@@ -58,42 +58,42 @@ async def run(host: RuntimeHost) -> None:
     await host.stub.RunContainer(pb.RunContainerRequest(id="c", config=config, remove=True), timeout=60)
 
 
-async def live_twice(host: RuntimeHost) -> None:
+async def run_twice(host: RuntimeHost) -> None:
     """Take a restartable container through a failed start and two runs."""
-    await host.create_own("c", "sh", "-c", LIVES, open_stdin=True)
+    await host.create_standalone("c", "sh", "-c", LIVES, open_stdin=True)
     with suppress(FailedPrecondition):
         await host.start_in("c", network_namespace=f"{host.root}/nowhere")
-    for life in (1, 2):
-        await host.start_in("c", extra_hosts=[f"life:10.0.0.{life}"])
+    for lifecycle in (1, 2):
+        await host.start_in("c", extra_hosts=[f"life:10.0.0.{lifecycle}"])
         await host.stop("c", grace_seconds=0)
     await host.remove("c")
 
 
-async def cut_short(life: asyncio.Task[None]) -> bool:
+async def cut_short(lifecycle: asyncio.Task[None]) -> bool:
     """Wait for a lifecycle to end; return whether it was interrupted. A call that never returns is a failure."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         try:
-            await life
+            await lifecycle
         except (SwarmError, grpc.RpcError):
             return True
     return False
 
 
-async def count_steps(host: RuntimeHost, life: Life) -> int:
+async def count_steps(host: RuntimeHost, lifecycle: Life) -> int:
     host.environment = {VARIABLE: "-1"}
     await host.start_daemon()
     assert host.daemon is not None
     host.daemon.send_signal(signal.SIGUSR2)
-    await life(host)
+    await lifecycle(host)
     await host.erased()
     host.daemon.send_signal(signal.SIGUSR2)
-    await until(lambda: SAID in host.log())
-    return int(host.log().rpartition(SAID)[2].split()[0])
+    await until(lambda: STEP_COUNT_PREFIX in host.log())
+    return int(host.log().rpartition(STEP_COUNT_PREFIX)[2].split()[0])
 
 
 async def settled(host: RuntimeHost) -> list[pb.Container]:
     """Return the containers once their cgroups agree with their states."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while True:
             listed = (await host.stub.ListContainers(pb.ListContainersRequest())).containers
             alive = {name for name in host.cgroups.names() if host.cgroups.processes(name)}
@@ -124,7 +124,7 @@ async def assert_nothing_is_lost(host: RuntimeHost, *, both_died: bool = False) 
     return "running"
 
 
-async def assert_it_has_another_life(host: RuntimeHost) -> str:
+async def assert_it_can_run_again(host: RuntimeHost) -> str:
     """Check what a kill has left of a restartable container, and run it again; return the state that it was in."""
     found = await settled(host)
     if not found:
@@ -166,10 +166,12 @@ async def assert_a_run_is_not_lost(host: RuntimeHost) -> str:
     return "ended"
 
 
-async def killed_at_any_step(host: RuntimeHost, life: Life, look: Callable[[RuntimeHost], Awaitable[str]]) -> set[str]:
+async def killed_at_any_step(
+    host: RuntimeHost, lifecycle: Life, check: Callable[[RuntimeHost], Awaitable[str]]
+) -> set[str]:
     """Kill the daemon at the steps of a lifecycle, calling `check` each time. Return the containers' outcomes."""
     await host.kill_daemon()
-    steps = await count_steps(host, life)
+    steps = await count_steps(host, lifecycle)
     at_rest = len(list(Path(f"/proc/{host.spawner_pid()}/fd").iterdir()))
     assert steps > 50, "the hook sees the steps"
     seen = set()
@@ -182,12 +184,12 @@ async def killed_at_any_step(host: RuntimeHost, life: Life, look: Callable[[Runt
         await host.start_daemon()
         assert host.daemon is not None
         host.daemon.send_signal(signal.SIGUSR2)
-        if await cut_short(asyncio.create_task(life(host))):  # it may take a step less this time
-            assert await asyncio.to_thread(host.daemon.wait, PATIENCE_SECONDS) == -signal.SIGKILL
+        if await cut_short(asyncio.create_task(lifecycle(host))):  # it may take a step less this time
+            assert await asyncio.to_thread(host.daemon.wait, TIMEOUT_SECONDS) == -signal.SIGKILL
         await host.kill_daemon()
         host.environment = {}
         await host.start_daemon()
-        seen.add(await look(host))
+        seen.add(await check(host))
         assert await host.clear() == [], f"killed at step {at} of {steps}"
         await assert_no_descriptor_is_left(host, at_rest)
     print(f"{ROUNDS} kills over {steps} steps: {sorted(seen)}", file=sys.stderr)
@@ -196,7 +198,7 @@ async def killed_at_any_step(host: RuntimeHost, life: Life, look: Callable[[Runt
 
 @pytest.mark.long
 async def test_a_daemon_killed_at_any_step_leaves_what_runs_or_nothing(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, live, assert_nothing_is_lost)
+    seen = await killed_at_any_step(host, run_lifecycle, assert_nothing_is_lost)
     assert {"gone", "created", "running"} <= seen
 
 
@@ -207,29 +209,29 @@ async def test_a_daemon_killed_at_any_step_of_a_run_leaves_its_end_or_nothing(ho
 
 
 @pytest.mark.long
-async def test_a_daemon_killed_at_any_step_of_two_lives_leaves_what_can_live_again(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, live_twice, assert_it_has_another_life)
+async def test_a_daemon_killed_at_any_step_of_two_runs_leaves_a_restartable_container(host: RuntimeHost) -> None:
+    seen = await killed_at_any_step(host, run_twice, assert_it_can_run_again)
     assert {"CREATED", "CONTAINER_RUNNING"} <= seen
 
 
 @pytest.mark.parametrize("is_restartable", [False, pytest.param(True, marks=pytest.mark.long)])
-async def test_a_spawner_killed_at_any_moment_leaves_what_runs_or_nothing(
+async def test_a_spawner_killed_at_any_time_leaves_what_runs_or_nothing(
     host: RuntimeHost, is_restartable: bool
 ) -> None:
     chance = random.Random(SEED)
     print(f"KILL_SEED={SEED}", file=sys.stderr)
     for _ in range(max(1, ROUNDS // 3)):
-        life = asyncio.create_task(live_twice(host) if is_restartable else live(host))
+        lifecycle = asyncio.create_task(run_twice(host) if is_restartable else run_lifecycle(host))
         await asyncio.sleep(chance.uniform(0, 0.08))  # not a wait: it randomizes the time of the kill
         await host.kill_spawner()
         if both_died := chance.random() < 0.5:
             await host.kill_daemon()
-            await cut_short(life)
+            await cut_short(lifecycle)
             await host.start_daemon()
         else:
-            await cut_short(life)
+            await cut_short(lifecycle)
         if is_restartable:
-            await assert_it_has_another_life(host)
+            await assert_it_can_run_again(host)
         else:
             await assert_nothing_is_lost(host, both_died=both_died)
         assert await host.clear() == [], f"seed {SEED}"

@@ -5,48 +5,56 @@ from itertools import product
 import pytest
 
 from pyswarm.agent_runtime.container.facts import (
-    Checked,
     Ended,
-    Fact,
-    Froze,
     HasExited,
-    Limited,
-    RanOutOfMemory,
-    Renewed,
+    HealthChecked,
+    LimitsUpdated,
+    OomKilled,
+    Paused,
+    ResetForRestart,
     Started,
-    Thawed,
+    StateChange,
+    Unpaused,
 )
-from pyswarm.agent_runtime.container.life import LIFE, Do, Move, TooLate, Wish, grant, learn
-from pyswarm.agent_runtime.container.record import Created, Ending, Exited, ExitRecord, Phase, Record
+from pyswarm.agent_runtime.container.life import (
+    TRANSITIONS,
+    Action,
+    Ignored,
+    Request,
+    Transition,
+    action_for,
+    apply_change,
+)
+from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, Exited, ExitRecord, Phase
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-NEW = Record("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:0", (), {}))
+NEW = ContainerRecord("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:0", (), {}))
 STARTED = Started(ProcessId(5, 6), 2.0)
 EXITED = HasExited(Exited(ExitRecord(0, 3.0)))
-ENDED = Ended(Ending(7, 3.0, error="because"))
-EXAMPLES: dict[type[Fact], Fact] = {
+ENDED = Ended(ContainerOutcome(7, 3.0, error="because"))
+EXAMPLES: dict[type[StateChange], StateChange] = {
     type(fact): fact
     for fact in (
         STARTED,
         EXITED,
         ENDED,
-        Renewed(NEW.config, None),
-        Froze(),
-        Thawed(),
-        RanOutOfMemory(1),
-        Limited(types.Resources(pids=5)),
-        Checked(pb.ContainerHealth(status="healthy")),
+        ResetForRestart(NEW.config, None),
+        Paused(),
+        Unpaused(),
+        OomKilled(1),
+        LimitsUpdated(types.Resources(pids=5)),
+        HealthChecked(pb.ContainerHealth(status="healthy")),
     )
 }
 
 
-def after(*facts: Fact) -> Record:
+def after(*facts: StateChange) -> ContainerRecord:
     record = NEW
     for fact in facts:
-        record, _ = learn(record, fact)
+        record, _ = apply_change(record, fact)
     return record
 
 
@@ -54,96 +62,98 @@ IN_PHASE = {
     Phase.CREATED: NEW,
     Phase.GONE_EARLY: after(EXITED),
     Phase.RUNNING: after(STARTED),
-    Phase.PAUSED: after(STARTED, Froze()),
+    Phase.PAUSED: after(STARTED, Paused()),
     Phase.ENDING: after(STARTED, EXITED),
     Phase.STOPPED: after(STARTED, EXITED, ENDED),
 }
 
 
-def test_a_whole_life() -> None:
-    record, told = NEW, []
-    for fact in (STARTED, Froze(), Thawed(), RanOutOfMemory(2), EXITED, ENDED):
-        record, move = learn(record, fact)
-        assert isinstance(move, Move)
-        told.append((record.phase, move.told, move.do))
-    assert told == [
-        (Phase.RUNNING, "start", Do.WATCH),
-        (Phase.PAUSED, "", Do.NOTHING),
-        (Phase.RUNNING, "", Do.NOTHING),
-        (Phase.RUNNING, "oom", Do.NOTHING),
-        (Phase.ENDING, "", Do.SETTLE),
-        (Phase.STOPPED, "die", Do.CLOSE),
+def test_a_whole_lifecycle() -> None:
+    record, transitions = NEW, []
+    for fact in (STARTED, Paused(), Unpaused(), OomKilled(2), EXITED, ENDED):
+        record, move = apply_change(record, fact)
+        assert isinstance(move, Transition)
+        transitions.append((record.phase, move.event, move.action))
+    assert transitions == [
+        (Phase.RUNNING, "start", Action.WATCH),
+        (Phase.PAUSED, "", Action.NOTHING),
+        (Phase.RUNNING, "", Action.NOTHING),
+        (Phase.RUNNING, "oom", Action.NOTHING),
+        (Phase.ENDING, "", Action.SETTLE),
+        (Phase.STOPPED, "die", Action.CLOSE),
     ]
     assert (record.started_at, record.oom_kills, record.outcome) == (2.0, 2, ENDED.outcome)
 
 
-def test_an_end_that_is_heard_of_before_the_start_is_settled_after_it() -> None:
-    early, move = learn(NEW, EXITED)
-    assert (early.state, move.do) == (pb.CREATED, Do.NOTHING)
-    record, move = learn(early, STARTED)
-    assert (record.phase, record.exited, move.do) == (Phase.ENDING, EXITED.exited, Do.SETTLE)
+def test_an_exit_reported_before_the_start_is_handled_after_it() -> None:
+    early, move = apply_change(NEW, EXITED)
+    assert (early.state, move.action) == (pb.CREATED, Action.NOTHING)
+    record, move = apply_change(early, STARTED)
+    assert (record.phase, record.exited, move.action) == (Phase.ENDING, EXITED.exited, Action.SETTLE)
 
 
-def test_what_could_not_be_started_is_told_and_its_exit_only_releases_it() -> None:
-    record, move = learn(NEW, ENDED)
-    assert (record.phase, move) == (Phase.STOPPED, Move(Phase.STOPPED, "die", Do.CLOSE))
-    assert learn(record, EXITED) == (record, TooLate(Do.RELEASE))
+def test_a_failed_start_emits_die_and_its_exit_only_releases_it() -> None:
+    record, move = apply_change(NEW, ENDED)
+    assert (record.phase, move) == (Phase.STOPPED, Transition(Phase.STOPPED, "die", Action.CLOSE))
+    assert apply_change(record, EXITED) == (record, Ignored(Action.RELEASE))
 
 
 @pytest.mark.parametrize("phase", [Phase.ENDING, Phase.STOPPED])
-@pytest.mark.parametrize("fact", [EXITED, Froze(), Thawed(), EXAMPLES[Limited]], ids=lambda fact: type(fact).__name__)
-def test_what_comes_after_the_end_changes_nothing(phase: Phase, fact: Fact) -> None:
-    record, move = learn(IN_PHASE[phase], fact)
+@pytest.mark.parametrize(
+    "fact", [EXITED, Paused(), Unpaused(), EXAMPLES[LimitsUpdated]], ids=lambda fact: type(fact).__name__
+)
+def test_what_comes_after_the_end_changes_nothing(phase: Phase, fact: StateChange) -> None:
+    record, move = apply_change(IN_PHASE[phase], fact)
     assert record is IN_PHASE[phase]
-    assert isinstance(move, TooLate)
+    assert isinstance(move, Ignored)
 
 
 def test_a_container_that_may_run_again_keeps_what_it_is_and_forgets_how_it_ran() -> None:
-    stopped = after(EXAMPLES[Limited], STARTED, RanOutOfMemory(1), EXITED, ENDED)
-    renewed, _ = learn(stopped, Renewed(NEW.config, None))
-    assert renewed == after(EXAMPLES[Limited])
+    stopped = after(EXAMPLES[LimitsUpdated], STARTED, OomKilled(1), EXITED, ENDED)
+    renewed, _ = apply_change(stopped, ResetForRestart(NEW.config, None))
+    assert renewed == after(EXAMPLES[LimitsUpdated])
 
 
 @pytest.mark.parametrize(("phase", "kind"), list(product(Phase, EXAMPLES)))
-def test_every_row_of_the_table_leads_where_it_says(phase: Phase, kind: type[Fact]) -> None:
+def test_every_transition_leads_to_its_declared_phase(phase: Phase, kind: type[StateChange]) -> None:
     before = IN_PHASE[phase]
     assert before.phase is phase
-    if (phase, kind) in LIFE:
-        learn(before, EXAMPLES[kind])  # which checks it
+    if (phase, kind) in TRANSITIONS:
+        apply_change(before, EXAMPLES[kind])  # which checks it
     else:
         with pytest.raises(AssertionError, match=phase.name):
-            learn(before, EXAMPLES[kind])
+            apply_change(before, EXAMPLES[kind])
 
 
 @pytest.mark.parametrize(
     ("wish", "answers"),
     [
-        (Wish.START, "LAUNCH NOTHING NOTHING NOTHING -"),
-        (Wish.STOP, "NOTHING END END END NOTHING"),
-        (Wish.SIGNAL, "- ACT ACT ACT -"),
-        (Wish.PAUSE, "- ACT - - -"),
-        (Wish.UNPAUSE, "- - ACT - -"),
-        (Wish.LIMIT, "ACT ACT ACT - -"),
-        (Wish.CHECK, "- ACT ACT ACT -"),
-        (Wish.JOIN, "- ACT - - -"),
-        (Wish.ATTACH, "- ACT - ACT -"),
-        (Wish.REMOVE, "ACT - - - ACT"),
-        (Wish.REMOVE_BY_FORCE, "ACT KILL KILL KILL ACT"),
+        (Request.START, "LAUNCH NOTHING NOTHING NOTHING -"),
+        (Request.STOP, "NOTHING END END END NOTHING"),
+        (Request.SIGNAL, "- ACT ACT ACT -"),
+        (Request.PAUSE, "- ACT - - -"),
+        (Request.UNPAUSE, "- - ACT - -"),
+        (Request.LIMIT, "ACT ACT ACT - -"),
+        (Request.CHECK, "- ACT ACT ACT -"),
+        (Request.JOIN, "- ACT - - -"),
+        (Request.ATTACH, "- ACT - ACT -"),
+        (Request.REMOVE, "ACT - - - ACT"),
+        (Request.REMOVE_BY_FORCE, "ACT KILL KILL KILL ACT"),
     ],
 )
-def test_what_is_done_for_a_wish(wish: Wish, answers: str) -> None:
+def test_the_action_for_each_request(wish: Request, answers: str) -> None:
     phases = (Phase.CREATED, Phase.RUNNING, Phase.PAUSED, Phase.ENDING, Phase.STOPPED)
     assert [answer(IN_PHASE[phase], wish) for phase in phases] == answers.split()
     assert answer(IN_PHASE[Phase.GONE_EARLY], wish) == answers.split()[0]
 
 
-def answer(record: Record, wish: Wish) -> str:
+def answer(record: ContainerRecord, wish: Request) -> str:
     try:
-        return grant(record, wish).name
+        return action_for(record, wish).name
     except FailedPrecondition:
         return "-"
 
 
 def test_a_refusal_names_the_container() -> None:
     with pytest.raises(FailedPrecondition, match="container c is running"):
-        grant(IN_PHASE[Phase.RUNNING], Wish.REMOVE)
+        action_for(IN_PHASE[Phase.RUNNING], Request.REMOVE)

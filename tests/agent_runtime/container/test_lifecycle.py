@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
@@ -65,14 +65,12 @@ async def test_a_program_killed_by_a_signal_reports_128_plus_its_number(host: Ru
 
 
 @pytest.mark.parametrize("how", ["stop", "remove"])
-async def test_who_loses_patience_with_one_that_is_being_stopped_need_not_wait_for_it(
-    host: RuntimeHost, how: str
-) -> None:
+async def test_a_stop_in_progress_does_not_block_a_faster_stop_or_removal(host: RuntimeHost, how: str) -> None:
     began = time.time()
     await host.start("deaf", "sleep", "1000")
     stopping = asyncio.ensure_future(host.stop("deaf", grace_seconds=1000))
     await host.hear(began, "kill")
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await (host.stop("deaf", grace_seconds=0) if how == "stop" else host.remove("deaf", force=True))
         assert (await stopping).exit_code == 137
 
@@ -188,7 +186,7 @@ async def test_watching_shows_what_is_there_and_then_every_change(host: RuntimeH
         ("after", pb.STOPPED, False),
         ("after", pb.STOPPED, True),
     ]
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         async for container in host.stub.WatchContainers(pb.WatchContainersRequest()):
             seen.append((container.id, container.state, container.removed))
             if len(seen) == 1:
@@ -216,7 +214,7 @@ async def test_the_socket_is_the_administrators_alone(host: RuntimeHost) -> None
     assert stat.S_IMODE(host.paths.runtime_socket.stat().st_mode) == 0o600
 
 
-async def test_the_daemon_tells_what_the_node_can_give(host: RuntimeHost) -> None:
+async def test_the_daemon_reports_the_nodes_capacity(host: RuntimeHost) -> None:
     version = await host.stub.GetVersion(pb.GetVersionRequest())
     assert version.cgroup_version in ("v1", "v2", "hybrid")
     assert version.capacity.nano_cpus >= 1_000_000_000
@@ -249,7 +247,7 @@ async def test_a_caller_that_goes_away_leaves_nothing_half_done(host: RuntimeHos
     assert host.cgroups.names() == set()
 
 
-async def test_the_list_tells_of_each_what_asking_for_it_does(host: RuntimeHost) -> None:
+async def test_the_list_matches_getting_each_container(host: RuntimeHost) -> None:
     async def listed() -> list[pb.Container]:
         containers = list((await host.stub.ListContainers(pb.ListContainersRequest())).containers)
         assert containers == [await host.get(container.id) for container in containers]
@@ -272,7 +270,7 @@ async def test_groups_besides_the_users_own_are_had_also_by_what_is_executed(hos
     assert b"".join([output.stdout async for output in host.stub.ExecContainer(iter([start]))]) == b"8 44 45\n"
 
 
-async def test_a_group_that_the_image_does_not_know_is_told(host: RuntimeHost) -> None:
+async def test_a_group_that_the_image_does_not_know_is_reported(host: RuntimeHost) -> None:
     with pytest.raises(FailedPrecondition, match="unable to find group nobodys"):
         await host.start("box", "true", groups=["nobodys"])
 
@@ -291,7 +289,7 @@ async def test_what_is_executed_has_the_containers_oom_score(host: RuntimeHost) 
     assert b"".join([output.stdout async for output in host.stub.ExecContainer(iter([start]))]) == b"700\n"
 
 
-async def test_a_lower_oom_score_is_had_or_its_refusal_told(host: RuntimeHost) -> None:
+async def test_a_lower_oom_score_is_applied_or_its_refusal_reported(host: RuntimeHost) -> None:
     words = ("cat", "/proc/self/oom_score_adj")
     status = dict(line.split(":\t", 1) for line in Path("/proc/self/status").read_text().splitlines() if ":\t" in line)
     if int(status["CapEff"], 16) & 1 << _CAP_SYS_RESOURCE:

@@ -63,7 +63,7 @@ async def test_a_directory_of_the_node_is_a_volume_and_what_is_in_it_stays(layer
         assert (tmp_path / "own/passwd").exists()
 
 
-async def test_what_the_kernel_says_of_a_wrong_option_is_told(layer: Path) -> None:
+async def test_the_kernels_error_for_a_wrong_option_is_reported(layer: Path) -> None:
     async with runtime_host(layer) as host:
         wrong = [volume("wrong", TMPFS | {"o": "size=many"})]
         with pytest.raises(FailedPrecondition, match=r"cannot mount tmpfs tmpfs: Invalid argument \(.*size"):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container import oom_watch
@@ -36,7 +36,7 @@ async def box(shared_host: RuntimeHost) -> RuntimeHost:
 
 @kernel
 @on_one_loop
-async def test_a_kill_is_told_while_the_container_goes_on_and_not_again_when_it_ends(box: RuntimeHost) -> None:
+async def test_a_kill_is_reported_while_the_container_runs_and_not_again_at_its_exit(box: RuntimeHost) -> None:
     since = time.time()
     started = await box.start("box", "sh", "-c", ONCE_ASKED, limits=LIMITS)
     await box.follow_until("box", "up")
@@ -54,21 +54,21 @@ async def test_a_kill_is_told_while_the_container_goes_on_and_not_again_when_it_
 
 @kernel
 @on_one_loop
-async def test_kills_one_after_the_other_are_told_together(box: RuntimeHost) -> None:
+async def test_consecutive_kills_are_reported_together(box: RuntimeHost) -> None:
     since = time.time()
     kills = 8
     await box.start("box", "sh", "-c", f"for i in $(seq {kills}); do {HUNGRY}; done; true", limits=LIMITS)
     assert (await box.wait("box")).exit_code == 0
     took = time.time() - since
-    told = [event for event in await box.hear(since, "die") if event.action == "oom"]
-    assert told[-1].attributes["oomKills"] == str(kills)
+    ooms = [event for event in await box.hear(since, "die") if event.action == "oom"]
+    assert ooms[-1].attributes["oomKills"] == str(kills)
     # Once a second, and at the end.
-    assert len(told) <= took + 2
+    assert len(ooms) <= took + 2
 
 
 @kernel
 @on_one_loop
-async def test_a_container_that_never_runs_out_is_told_nothing_of(box: RuntimeHost) -> None:
+async def test_a_container_that_never_runs_out_of_memory_has_no_oom_event(box: RuntimeHost) -> None:
     since = time.time()
     code, _ = await box.run("box", "sh", "-c", "head -c 8000000 /dev/zero | tail -c 4000000 >/dev/null", limits=LIMITS)
     assert code == 0
@@ -76,7 +76,7 @@ async def test_a_container_that_never_runs_out_is_told_nothing_of(box: RuntimeHo
 
 
 @kernel
-async def test_a_kill_without_a_daemon_is_told_by_the_next_one_and_by_no_other(host: RuntimeHost) -> None:
+async def test_a_kill_without_a_daemon_is_reported_only_by_the_next_one(host: RuntimeHost) -> None:
     started = await host.start("box", "sh", "-c", ONCE_ASKED, limits=LIMITS)
     await host.follow_until("box", "up")
     await host.kill_daemon()
@@ -101,32 +101,32 @@ async def test_containers_that_have_used_up_inotify_keep_no_daemon_from_starting
     events = tmp_path / "ours/box/memory.events"
     events.parent.mkdir(parents=True)
     events.write_text("oom_kill 0\n")
-    monkeypatch.setattr(oom_watch, "FIRST_LOOK_SECONDS", 0.0)
-    told: asyncio.Future[tuple[str, int]] = asyncio.get_running_loop().create_future()
+    monkeypatch.setattr(oom_watch, "WATCH_DELAY_SECONDS", 0.0)
+    reported: asyncio.Future[tuple[str, int]] = asyncio.get_running_loop().create_future()
     with monkeypatch.context() as used_up:
         used_up.setattr(oom_watch, "Inotify", refuse)
-        watch = OomWatch(Cgroups(Layout({}, tmp_path), "ours"), lambda *kill: told.set_result(kill))
+        watch = OomWatch(Cgroups(Layout({}, tmp_path), "ours"), lambda *kill: reported.set_result(kill))
         watch.watch("box")
-        await _its_first_look()
+        await _first_check()
     watch.forget("box")
     watch.watch("box")
-    await _its_first_look()
+    await _first_check()
     events.write_text("oom_kill 1\n")
-    assert await asyncio.wait_for(told, PATIENCE_SECONDS) == ("box", 1)
+    assert await asyncio.wait_for(reported, TIMEOUT_SECONDS) == ("box", 1)
     watch.close()
 
 
-def test_what_inotify_tells_is_read_whatever_is_in_between() -> None:
+def test_inotify_events_are_parsed_whatever_is_in_between() -> None:
     def event(watch: int, mask: int, name: bytes = b"") -> bytes:
         return b"".join(part.to_bytes(4, "little", signed=part < 0) for part in (watch, mask, 0, len(name))) + name
 
-    told = event(3, n.IN_MODIFY) + event(4, 0x8000) + event(5, n.IN_MODIFY, b"name\0\0\0\0") + event(3, n.IN_MODIFY)
-    assert list(parse(told)) == [3, 5, 3]
+    events = event(3, n.IN_MODIFY) + event(4, 0x8000) + event(5, n.IN_MODIFY, b"name\0\0\0\0") + event(3, n.IN_MODIFY)
+    assert list(parse(events)) == [3, 5, 3]
     assert list(parse(event(-1, n.IN_Q_OVERFLOW))) == [OVERFLOWED]
     assert list(parse(b"")) == []
 
 
-async def _its_first_look() -> None:
+async def _first_check() -> None:
     """Wait for the timers that are due by now: they go off in their order."""
     are_due = asyncio.Event()
     asyncio.get_running_loop().call_later(0.0, are_due.set)

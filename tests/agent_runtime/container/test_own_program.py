@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -87,7 +87,7 @@ async def test_a_container_cannot_change_the_file(theft: Theft) -> None:
     assert (after.st_mode, after.st_uid, after.st_mtime) == (facts.st_mode, facts.st_uid, facts.st_mtime)
 
 
-async def test_not_even_when_nobody_executes_the_file_any_more(theft: Theft) -> None:
+async def test_not_even_when_no_process_executes_the_file_any_more(theft: Theft) -> None:
     before = theft.program.read_bytes()
     await theft.start("thief", _HOLD_AND_WRITE)
     await theft.host.follow_until("thief", "holding")
@@ -97,7 +97,7 @@ async def test_not_even_when_nobody_executes_the_file_any_more(theft: Theft) -> 
         (inside / "ask").write_text("\n")
         return (inside / "answer").read_text()
 
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert await asyncio.to_thread(attempt) == "Text file busy\n"
         await theft.host.kill_daemon()
         await theft.host.kill_spawner()

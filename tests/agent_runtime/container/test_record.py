@@ -4,15 +4,15 @@ import signal
 
 import pytest
 
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 def test_the_command_is_the_images_where_the_container_has_none() -> None:
     created = Created(0.0, "sha256:0", (), {"Entrypoint": ["/serve"], "Cmd": ["--port", "80"]})
-    assert list(Record("c", pb.ContainerConfig(), created).to_message().command) == ["/serve", "--port", "80"]
+    assert list(ContainerRecord("c", pb.ContainerConfig(), created).to_message().command) == ["/serve", "--port", "80"]
     own = pb.ContainerConfig(args=["--port", "81"])
-    assert list(Record("c", own, created).to_message().command) == ["/serve", "--port", "81"]
+    assert list(ContainerRecord("c", own, created).to_message().command) == ["/serve", "--port", "81"]
 
 
 @pytest.mark.parametrize(
@@ -28,12 +28,12 @@ def test_the_command_is_the_images_where_the_container_has_none() -> None:
     ],
 )
 def test_every_image_has_a_signal_to_stop_with(of_the_image: str | None, number: int) -> None:
-    record = Record("c", pb.ContainerConfig(), Created(0.0, "sha256:0", (), {"StopSignal": of_the_image}))
+    record = ContainerRecord("c", pb.ContainerConfig(), Created(0.0, "sha256:0", (), {"StopSignal": of_the_image}))
     assert record.stop_signal == number
 
 
 def test_no_entrypoint_does_without_the_images_entrypoint_and_command() -> None:
     image = Created(1.0, "sha256:x", (), {"Entrypoint": ["/enter"], "Cmd": ["serve"]})
     for args, command in ((["ls"], ["ls"]), ([], [])):
-        record = Record("c", pb.ContainerConfig(args=args, no_entrypoint=True), image)
+        record = ContainerRecord("c", pb.ContainerConfig(args=args, no_entrypoint=True), image)
         assert list(record.to_message().command) == command

@@ -2,15 +2,15 @@
 
 from pathlib import Path
 
-from pyswarm.agent_runtime.container.prepare import machines_resolver
+from pyswarm.agent_runtime.container.prepare import host_resolv_conf
 
 
 def test_where_systemd_resolved_answers_containers_ask_the_servers_that_it_asks(tmp_path: Path) -> None:
     """Else a container on such a machine, as every Ubuntu is, finds no name at all."""
     etc, resolved = tmp_path / "etc", tmp_path / "resolved"
     etc.write_text("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n")
-    assert machines_resolver((etc, resolved)) == etc.read_text(), "its search domains are better than nothing"
+    assert host_resolv_conf((etc, resolved)) == etc.read_text(), "its search domains are better than nothing"
     resolved.write_text("nameserver 10.0.0.2\nsearch lan\n")
-    assert machines_resolver((etc, resolved)) == resolved.read_text()
+    assert host_resolv_conf((etc, resolved)) == resolved.read_text()
     etc.write_text("nameserver 10.0.0.3\n")
-    assert machines_resolver((etc, resolved)) == etc.read_text()
+    assert host_resolv_conf((etc, resolved)) == etc.read_text()

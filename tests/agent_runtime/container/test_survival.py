@@ -13,9 +13,9 @@ import pytest
 from lib import runtime_process
 from lib.runtime_host import RuntimeHost
 
-from pyswarm.agent_runtime.container.record import Created, Ending, ExitRecord, Record
-from pyswarm.agent_runtime.container.recovery import Fate, judge
-from pyswarm.agent_runtime.container.state_directory import Found, ProcessRecord, StateDirectory
+from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
+from pyswarm.agent_runtime.container.recovery import RecoveredState, classify
+from pyswarm.agent_runtime.container.state_directory import ProcessRecord, StateDirectory, StoredContainer
 from pyswarm.agent_runtime.kernel import syscalls
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -49,7 +49,7 @@ async def test_a_new_daemon_adopts_what_runs(host: RuntimeHost, number: signal.S
 
 
 @kernel
-async def test_what_ends_without_a_daemon_keeps_its_exit_code_and_its_last_words(host: RuntimeHost) -> None:
+async def test_an_exit_without_a_daemon_keeps_its_exit_code_and_last_output(host: RuntimeHost) -> None:
     pid = await begin(host)
     await host.kill_daemon()
     os.kill(pid, signal.SIGUSR1)
@@ -117,7 +117,7 @@ async def test_a_talkative_container_is_neither_killed_nor_stopped_by_the_loss_o
 
 
 @kernel
-async def test_what_ends_while_nobody_is_there_is_said_to_be_unknown(host: RuntimeHost) -> None:
+async def test_an_exit_without_daemon_and_spawner_has_an_unknown_status(host: RuntimeHost) -> None:
     pid = await begin(host)
     await host.kill_daemon()
     await host.kill_spawner()
@@ -207,13 +207,15 @@ async def test_a_spawner_that_may_open_no_more_refuses_containers_and_keeps_thos
 
 
 @kernel
-def test_a_container_that_the_disk_has_no_room_for_is_refused_with_the_reason_and_leaves_nothing(disk: Path) -> None:
+def test_a_container_on_a_full_disk_is_refused_with_the_reason_and_leaves_nothing(disk: Path) -> None:
     state = StateDirectory(disk)
     state.prepare()
-    room = os.statvfs(disk)
-    (disk / ".others").write_bytes(bytes(room.f_bavail * room.f_frsize))
+    free_space = os.statvfs(disk)
+    (disk / ".others").write_bytes(bytes(free_space.f_bavail * free_space.f_frsize))
     with pytest.raises(FailedPrecondition, match="No space left on device") as refused:
-        state.create(Record("c", pb.ContainerConfig(env=["PASSWORD=secret"]), Created(1.0, "sha256:x", ("/l",), {})))
+        state.create(
+            ContainerRecord("c", pb.ContainerConfig(env=["PASSWORD=secret"]), Created(1.0, "sha256:x", ("/l",), {}))
+        )
     assert "secret" not in str(refused.value)
     assert "df" in refused.value.remedy
     assert os.listdir(disk) == [".others"]
@@ -242,7 +244,7 @@ async def test_what_cannot_be_erased_keeps_no_daemon_from_serving(host: RuntimeH
 
 
 @kernel
-async def test_kills_in_the_middle_of_many_starts_lose_nobody(host: RuntimeHost) -> None:
+async def test_kills_in_the_middle_of_many_starts_lose_no_container(host: RuntimeHost) -> None:
     async def attempt(number: int) -> None:
         try:
             await host.start(f"c{number}", "sleep", "1000")
@@ -269,9 +271,9 @@ async def test_a_second_daemon_on_the_same_root_is_refused(host: RuntimeHost) ->
     process = await asyncio.create_subprocess_exec(
         sys.executable, runtime_process.__file__, str(host.root), str(host.layer), stderr=-1
     )
-    _, said = await process.communicate()
+    _, stderr = await process.communicate()
     assert process.returncode == 1
-    assert "another runtime daemon" in said.decode()
+    assert "another runtime daemon" in stderr.decode()
     assert await host.shell("echo undisturbed") == (0, ["undisturbed"])
 
 
@@ -286,33 +288,39 @@ async def test_stopping_still_works_for_an_adopted_orphan(host: RuntimeHost) -> 
         await host.kill("orphan")
 
 
-def found(*, machine: str = "now", exited: bool = False, outcome: Ending | None = None, cloned: bool = True) -> Found:
-    record = Record("c", pb.ContainerConfig(), Created(0.0, "", (), {}), outcome=outcome)
+def stored(
+    *, machine: str = "now", exited: bool = False, outcome: ContainerOutcome | None = None, cloned: bool = True
+) -> StoredContainer:
+    record = ContainerRecord("c", pb.ContainerConfig(), Created(0.0, "", (), {}), outcome=outcome)
     process = ProcessRecord(5, 6, 0.0, machine) if cloned else None
-    return Found(record, process, ExitRecord(0, 0.0) if exited else None)
+    return StoredContainer(record, process, ExitRecord(0, 0.0) if exited else None)
 
 
 @pytest.mark.parametrize(
     ("container", "alive", "owned", "fate"),
     [
-        pytest.param(found(cloned=False), False, False, Fate.SETTLED, id="never cloned"),
-        pytest.param(found(outcome=Ending(0, 0.0)), False, False, Fate.SETTLED, id="ended and said so"),
-        pytest.param(found(exited=True), False, True, Fate.ENDED, id="the spawner wrote its end"),
-        pytest.param(found(), True, True, Fate.RUNNING, id="runs under its spawner"),
-        pytest.param(found(), True, False, Fate.RUNNING, id="runs without its spawner"),
-        pytest.param(found(), False, True, Fate.RUNNING, id="its exit is about to be told"),
-        pytest.param(found(), False, False, Fate.LOST, id="gone without a word"),
-        pytest.param(found(machine="before"), True, True, Fate.LOST, id="a pid of another boot"),
-        pytest.param(found(machine="before", exited=True), False, False, Fate.ENDED, id="ended before the reboot"),
+        pytest.param(stored(cloned=False), False, False, RecoveredState.SETTLED, id="never cloned"),
+        pytest.param(
+            stored(outcome=ContainerOutcome(0, 0.0)), False, False, RecoveredState.SETTLED, id="ended and said so"
+        ),
+        pytest.param(stored(exited=True), False, True, RecoveredState.ENDED, id="the spawner wrote its end"),
+        pytest.param(stored(), True, True, RecoveredState.RUNNING, id="runs under its spawner"),
+        pytest.param(stored(), True, False, RecoveredState.RUNNING, id="runs without its spawner"),
+        pytest.param(stored(), False, True, RecoveredState.RUNNING, id="its exit is about to be told"),
+        pytest.param(stored(), False, False, RecoveredState.LOST, id="gone without a word"),
+        pytest.param(stored(machine="before"), True, True, RecoveredState.LOST, id="a pid of another boot"),
+        pytest.param(
+            stored(machine="before", exited=True), False, False, RecoveredState.ENDED, id="ended before the reboot"
+        ),
     ],
 )
-def test_what_became_of_a_container(container: Found, alive: bool, owned: bool, fate: Fate) -> None:
-    assert judge(container, alive=alive, owned=owned, machine="now")[0] is fate
+def test_what_became_of_a_container(container: StoredContainer, alive: bool, owned: bool, fate: RecoveredState) -> None:
+    assert classify(container, alive=alive, owned=owned, machine="now")[0] is fate
 
 
 def test_state_survives_a_torn_record(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
-    record = Record("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:x", ("/l",), {}))
+    record = ContainerRecord("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:x", ("/l",), {}))
     state.create(record)
     (tmp_path / "c/outcome.json").write_text('{"exit_co')
     (tmp_path / "d").mkdir()
@@ -324,7 +332,7 @@ def test_state_survives_a_torn_record(tmp_path: Path) -> None:
 
 def test_a_container_whose_start_was_torn_by_a_power_cut_is_not_taken_for_one_that_never_ran(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
-    state.create(Record("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:x", ("/l",), {})))
+    state.create(ContainerRecord("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:x", ("/l",), {})))
     (tmp_path / "c/process.json").touch()  # ext4 and XFS keep the name, but nothing of what was in it
     (after,) = state.load_all()
-    assert judge(after, alive=False, owned=False, machine="now")[0] is Fate.LOST
+    assert classify(after, alive=False, owned=False, machine="now")[0] is RecoveredState.LOST

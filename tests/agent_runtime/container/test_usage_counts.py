@@ -5,8 +5,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.container.record import Created, Record
-from pyswarm.agent_runtime.container.usage_counts import READ_AGAIN, UsageCounts
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
+from pyswarm.agent_runtime.container.usage_counts import IDLE_REFRESH_COUNT, UsageCache
 from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
 from pyswarm.agent_runtime.kernel.cgroup_usage import UsageFiles
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
@@ -15,9 +15,9 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 
-def running(number: int) -> Record:
+def running(number: int) -> ContainerRecord:
     created = Created(created_at=1.0, image_id="", layers=(), image={})
-    return Record(f"c{number}", pb.ContainerConfig(), created, process=ProcessId(os.getpid(), 0))
+    return ContainerRecord(f"c{number}", pb.ContainerConfig(), created, process=ProcessId(os.getpid(), 0))
 
 
 class Node:
@@ -26,7 +26,7 @@ class Node:
     def __init__(self, top: Path, count: int) -> None:
         self._parent = top / "p"
         self.records = [running(number) for number in range(count)]
-        self.counts = UsageCounts(UsageFiles.of(Cgroups(Layout({}, top), "p")))
+        self.counts = UsageCache(UsageFiles.of(Cgroups(Layout({}, top), "p")))
         for record in self.records:
             self.write(record.id, cpu=1, memory=1000)
 
@@ -43,20 +43,20 @@ class Node:
 
 
 async def test_all_that_ran_are_read_again(tmp_path: Path) -> None:
-    node = Node(tmp_path, 3 * READ_AGAIN)
+    node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     assert set((await node.memory()).values()) == {1000}
     for record in node.records:
         node.write(record.id, cpu=2, memory=2000)
     assert set((await node.memory()).values()) == {2000}
 
 
-async def test_those_that_stood_still_are_read_again_in_turn(tmp_path: Path) -> None:
-    node = Node(tmp_path, 3 * READ_AGAIN)
+async def test_idle_containers_are_reread_in_rotation(tmp_path: Path) -> None:
+    node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     await node.memory()
     for record in node.records:
         node.write(record.id, cpu=1, memory=500)  # the kernel has taken back some of it
     known = [list((await node.memory()).values()).count(500) for _ in range(3)]
-    assert known == [READ_AGAIN, 2 * READ_AGAIN, 3 * READ_AGAIN]
+    assert known == [IDLE_REFRESH_COUNT, 2 * IDLE_REFRESH_COUNT, 3 * IDLE_REFRESH_COUNT]
 
 
 async def test_with_few_containers_nothing_is_old(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ async def test_with_few_containers_nothing_is_old(tmp_path: Path) -> None:
 
 
 async def test_new_limits_show_at_once_and_another_container_of_that_name_has_counts_of_its_own(tmp_path: Path) -> None:
-    node = Node(tmp_path, 3 * READ_AGAIN)
+    node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     await node.memory()
     last = node.records[-1]
     node.records[-1] = replace(last, limits=types.Resources(memory_bytes=64 * 1024 * 1024))
@@ -78,7 +78,7 @@ async def test_new_limits_show_at_once_and_another_container_of_that_name_has_co
 
 
 async def test_one_that_has_gone_is_forgotten(tmp_path: Path) -> None:
-    node = Node(tmp_path, 3 * READ_AGAIN)
+    node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     await node.memory()
     await node.counts.read([], [])
     for record in node.records:

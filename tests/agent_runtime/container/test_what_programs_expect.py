@@ -12,18 +12,18 @@ from pyswarm.proto.v1 import types_pb2 as types
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 
-def _program_of_32_bits(says: bytes) -> bytes:
+def _program_of_32_bits(text: bytes) -> bytes:
     """Return a static program for i386 that writes `text` and exits with 0."""
     at, head = 0x08048000, 0x54
     code = (
         b"\xb8" + struct.pack("<I", 4) + b"\xbb" + struct.pack("<I", 1)  # write(1, says, length)
-        + b"\xb9" + struct.pack("<I", at + head + 31) + b"\xba" + struct.pack("<I", len(says)) + b"\xcd\x80"
+        + b"\xb9" + struct.pack("<I", at + head + 31) + b"\xba" + struct.pack("<I", len(text)) + b"\xcd\x80"
         + b"\xb8" + struct.pack("<I", 1) + b"\x31\xdb\xcd\x80"  # exit(0)
     )  # fmt: skip
-    whole = head + len(code) + len(says)
+    whole = head + len(code) + len(text)
     elf = struct.pack("<16sHHIIIIIHHHHHH", b"\x7fELF\1\1\1", 2, 3, 1, at + head, 52, 0, 0, 52, 32, 1, 0, 0, 0)
     segment = struct.pack("<8I", 1, 0, at, at, whole, whole, 5, 4096)
-    return elf + segment + code + says
+    return elf + segment + code + text
 
 
 @pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="the kernel lacks i386 system calls")

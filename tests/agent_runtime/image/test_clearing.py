@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from lib.faulty_registry import faulty_registry
 from lib.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
 
-from pyswarm.agent_runtime.image.clearing import Clearing
-from pyswarm.agent_runtime.image.leaving import Candidate, Fullness, bytes_to_free, in_turn, leaving
+from pyswarm.agent_runtime.image.clearing import ImageCollector
+from pyswarm.agent_runtime.image.leaving import Candidate, DiskUsage, bytes_to_free, eviction_order, select_evictions
 from pyswarm.agent_runtime.image.retries import Retries
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.kept_images import write_kept_images
 
-FULL = Fullness(99_000_000, 1_000_000)
+FULL = DiskUsage(99_000_000, 1_000_000)
 DAY = 86_400.0
 
 
@@ -36,13 +36,18 @@ class Node:
     later: float = DAY
     in_use: set[str] = field(default_factory=set)
     used_at: dict[str, float] = field(default_factory=dict)
-    told: list[str] = field(default_factory=list)
+    removed_ids: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.store = ImageStore(self.folder)
         self.kept = self.folder / "kept.json"
-        self.clearing = Clearing(
-            self.store, kept=self.kept, used_at=self.used_at, in_use=self.in_use.copy, tell=self.told.append, clock=self
+        self.clearing = ImageCollector(
+            self.store,
+            kept=self.kept,
+            used_at=self.used_at,
+            in_use=self.in_use.copy,
+            on_removed=self.removed_ids.append,
+            clock=self,
         )
 
     def now(self) -> float:
@@ -63,7 +68,7 @@ class Node:
 
     async def why_it_stays(self, image: MadeImage = WEB) -> str:
         """Let the disk be full; return "" if the image goes."""
-        await self.clearing.make_room(FULL, 85)
+        await self.clearing.free_space(FULL, 85)
         is_there = image.id in {each.id for each in await self.store.images()}
         return (await self.clearing.forecast(FULL, 85)).stays[image.id] if is_there else ""
 
@@ -78,40 +83,40 @@ async def _at_once(_: object, error: Exception, *__: object) -> None:
     raise error
 
 
-async def test_a_pulled_image_leaves_once_the_disk_is_full_and_nobody_needs_it(node: Node) -> None:
+async def test_an_unused_pulled_image_is_removed_once_the_disk_is_full(node: Node) -> None:
     async with faulty_registry(WEB) as registry:
         await node.store.pull(registry.reference, lambda _: None)
-        await node.clearing.make_room(Fullness(85, 15), 85)
-        await node.clearing.make_room(FULL, 0)
+        await node.clearing.free_space(DiskUsage(85, 15), 85)
+        await node.clearing.free_space(FULL, 0)
         node.later = 60
         assert await node.why_it_stays() == "used within the last hour"
         node.later = DAY
-        for key, why, said in [
+        for key, why, expected in [
             (WEB.digest, "rollback", "a rollback"),
             (registry.reference, "task", "a task"),
             (WEB.digest, "cluster", "the cluster"),
         ]:
             write_kept_images(node.kept, {key: why})
-            assert await node.why_it_stays() == f"needed by {said}"
+            assert await node.why_it_stays() == f"needed by {expected}"
         node.kept.unlink()
-        async with node.store.making.holding() as hold:
-            await hold(node.store.making.known.facts(WEB.digest).diff_ids)
+        async with node.store.writer.hold_layers() as hold:
+            await hold(node.store.writer.catalogue.info(WEB.digest).diff_ids)
             assert await node.why_it_stays() == "its layers are needed anyway"
 
         assert await node.why_it_stays() == ""
 
-    assert node.told == [WEB.id]
+    assert node.removed_ids == [WEB.id]
     assert not [*node.folder.glob("layers/*"), *node.folder.glob("content/*"), *node.folder.glob("recipes/*")]
 
 
-async def test_who_comes_to_need_an_image_while_its_registry_is_asked_keeps_it(node: Node) -> None:
+async def test_an_image_that_becomes_needed_during_the_registry_check_stays(node: Node) -> None:
     async with faulty_registry(WEB) as registry:
         await node.store.pull(registry.reference, lambda _: None)
         registry.on_manifest = lambda: node.in_use.add(WEB.id)
         assert await node.why_it_stays() == "needed by a container"
 
 
-async def test_what_could_not_be_had_again_stays(node: Node) -> None:
+async def test_an_image_that_cannot_be_fetched_again_stays(node: Node) -> None:
     loaded, renamed, private = an_image("loaded"), an_image("renamed"), an_image("private")
     await node.load("example.org/loaded:1", loaded)
     await node.pull(WEB)
@@ -137,9 +142,9 @@ async def test_copies_for_tasks_leave_unasked_the_longest_unused_first_and_no_mo
     node.used_at[WEB.id] = node.now() - DAY / 2
     write_kept_images(node.kept, {"sha256:other": "task"})
 
-    await node.clearing.make_room(Fullness(8_600, 1_400), 85)
+    await node.clearing.free_space(DiskUsage(8_600, 1_400), 85)
 
-    assert node.told == [older.id]
+    assert node.removed_ids == [older.id]
     assert await node.why_it_stays() == ""
     assert await node.why_it_stays(own), "it was here before a task wanted it"
 
@@ -153,22 +158,22 @@ async def test_after_an_upgrade_or_without_word_of_managers_the_registry_is_aske
     assert (await Node(node.folder).why_it_stays()).endswith("does not answer")
 
 
-def test_room_is_made_to_a_little_below_the_mark() -> None:
-    assert [bytes_to_free(Fullness(used, 100 - used), 85) for used in (0, 85, 86, 100)] == [0, 0, 6, 20]
+def test_space_is_freed_to_a_little_below_the_mark() -> None:
+    assert [bytes_to_free(DiskUsage(used, 100 - used), 85) for used in (0, 85, 86, 100)] == [0, 0, 6, 20]
 
 
 _IMAGES = st.lists(st.tuples(st.sets(st.sampled_from("abcdef")), st.booleans(), st.integers(0, 9)), max_size=6)
 
 
 @given(_IMAGES, st.integers(0, 7))
-def test_what_is_said_to_be_freed_is_what_nobody_has_afterwards(
+def test_the_reported_freed_bytes_are_those_of_unreferenced_layers(
     wished: list[tuple[set[str], bool, int]], wanted: int
 ) -> None:
     images = [
         Candidate(str(number), tuple(chains), used_at=used_at, needed_by="a task" * is_needed, is_copy=True)
         for number, (chains, is_needed, used_at) in enumerate(wished)
     ]
-    going = leaving(in_turn(images, dict.fromkeys("abcdef", 1), now=DAY), wanted)
+    going = select_evictions(eviction_order(images, dict.fromkeys("abcdef", 1), now=DAY), wanted)
     gone = [turn.image for turn in going]
 
     left = {chain for image in images if image not in gone for chain in image.chains}

@@ -47,7 +47,7 @@ DAMAGES = [change, Path.unlink, make_unreadable]
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-async def test_a_damaged_image_is_in_nobody_elses_way_and_can_be_removed(
+async def test_a_damaged_image_does_not_affect_others_and_can_be_removed(
     tmp_path: Path, damage: Callable[[Path], None]
 ) -> None:
     store = ImageStore(tmp_path)
@@ -71,9 +71,7 @@ async def test_a_daemon_starts_beside_a_damaged_image_and_forgets_it(
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-async def test_an_image_pinned_by_its_digest_is_pulled_anew_when_something_of_it_is_damaged(
-    tmp_path: Path, damage: Callable[[Path], None]
-) -> None:
+async def test_a_damaged_image_pinned_by_digest_is_pulled_again(tmp_path: Path, damage: Callable[[Path], None]) -> None:
     store = ImageStore(tmp_path)
     async with faulty_registry(ONE) as registry:
         pinned = f"{registry.reference}@{ONE.digest}"
@@ -93,6 +91,6 @@ async def test_a_container_keeps_its_layers_when_its_image_is_damaged_and_forgot
     change(config_of_one(tmp_path))
 
     after = ImageStore(tmp_path)
-    after.spare(lambda: map(str, layers))
+    after.protect_layers(lambda: map(str, layers))
     await after.remove("two:1", force=False, in_use=unused)
     assert (layers[1] / "one").read_bytes() == b"one"

@@ -76,7 +76,7 @@ def test_the_last_of_several_entries_counts(layer: Path) -> None:
     assert (layer / "c").is_dir()
 
 
-def test_directories_nobody_mentioned_do_not_depend_on_the_umask(layer: Path) -> None:
+def test_implicit_directories_do_not_depend_on_the_umask(layer: Path) -> None:
     before = os.umask(0o077)
     try:
         unpack(layer, entry("a/b/c"))

@@ -34,7 +34,7 @@ def kept(disk: Path) -> list[Path]:
 
 
 @pytest.mark.parametrize("image", [PACKED_TOO_LARGE, UNPACKED_TOO_LARGE])
-async def test_an_image_too_large_says_so_and_gives_back_the_room_it_took(disk: Path, image: MadeImage) -> None:
+async def test_an_image_too_large_is_reported_and_its_space_is_freed(disk: Path, image: MadeImage) -> None:
     store = ImageStore(disk)
     async with faulty_registry(image) as registry:
         with pytest.raises(ResourceExhausted, match=f"no space left .* on the disk of {disk}") as caught:
@@ -46,7 +46,7 @@ async def test_an_image_too_large_says_so_and_gives_back_the_room_it_took(disk: 
         assert (await store.pull(registry.reference, ignore)).id == SMALL.id
 
 
-async def test_an_archive_too_large_says_so_and_gives_back_the_room_it_took(disk: Path) -> None:
+async def test_an_archive_too_large_is_reported_and_its_space_is_freed(disk: Path) -> None:
     store = ImageStore(disk)
     with pytest.raises(ResourceExhausted, match=f"no space left .* on the disk of {disk}"):
         await store.load(chunks(oci_layout(("web:1", UNPACKED_TOO_LARGE))))
@@ -56,11 +56,11 @@ async def test_an_archive_too_large_says_so_and_gives_back_the_room_it_took(disk
     assert len(await store.load(chunks(oci_layout(("web:1", SMALL))))) == 1
 
 
-async def test_an_image_can_be_removed_to_make_room(disk: Path) -> None:
+async def test_an_image_can_be_removed_to_free_space(disk: Path) -> None:
     store = ImageStore(disk)
     await store.load(chunks(oci_layout(("web:1", SMALL))))
-    room = os.statvfs(disk)
-    (disk / "others").write_bytes(bytes(room.f_bavail * room.f_frsize))
+    usage = os.statvfs(disk)
+    (disk / "others").write_bytes(bytes(usage.f_bavail * usage.f_frsize))
 
     assert (await store.remove("web:1", force=False, in_use=lambda _: False))[1] == [SMALL.id]
 

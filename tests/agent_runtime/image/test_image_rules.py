@@ -16,7 +16,7 @@ import pytest
 from lib.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.bundle import build, users
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.config import normalised, read_config
 from pyswarm.agent_runtime.image.layers import LayerStore
@@ -26,12 +26,12 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 PAGE = Path(__file__).parents[3] / "docs/reference/images.md"
-HOST = build.HostFacts(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
+HOST = build.HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
 Member = tuple[tarfile.TarInfo, bytes]
 
 
-def config_of(settings: dict[str, Any] | None = None, **members: Any) -> dict[str, Any]:
-    document = {"os": "linux", "architecture": "amd64", "config": settings, "rootfs": {"type": "layers"}} | members
+def config_of(settings: dict[str, Any] | None = None, **fields: Any) -> dict[str, Any]:
+    document = {"os": "linux", "architecture": "amd64", "config": settings, "rootfs": {"type": "layers"}} | fields
     return read_config(json.dumps(document).encode(), "web")
 
 
@@ -51,12 +51,14 @@ def user_of(name: str) -> tuple[int, int]:
 def labels(of_image: Any, **own: str) -> dict[str, str]:
     """Return a container's labels as they are reported."""
     created = Created(1.0, "sha256:0", (), config_of({"Labels": of_image})["config"])
-    return dict(Record("task1", pb.ContainerConfig(image="web", labels=own), created).to_message().config.labels)
+    return dict(
+        ContainerRecord("task1", pb.ContainerConfig(image="web", labels=own), created).to_message().config.labels
+    )
 
 
 def stop_signal(name: str) -> int:
     image = config_of({"StopSignal": name})["config"]
-    return Record("task1", pb.ContainerConfig(image="web"), Created(1.0, "sha256:0", (), image)).stop_signal
+    return ContainerRecord("task1", pb.ContainerConfig(image="web"), Created(1.0, "sha256:0", (), image)).stop_signal
 
 
 PORTS: dict[str, dict[str, str]] = {"80/tcp": {}}
@@ -91,7 +93,7 @@ CONFIG = [
 
 
 @pytest.mark.parametrize(("said", "comes_to"), CONFIG)
-def test_what_a_config_says_is_done(said: Any, comes_to: Any) -> None:
+def test_each_config_field_takes_effect(said: Any, comes_to: Any) -> None:
     assert said() == comes_to
 
 
@@ -105,14 +107,14 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("members", "error", "words"), REFUSED)
-def test_what_cannot_be_is_refused_when_the_image_comes(
+def test_an_invalid_config_is_rejected_when_the_image_is_added(
     members: dict[str, Any], error: type[Exception], words: str
 ) -> None:
     with pytest.raises(error, match=re.escape(words)):
         config_of(**members)
 
 
-def test_an_image_that_is_here_is_read_whatever_it_says() -> None:
+def test_a_stored_image_is_readable_even_with_an_invalid_config() -> None:
     """It was added by a version that did not validate configs."""
     assert normalised({"config": {"Env": {"A": 1}, "User": 5}, "rootfs": []})["config"] == {"Env": [], "User": ""}
 
@@ -120,11 +122,11 @@ def test_an_image_that_is_here_is_read_whatever_it_says() -> None:
 CAPABILITY = bytes.fromhex("0100000200040000000000000000000000000000").decode("utf-8", "surrogateescape")
 
 
-def gnu(*members: Member) -> bytes:
+def gnu(*fields: Member) -> bytes:
     """Return a layer whose long names stand in GNU's own headers."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w", format=tarfile.GNU_FORMAT) as tar:
-        for info, content in members:
+        for info, content in fields:
             tar.addfile(info, io.BytesIO(content))
     return out.getvalue()
 
@@ -283,7 +285,7 @@ LAYERS: list[Any] = [
 ]  # fmt: skip
 
 
-def looks(path: Path, wanted: str) -> str | None:
+def describe(path: Path, wanted: str) -> str | None:
     """Describe a file as `ls` would, with the further details that `wanted` mentions."""
     try:
         found = path.lstat()
@@ -322,7 +324,7 @@ def test_what_layers_come_to_in_a_container(tmp_path: Path, tars: list[bytes], e
     )
     try:
         root = Path(f"/proc/self/fd/{tree}")
-        assert {name: looks(root / name, wanted or "") for name, wanted in expected.items()} == expected
+        assert {name: describe(root / name, wanted or "") for name, wanted in expected.items()} == expected
     finally:
         os.close(tree)
 
@@ -347,7 +349,7 @@ def test_the_root_directory_looks_as_in_the_layer_below(tmp_path: Path) -> None:
     for position, tar in enumerate(tars):
         (tmp_path / "blob").write_bytes(tar)
         store.unpack(tmp_path / "blob", digest_of(tar), chains[position], chains[:position])
-    assert looks(store.path(chains[1]), "") == "drwx--x--x 5:6"
+    assert describe(store.path(chains[1]), "") == "drwx--x--x 5:6"
 
 
 TESTED_ELSEWHERE = {

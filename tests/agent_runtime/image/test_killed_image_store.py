@@ -41,9 +41,9 @@ async def kill_at_each_step(operation: str, folder: Path, source: str) -> list[P
     process = await asyncio.create_subprocess_exec(
         sys.executable, killed_images.__file__, operation, str(folder), source, stdout=asyncio.subprocess.PIPE
     )
-    said, _ = await process.communicate()
+    output, _ = await process.communicate()
     assert process.returncode == 0
-    renamed = {step: int(count) for step, count in map(str.split, said.decode().splitlines())}
+    renamed = {step: int(count) for step, count in map(str.split, output.decode().splitlines())}
     return [folder / step for step in sorted(renamed, key=renamed.__getitem__)]
 
 
@@ -75,7 +75,7 @@ def on_disk(folder: Path) -> list[Path]:
     ]
 
 
-async def assert_it_goes_on(folder: Path, archive: bytes) -> int:
+async def assert_recovers(folder: Path, archive: bytes) -> int:
     """Return how many images a new daemon finds, after it brought the image and removed it without a trace."""
     store = ImageStore(folder)
     assert not [path for path in (*on_disk(folder), *folder.iterdir()) if path.name.startswith((".new-", "load-"))]
@@ -93,7 +93,7 @@ async def assert_it_goes_on(folder: Path, archive: bytes) -> int:
 async def test_a_killed_pull_leaves_nothing_that_counts_as_complete(tmp_path: Path) -> None:
     async with faulty_registry(MADE) as registry:
         left = await kill_at_each_step("pull", tmp_path / "killed", registry.reference)
-    found = [await assert_it_goes_on(folder, oci_layout(("web:1", MADE))) for folder in left]
+    found = [await assert_recovers(folder, oci_layout(("web:1", MADE))) for folder in left]
 
     assert len(found) > 20, "the hook sees the steps"
     assert found == sorted(found), "once an image is there it is not lost again"
@@ -104,7 +104,7 @@ async def test_a_killed_load_leaves_nothing_that_counts_as_complete(tmp_path: Pa
     archive.write_bytes(oci_layout(("web:1", MADE)))
 
     left = await kill_at_each_step("load", tmp_path / "killed", str(archive))
-    found = [await assert_it_goes_on(folder, archive.read_bytes()) for folder in left]
+    found = [await assert_recovers(folder, archive.read_bytes()) for folder in left]
 
     assert len(found) > 20
     assert found == sorted(found)
@@ -115,17 +115,17 @@ async def test_a_killed_removal_has_happened_or_has_not(tmp_path: Path) -> None:
     archive.write_bytes(oci_layout(("web:1", MADE)))
 
     left = await kill_at_each_step("remove", tmp_path / "killed", str(archive))
-    found = [await assert_it_goes_on(folder, archive.read_bytes()) for folder in left]
+    found = [await assert_recovers(folder, archive.read_bytes()) for folder in left]
 
     assert len(found) > 5
     assert found == sorted(found, reverse=True), "an image that is being removed does not come back"
 
 
 @pytest.mark.long
-async def test_killed_while_it_makes_room_an_image_has_left_or_has_not(tmp_path: Path) -> None:
+async def test_a_killed_garbage_collection_removes_an_image_completely_or_not_at_all(tmp_path: Path) -> None:
     async with faulty_registry(MADE) as registry:
         left = await kill_at_each_step("clear", tmp_path / "killed", registry.reference)
-    found = [await assert_it_goes_on(folder, oci_layout(("web:1", MADE))) for folder in left]
+    found = [await assert_recovers(folder, oci_layout(("web:1", MADE))) for folder in left]
 
     assert (found[0], found[-1]) == (1, 0)
     assert found == sorted(found, reverse=True)
@@ -146,6 +146,6 @@ async def test_killed_while_it_hands_an_image_over_it_keeps_it_and_gives_no_half
             await store.push(name, lambda _: None)
             await other.pull(name, ignore)
             assert await whole_images(other) == 1
-            assert await assert_it_goes_on(folder, archive.read_bytes()) == 1
+            assert await assert_recovers(folder, archive.read_bytes()) == 1
 
     assert len(left) > (5 if operation == "push" else 0)

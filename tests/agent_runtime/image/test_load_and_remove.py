@@ -15,7 +15,7 @@ import pytest
 import zstandard
 from lib.faulty_registry import faulty_registry
 from lib.oci_images import MadeImage, digest_of, entry, hard_link, layer_tar, make_image, oci_layout, symlink
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers import LayerStore
@@ -99,7 +99,7 @@ async def test_a_saved_image_may_be_compressed(store: ImageStore, compress: Call
 
 async def test_a_tag_alone_is_no_name(store: ImageStore) -> None:
     (image,) = await store.load(chunks(oci_layout(("stable", ONE))))
-    assert (image.references, image.lone_tag) == ((), "stable")
+    assert (image.references, image.bare_tag) == ((), "stable")
     assert [each.id for each in await store.images()] == [ONE.id]
 
 
@@ -129,7 +129,7 @@ async def test_an_image_may_have_settings_alone_and_null_for_what_is_empty(store
     assert [each.shell for each in await store.images()] == [["/bin/bash", "-c"]]
 
 
-async def test_the_same_image_in_two_wrappings_is_listed_once(store: ImageStore) -> None:
+async def test_an_image_with_two_manifests_is_listed_once(store: ImageStore) -> None:
     tars = (COMMON, layer_tar(entry("one", b"one")))
     await load(store, ("one:1", ONE))
     await store.load(chunks(docker_save("other:1", ONE, tars)))
@@ -237,13 +237,13 @@ async def test_what_a_service_has_pulled_is_removed_by_the_name_that_is_listed(s
         await store.remove("one:1", force=False, in_use=unused)
 
 
-async def in_two_wrappings(store: ImageStore) -> None:
+async def with_two_manifests(store: ImageStore) -> None:
     await load(store, ("one:1", ONE))
     await store.load(chunks(docker_save("other:1", ONE, (COMMON, layer_tar(entry("one", b"one"))))))
 
 
-async def test_an_image_in_two_wrappings_keeps_its_other_name(store: ImageStore, tmp_path: Path) -> None:
-    await in_two_wrappings(store)
+async def test_an_image_with_two_manifests_keeps_its_other_name(store: ImageStore, tmp_path: Path) -> None:
+    await with_two_manifests(store)
 
     assert await store.remove("other:1", force=False, in_use=used) == (["docker.io/library/other:1"], [])
 
@@ -254,8 +254,8 @@ async def test_an_image_in_two_wrappings_keeps_its_other_name(store: ImageStore,
     assert on_disk(tmp_path) == (0, 0)
 
 
-async def test_an_image_in_two_wrappings_is_gone_when_it_was_removed_by_id(store: ImageStore, tmp_path: Path) -> None:
-    await in_two_wrappings(store)
+async def test_an_image_with_two_manifests_is_gone_when_removed_by_id(store: ImageStore, tmp_path: Path) -> None:
+    await with_two_manifests(store)
 
     with pytest.raises(FailedPrecondition, match="2 names"):
         await store.remove(ONE.id, force=False, in_use=unused)
@@ -318,12 +318,12 @@ async def test_a_removal_whose_caller_has_gone_still_keeps_others_from_taking_up
 
     def remove_when_told(layers: LayerStore, chain_id: str) -> None:
         deletes.set()
-        assert may_go_on.wait(PATIENCE_SECONDS)
+        assert may_go_on.wait(TIMEOUT_SECONDS)
         remove(layers, chain_id)
 
     monkeypatch.setattr(LayerStore, "remove", remove_when_told)
     removing = asyncio.create_task(store.remove("one:1", force=False, in_use=unused))
-    assert await asyncio.to_thread(deletes.wait, PATIENCE_SECONDS)
+    assert await asyncio.to_thread(deletes.wait, TIMEOUT_SECONDS)
     removing.cancel()
     loading = asyncio.create_task(load(store, ("two:1", TWO)))
     for _ in range(10):
@@ -343,12 +343,12 @@ async def test_a_cancelled_load_leaves_nothing(
 
     def unpack_later(*arguments: Any) -> None:
         begun.set()
-        assert may_go_on.wait(PATIENCE_SECONDS)
+        assert may_go_on.wait(TIMEOUT_SECONDS)
         unpack(*arguments)
 
     monkeypatch.setattr(LayerStore, "unpack", unpack_later)
     loading = asyncio.create_task(load(store, ("one:1", ONE)))
-    assert await asyncio.to_thread(begun.wait, PATIENCE_SECONDS)
+    assert await asyncio.to_thread(begun.wait, TIMEOUT_SECONDS)
     loading.cancel()
     await asyncio.wait([loading], timeout=0.1)  # it may have ended too early: there is no way to observe that it waits
     may_go_on.set()

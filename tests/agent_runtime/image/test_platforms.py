@@ -34,7 +34,7 @@ def test_the_variant_is_one_that_the_machine_runs(
     assert (found.digest, found.size) == (digest_of(chosen.encode()), offered.index(chosen))
 
 
-def test_what_is_for_no_platform_stands_back() -> None:
+def test_a_manifest_without_a_platform_has_the_lowest_priority() -> None:
     """An index may hold a list of an image's parts, or its signature, beside it."""
     image = {"digest": digest_of(b"image"), "platform": {"os": "linux", "architecture": this_architecture()}}
     beside = {"digest": digest_of(b"beside")}

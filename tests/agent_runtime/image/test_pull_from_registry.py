@@ -68,7 +68,7 @@ async def test_a_directory_that_a_layer_does_not_mention_stays_as_it_was(
     assert [(layer / "tmp").stat().st_mode & 0o7777 for layer in image.layers] == [0o1777] * 3
 
 
-async def test_a_registry_tells_whether_it_takes_a_login(registry: LocalRegistry, store: ImageStore) -> None:
+async def test_a_login_is_checked_against_the_registry(registry: LocalRegistry, store: ImageStore) -> None:
     await store.check_login(registry.host, LOGIN)  # it lets everybody in
     with docker_registry(wants_login=True) as strict:
         await store.check_login(strict.host, LOGIN)
@@ -87,7 +87,9 @@ async def test_an_index_gives_the_image_of_this_machine(registry: LocalRegistry,
     assert (await store.pull(f"{registry.host}/many:1", ignore)).digest == for_us.digest
 
 
-async def test_an_index_without_this_machine_says_what_there_is(registry: LocalRegistry, store: ImageStore) -> None:
+async def test_an_index_without_this_platform_lists_the_available_ones(
+    registry: LocalRegistry, store: ImageStore
+) -> None:
     for_others = make_image(UPPER, architecture="s390x")
     push(registry.url, "foreign", for_others.digest, for_others)
     push_manifest(registry.url, "foreign", "1", make_index(("s390x", for_others)), OCI_INDEX)
@@ -170,14 +172,14 @@ async def test_a_registry_that_is_not_there_is_unavailable(store: ImageStore) ->
         await store.pull(f"{gone.host}/web:1", ignore)
 
 
-async def test_a_daemon_that_starts_anew_has_its_images(registry: LocalRegistry, tmp_path: Path) -> None:
+async def test_a_restarted_daemon_has_its_images(registry: LocalRegistry, tmp_path: Path) -> None:
     push(registry.url, "durable", "1", make_image(LOWER))
     pulled = await ImageStore(tmp_path).pull(f"{registry.host}/durable:1", ignore)
 
     assert await ImageStore(tmp_path).resolve(f"{registry.host}/durable:1") == pulled
 
 
-async def test_an_image_whose_layer_was_lost_is_pulled_anew(registry: LocalRegistry, tmp_path: Path) -> None:
+async def test_an_image_whose_layer_was_lost_is_pulled_again(registry: LocalRegistry, tmp_path: Path) -> None:
     push(registry.url, "lost", "1", make_image(LOWER))
     pulled = await ImageStore(tmp_path).pull(f"{registry.host}/lost:1", ignore)
     pulled.layers[0].rename(tmp_path / "elsewhere")
@@ -210,16 +212,16 @@ async def _chunks(data: bytes) -> AsyncIterator[bytes]:
         yield data[start : start + (1 << 20)]
 
 
-async def test_what_a_tag_stands_for_is_told_without_a_pull(registry: LocalRegistry, store: ImageStore) -> None:
+async def test_a_tag_is_resolved_without_a_pull(registry: LocalRegistry, store: ImageStore) -> None:
     first, second = make_image(LOWER), make_image(UPPER)
     push(registry.url, "moving", "1", first)
-    assert await store.ask_digest(f"{registry.host}/moving:1") == first.digest
+    assert await store.resolve_digest(f"{registry.host}/moving:1") == first.digest
     push(registry.url, "moving", "1", second)
-    assert await store.ask_digest(f"{registry.host}/moving:1") == second.digest
-    assert await store.ask_digest(f"{registry.host}/moving@{first.digest}") == first.digest
+    assert await store.resolve_digest(f"{registry.host}/moving:1") == second.digest
+    assert await store.resolve_digest(f"{registry.host}/moving@{first.digest}") == first.digest
     assert await store.images() == []
     with pytest.raises(NotFound):
-        await store.ask_digest(f"{registry.host}/moving:2")
+        await store.resolve_digest(f"{registry.host}/moving:2")
 
 
 async def test_an_image_that_is_here_by_its_tag_is_here_by_its_digest(

@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 from lib.faulty_registry import FaultyRegistry, faulty_registry
 from lib.oci_images import digest_of, entry, layer_tar, make_image
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image import retries, web
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.content import WrongDigest
-from pyswarm.agent_runtime.image.layers import HalfLayer
+from pyswarm.agent_runtime.image.layers import StagedLayer
 from pyswarm.agent_runtime.image.pull import LAYERS_AT_ONCE
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.image.web import speaks_plain
+from pyswarm.agent_runtime.image.web import uses_plain_http
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -55,13 +55,13 @@ def kept(tmp_path: Path) -> list[str]:
     return [str(path) for path in (*tmp_path.glob("layers/*"), *tmp_path.glob("content/.*"))]
 
 
-async def test_what_passes_is_tried_again(registry: FaultyRegistry, store: ImageStore) -> None:
+async def test_a_transient_failure_is_retried(registry: FaultyRegistry, store: ImageStore) -> None:
     registry.failures = 3
 
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_what_does_not_pass_is_given_up(registry: FaultyRegistry, store: ImageStore) -> None:
+async def test_a_persistent_failure_is_given_up(registry: FaultyRegistry, store: ImageStore) -> None:
     registry.failures = 1000
 
     with pytest.raises(Unavailable, match="503"):
@@ -70,9 +70,7 @@ async def test_what_does_not_pass_is_given_up(registry: FaultyRegistry, store: I
 
 
 @pytest.mark.parametrize("knows_ranges", [True, False])
-async def test_a_download_that_breaks_goes_on_where_it_was(
-    registry: FaultyRegistry, store: ImageStore, knows_ranges: bool
-) -> None:
+async def test_a_broken_download_is_resumed(registry: FaultyRegistry, store: ImageStore, knows_ranges: bool) -> None:
     registry.cut_blobs, registry.knows_ranges = 3, knows_ranges
 
     image = await store.pull(registry.reference, ignore)
@@ -90,11 +88,11 @@ async def test_a_large_download_may_break_often(
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_a_download_that_falls_silent_goes_on_where_it_was(
+async def test_a_stalled_download_is_resumed(
     registry: FaultyRegistry, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The stall timeout is longer than the retry deadline.
-    monkeypatch.setattr(web, "SILENCE_SECONDS", 0.3)
+    monkeypatch.setattr(web, "STALL_SECONDS", 0.3)
     monkeypatch.setattr(retries, "GIVE_UP_SECONDS", 0.2)
     registry.stalled_blobs = 2
 
@@ -138,7 +136,7 @@ async def test_a_layer_that_unpacks_to_something_else_is_refused(tmp_path: Path)
     assert kept(tmp_path) == []
 
 
-async def test_a_blob_longer_than_was_said_is_cut_short(tmp_path: Path) -> None:
+async def test_a_blob_longer_than_declared_is_cut_short(tmp_path: Path) -> None:
     manifest = json.loads(MADE.manifest)
     manifest["layers"][0]["size"] = 10
     async with faulty_registry(replace(MADE, manifest=json.dumps(manifest).encode())) as registry:
@@ -158,7 +156,7 @@ async def test_a_blob_longer_than_was_said_is_cut_short(tmp_path: Path) -> None:
         pytest.param(b'{"manifests": [5]}', id="a number for a manifest"),
     ],
 )
-async def test_a_malformed_manifest_is_an_error_people_understand(tmp_path: Path, manifest: bytes) -> None:
+async def test_a_malformed_manifest_gives_a_clear_error(tmp_path: Path, manifest: bytes) -> None:
     async with faulty_registry(replace(MADE, manifest=manifest)) as registry:
         with pytest.raises(SwarmError) as caught:
             await ImageStore(tmp_path).pull(registry.reference, ignore)
@@ -253,16 +251,16 @@ async def test_a_cancelled_pull_ends_once_nothing_is_unpacked_for_it_any_more_an
 ) -> None:
     """Its leftovers on a full disk used to survive the cleanup, or appear just after it."""
     begun, may_go_on = threading.Event(), threading.Event()
-    extract = HalfLayer.extract
+    extract = StagedLayer.extract
 
     def extract_later(*arguments: Any) -> None:
         begun.set()
-        assert may_go_on.wait(PATIENCE_SECONDS)
+        assert may_go_on.wait(TIMEOUT_SECONDS)
         extract(*arguments)
 
-    monkeypatch.setattr(HalfLayer, "extract", extract_later)
+    monkeypatch.setattr(StagedLayer, "extract", extract_later)
     pulling = asyncio.create_task(store.pull(registry.reference, ignore))
-    assert await asyncio.to_thread(begun.wait, PATIENCE_SECONDS)
+    assert await asyncio.to_thread(begun.wait, TIMEOUT_SECONDS)
     pulling.cancel()
     ended, _ = await asyncio.wait([pulling], timeout=0.1)  # there is no way to observe that it waits
     may_go_on.set()
@@ -289,7 +287,7 @@ async def test_a_second_pull_asks_for_the_manifest_only(registry: FaultyRegistry
     assert registry.seen.total() == before + 1
 
 
-async def test_an_image_of_an_earlier_version_gets_its_recipes_when_somebody_pulls_it_again(
+async def test_an_image_of_an_earlier_version_gets_its_recipes_when_pulled_again(
     registry: FaultyRegistry, store: ImageStore, tmp_path: Path
 ) -> None:
     image = await store.pull(registry.reference, ignore)
@@ -305,7 +303,7 @@ async def test_an_image_of_an_earlier_version_gets_its_recipes_when_somebody_pul
     assert registry.seen.total() == requests + 3
 
 
-async def test_an_image_whose_config_the_disk_has_damaged_is_pulled_anew(
+async def test_an_image_with_a_corrupt_config_is_pulled_again(
     registry: FaultyRegistry, store: ImageStore, tmp_path: Path
 ) -> None:
     await store.pull(registry.reference, ignore)
@@ -315,7 +313,7 @@ async def test_an_image_whose_config_the_disk_has_damaged_is_pulled_anew(
 
 
 @pytest.mark.parametrize("damaged", [b"damaged", layer_tar(entry("file", b"other"))], ids=["no archive", "another"])
-async def test_a_layer_that_the_disk_has_damaged_before_it_was_unpacked_is_fetched_anew(
+async def test_a_layer_corrupted_before_unpacking_is_fetched_again(
     registry: FaultyRegistry, store: ImageStore, tmp_path: Path, damaged: bytes
 ) -> None:
     (tmp_path / "content" / LAYER.removeprefix("sha256:")).write_bytes(damaged)
@@ -325,13 +323,13 @@ async def test_a_layer_that_the_disk_has_damaged_before_it_was_unpacked_is_fetch
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_layers_that_take_long_to_unpack_keep_nobody_else_waiting_for_a_thread(
+async def test_slow_layer_unpacking_does_not_exhaust_the_thread_pool(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(LAYERS_AT_ONCE))
     may_go_on, all_extract, extracting = threading.Event(), asyncio.Event(), 0
-    monkeypatch.setattr(HalfLayer, "extract", lambda *_: may_go_on.wait(PATIENCE_SECONDS))
-    monkeypatch.setattr(HalfLayer, "settle", lambda *_: None)
+    monkeypatch.setattr(StagedLayer, "extract", lambda *_: may_go_on.wait(TIMEOUT_SECONDS))
+    monkeypatch.setattr(StagedLayer, "settle", lambda *_: None)
 
     def note(step: pb.PullProgress) -> None:
         nonlocal extracting
@@ -343,7 +341,7 @@ async def test_layers_that_take_long_to_unpack_keep_nobody_else_waiting_for_a_th
     async with faulty_registry(image) as registry, asyncio.TaskGroup() as tasks:
         tasks.create_task(store.pull(registry.reference, note))
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS / 2):
+            async with asyncio.timeout(TIMEOUT_SECONDS / 2):
                 await all_extract.wait()
                 assert await asyncio.to_thread(lambda: "done") == "done"
         finally:
@@ -378,4 +376,4 @@ async def test_leftovers_of_a_killed_pull_are_cleared(tmp_path: Path) -> None:
     ],
 )
 def test_plain_http_is_for_loopback_and_what_is_allowed(host: str, plain: bool) -> None:
-    assert speaks_plain(host, ["10.77.0.0/24", "registry.lab:5000"]) is plain
+    assert uses_plain_http(host, ["10.77.0.0/24", "registry.lab:5000"]) is plain

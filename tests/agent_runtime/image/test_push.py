@@ -7,7 +7,7 @@ import pytest
 from lib.faulty_registry import faulty_registry
 from lib.oci_images import entry, layer_tar, make_image, oci_layout, push
 from lib.registry import LOGIN, LocalRegistry, docker_registry
-from lib.registry_with_faults import door_to
+from lib.registry_with_faults import proxy_to
 
 from pyswarm.agent_runtime.image import retries
 from pyswarm.agent_runtime.image.store import ImageStore
@@ -117,7 +117,7 @@ async def test_a_pulled_image_keeps_its_digest_wherever_it_is_pushed(
             assert (await pulled(tmp_path / came, name))[0] == MADE.digest
 
 
-async def test_a_pulled_image_is_packed_anew_when_its_registry_is_gone(
+async def test_a_pulled_image_is_recompressed_when_its_registry_is_gone(
     registry: LocalRegistry, store: ImageStore, tmp_path: Path
 ) -> None:
     with docker_registry() as gone:
@@ -142,20 +142,18 @@ async def test_a_repository_that_has_no_blobs_to_give_is_passed_over(
 
 
 @pytest.mark.parametrize("kind", ["503", "cut", "late"])
-async def test_a_push_goes_on_after_any_request_that_fails(
-    registry: LocalRegistry, store: ImageStore, kind: str
-) -> None:
-    async with door_to(registry) as door:
-        door.kind = kind
-        while door.fails_at < door.requests:
-            door.fails_at, door.requests = door.fails_at + 1, 0
-            name = f"{door.host}/{kind}-{door.fails_at}:1"
+async def test_a_push_recovers_from_any_failed_request(registry: LocalRegistry, store: ImageStore, kind: str) -> None:
+    async with proxy_to(registry) as proxy:
+        proxy.kind = kind
+        while proxy.fails_at < proxy.requests:
+            proxy.fails_at, proxy.requests = proxy.fails_at + 1, 0
+            name = f"{proxy.host}/{kind}-{proxy.fails_at}:1"
             await store.load(chunks(oci_layout((name, MADE))))
             (result,) = await store.push(name, ignore)
-            direct = name.replace(door.host, registry.host)
-            assert await store.ask_digest(direct) == result.digest
+            direct = name.replace(proxy.host, registry.host)
+            assert await store.resolve_digest(direct) == result.digest
             await store.remove(name, force=True, in_use=lambda _: True)
-    assert door.fails_at > 10
+    assert proxy.fails_at > 10
 
 
 async def test_all_tags_of_a_repository_are_pushed(registry: LocalRegistry, store: ImageStore) -> None:
@@ -165,7 +163,7 @@ async def test_all_tags_of_a_repository_are_pushed(registry: LocalRegistry, stor
     results = await store.push(f"{registry.host}/many", ignore, all_tags=True)
 
     assert [result.tag for result in results] == ["1", "2"]
-    assert {await store.ask_digest(name) for name in names} == {result.digest for result in results}
+    assert {await store.resolve_digest(name) for name in names} == {result.digest for result in results}
 
 
 async def test_a_push_needs_the_right_login(store: ImageStore, tmp_path: Path) -> None:
@@ -190,4 +188,4 @@ async def test_what_cannot_be_pushed_is_an_error_and_leaves_no_tag(registry: Loc
     with pytest.raises(SwarmError, match="damaged"):
         await store.push(name, ignore)
     with pytest.raises(NotFound):
-        await store.ask_digest(name)
+        await store.resolve_digest(name)

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.image import recording
 from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers import LayerStore
-from pyswarm.agent_runtime.image.recording import Recorder
+from pyswarm.agent_runtime.image.recording import RecipeWriter
 from pyswarm.proto.errors import NotFound
 
 LARGE = os.urandom(3_000_000)
@@ -126,12 +126,12 @@ def test_files_that_only_the_archive_has_are_not_kept_in_memory(
 ) -> None:
     waiting = 0
 
-    def feed(self: Recorder, data: bytes) -> None:
+    def feed(self: RecipeWriter, data: bytes) -> None:
         nonlocal waiting
-        Recorder.feed(self, data)
-        waiting = max(waiting, len(self._waiting) + len(self._plain))
+        RecipeWriter.feed(self, data)
+        waiting = max(waiting, len(self._pending) + len(self._plain))
 
-    monkeypatch.setattr(recording, "Recorder", type("Watching", (Recorder,), {"feed": feed}))
+    monkeypatch.setattr(recording, "RecipeWriter", type("Watching", (RecipeWriter,), {"feed": feed}))
     tar = layer_tar(entry("a", LARGE * 3), entry("a", b"new"))
     assert given_back(tmp_path, tar) == tar
     assert 0 < waiting < len(LARGE)

@@ -15,15 +15,15 @@ import pytest
 from lib.certificates import CertificateMaker
 from lib.faulty_registry import FaultyRegistry, faulty_registry
 from lib.oci_images import entry, layer_tar, make_image
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from yarl import URL
 
 from pyswarm.agent_runtime.image import names, web
 from pyswarm.agent_runtime.image.challenges import Challenge, read_challenges
 from pyswarm.agent_runtime.image.proxies import proxy_for
-from pyswarm.agent_runtime.image.retries import seconds_until_welcome
+from pyswarm.agent_runtime.image.retries import retry_after_seconds
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.image.web import Web
+from pyswarm.agent_runtime.image.web import HttpTransport
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -75,7 +75,7 @@ def test_challenges_are_read_as_they_are_written(header: str, found: list[Challe
     assert read_challenges([header]) == found
 
 
-async def test_a_busy_registry_is_left_alone_for_as_long_as_it_says(registry: FaultyRegistry, tmp_path: Path) -> None:
+async def test_retry_after_is_honored(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.busy_seconds = 1
     store, waits = ImageStore(tmp_path), asyncio.Event()
 
@@ -92,9 +92,7 @@ async def test_a_busy_registry_is_left_alone_for_as_long_as_it_says(registry: Fa
     assert registry.hasty == 0
 
 
-async def test_a_registry_that_wants_silence_for_an_hour_is_an_error_at_once(
-    registry: FaultyRegistry, tmp_path: Path
-) -> None:
+async def test_a_retry_after_of_an_hour_is_an_error_at_once(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.busy_seconds = 3600
     with pytest.raises(Unavailable, match="asked again in 3600 s"):
         await ImageStore(tmp_path).pull(registry.reference, ignore)
@@ -111,14 +109,14 @@ async def test_a_registry_that_wants_silence_for_an_hour_is_an_error_at_once(
         ({"Retry-After": "Wed, 21 Oct 2026 07:28:10 GMT"}, None),
     ],
 )
-def test_when_to_come_back(headers: dict[str, str], seconds: float | None) -> None:
-    assert seconds_until_welcome(headers) == seconds
+def test_retry_after_is_parsed(headers: dict[str, str], seconds: float | None) -> None:
+    assert retry_after_seconds(headers) == seconds
 
 
 async def test_a_cache_that_has_to_fetch_the_layer_first_is_waited_for(
     registry: FaultyRegistry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(web, "SILENCE_SECONDS", 0.05)
+    monkeypatch.setattr(web, "STALL_SECONDS", 0.05)
     registry.slow_seconds = 0.2
     assert (await ImageStore(tmp_path).pull(registry.reference, ignore)).id == MADE.id
 
@@ -181,7 +179,7 @@ async def test_a_credential_helper_is_asked_for_the_login(
     assert (await ImageStore(tmp_path / "store", logins=logins).pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_a_credential_helper_that_fails_says_why(registry: FaultyRegistry, tmp_path: Path, helper: Path) -> None:
+async def test_a_failing_credential_helper_reports_why(registry: FaultyRegistry, tmp_path: Path, helper: Path) -> None:
     helper.write_text("#!/bin/sh\necho the vault is sealed\nexit 1\n")
     logins = tmp_path / "registries.json"
     store = ImageStore(tmp_path / "store", logins=logins)
@@ -230,7 +228,7 @@ async def test_a_pull_goes_through_the_proxy(
         raise OSError("the proxy looks up names")
 
     monkeypatch.setattr(socket, "getaddrinfo", refuse)
-    way = Web(insecure=[NAME], environment={"HTTP_PROXY": f"http://{registry.host}"})
+    way = HttpTransport(insecure=[NAME], environment={"HTTP_PROXY": f"http://{registry.host}"})
     assert (await ImageStore(tmp_path, web=way).pull(f"{NAME}/web:1", ignore)).id == MADE.id
 
 
@@ -243,9 +241,9 @@ async def test_a_pull_goes_through_the_proxy(
         ("http://registry.test/v2", "http://store.test/token", True),
     ],
 )
-def test_nobody_is_led_from_tls_to_plain_text(start: str, leads_to: str, is_taken: bool) -> None:
+def test_redirects_from_tls_to_plain_http_are_refused(start: str, leads_to: str, is_taken: bool) -> None:
     with nullcontext() if is_taken else pytest.raises(PermissionDenied, match="without TLS"):
-        Web(insecure=["trusted.test"]).check_transport(URL(start), URL(leads_to))
+        HttpTransport(insecure=["trusted.test"]).check_transport(URL(start), URL(leads_to))
 
 
 @pytest.fixture
@@ -262,7 +260,9 @@ async def test_a_registry_may_have_certificates_of_its_own(tmp_path: Path, on_lo
     tls.verify_mode = ssl.CERT_REQUIRED  # it wants to see ours
     async with faulty_registry(MADE, tls=tls) as registry:
         host = f"{NAME}:{registry.host.rpartition(':')[2]}"
-        store = ImageStore(tmp_path / "store", web=Web(certificates=[tmp_path / "none", tmp_path / "certs.d"]))
+        store = ImageStore(
+            tmp_path / "store", web=HttpTransport(certificates=[tmp_path / "none", tmp_path / "certs.d"])
+        )
         with pytest.raises(Unavailable, match="certificate"):
             await store.pull(f"{host}/web:1", ignore)
 
@@ -276,7 +276,7 @@ async def test_a_registry_may_have_certificates_of_its_own(tmp_path: Path, on_lo
         assert (await store.pull(f"{host}/web:1", ignore)).id == MADE.id
 
 
-class SilentNameServer:
+class UnresponsiveDnsServer:
     """Answers for no name that begins with `dead`. `all_dead`: ten of them were looked up."""
 
     def __init__(self) -> None:
@@ -290,29 +290,29 @@ class SilentNameServer:
             return self._look_up(host, *arguments, **options)
         if len(self.looked_up) == 10:
             self.all_dead.set()
-        self.ends.wait(PATIENCE_SECONDS)
+        self.ends.wait(TIMEOUT_SECONDS)
         raise OSError("no answer")
 
 
 @pytest.fixture
-def silent_name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[SilentNameServer]:
-    server = SilentNameServer()
+def silent_name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[UnresponsiveDnsServer]:
+    server = UnresponsiveDnsServer()
     monkeypatch.setattr(socket, "getaddrinfo", server.look_up)
     yield server
     server.ends.set()
 
 
-async def test_registries_whose_names_nobody_tells_are_in_nobody_elses_way(
-    registry: FaultyRegistry, tmp_path: Path, silent_name_server: SilentNameServer, monkeypatch: pytest.MonkeyPatch
+async def test_registries_with_unanswered_dns_lookups_do_not_block_others(
+    registry: FaultyRegistry, tmp_path: Path, silent_name_server: UnresponsiveDnsServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(names, "PATIENCE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(names, "TIMEOUT_SECONDS", TIMEOUT_SECONDS)
     store = ImageStore(tmp_path)
     async with asyncio.TaskGroup() as tasks:
         dead = [tasks.create_task(refusal(store, f"dead-{number % 10}.test/web:{number}")) for number in range(30)]
-        assert await asyncio.to_thread(silent_name_server.all_dead.wait, PATIENCE_SECONDS)
+        assert await asyncio.to_thread(silent_name_server.all_dead.wait, TIMEOUT_SECONDS)
         healthy = await store.pull(registry.reference.replace("127.0.0.1", "localhost"), ignore)
         assert not any(each.done() for each in dead)
-        monkeypatch.setattr(names, "PATIENCE_SECONDS", 0.01)
+        monkeypatch.setattr(names, "TIMEOUT_SECONDS", 0.01)
         refused = await refusal(store, "dead-3.test/web:late")
         for each in dead:
             each.cancel()
@@ -328,7 +328,7 @@ async def refusal(store: ImageStore, reference: str) -> str:
     return refused.value.message
 
 
-async def test_what_a_registry_says_of_its_refusal_is_told(registry: FaultyRegistry, tmp_path: Path) -> None:
+async def test_a_registrys_error_message_is_reported(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.token, registry.login = "abc", "bWU6c2VjcmV0"
     with pytest.raises(PermissionDenied, match="a token: you have to log in"):
         await ImageStore(tmp_path).pull(registry.reference, ignore)

@@ -32,10 +32,10 @@ async def given(data: bytes) -> AsyncIterator[bytes]:
 
 
 async def saved(store: ImageStore, *wanted: str) -> bytes:
-    return b"".join([piece async for piece in store.save(wanted)])
+    return b"".join([chunk async for chunk in store.save(wanted)])
 
 
-def told(archive: bytes) -> list[tuple[str, list[str] | None]]:
+def listed_images(archive: bytes) -> list[tuple[str, list[str] | None]]:
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         file = tar.extractfile("manifest.json")
         assert file is not None
@@ -69,13 +69,13 @@ async def test_a_saved_image_is_loaded_with_its_names(store: ImageStore, tmp_pat
     ],
 )
 async def test_what_is_saved_with_which_names(store: ImageStore, wanted: str, names: list[str] | None) -> None:
-    assert told(await saved(store, wanted)) == [(config_of(TWO if "two" in wanted else ONE), names)]
+    assert listed_images(await saved(store, wanted)) == [(config_of(TWO if "two" in wanted else ONE), names)]
 
 
 async def test_what_a_service_has_pulled_is_saved_by_the_name_that_is_listed(tmp_path: Path) -> None:
     store = ImageStore(tmp_path / "images")
     await store.load(given(oci_layout((f"one:1@sha256:{'a' * 64}", ONE))))
-    assert told(await saved(store, "one:1")) == [(config_of(ONE), ["one:1"])]
+    assert listed_images(await saved(store, "one:1")) == [(config_of(ONE), ["one:1"])]
 
 
 async def test_what_cannot_be_saved_is_an_error(store: ImageStore, tmp_path: Path) -> None:

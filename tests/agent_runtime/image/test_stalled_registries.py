@@ -9,7 +9,7 @@ import pytest
 from lib.faulty_registry import faulty_registry
 from lib.oci_images import entry, layer_tar, make_image
 from lib.patience import eventually
-from lib.stalling_server import Respond, give_no_token, raw_server, say_nothing, trickle
+from lib.stalling_server import Respond, give_no_token, never_respond, raw_server, trickle
 
 from pyswarm.agent_runtime.image import retries, web
 from pyswarm.agent_runtime.image.manifest import Descriptor
@@ -42,7 +42,7 @@ async def trickle_blobs(request: bytes, writer: asyncio.StreamWriter) -> None:
 @pytest.mark.parametrize(
     ("respond", "timeout", "reason"),
     [
-        (say_nothing, "METADATA_SECONDS", "no answer within 0.1 s"),
+        (never_respond, "METADATA_SECONDS", "no answer within 0.1 s"),
         (give_no_token, "METADATA_SECONDS", "no answer within 0.1 s"),
         (trickle_manifest, "METADATA_SECONDS", "stalled|no answer"),
         (trickle_blobs, "STALL_SECONDS", "stalled"),
@@ -59,8 +59,8 @@ async def test_a_pull_ends_wherever_the_registry_stalls(
 
 async def test_a_pull_ends_when_the_tls_handshake_stalls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(web, "CONNECT_SECONDS", 0.05)
-    monkeypatch.setattr(web, "speaks_plain", lambda *_: False)
-    async with raw_server(say_nothing) as host:
+    monkeypatch.setattr(web, "uses_plain_http", lambda *_: False)
+    async with raw_server(never_respond) as host:
         with pytest.raises(Unavailable, match="Connection timeout"):
             await ImageStore(tmp_path).pull(f"{host}/web:1", lambda _: None)
 

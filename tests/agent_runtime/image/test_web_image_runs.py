@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.image.layers import LayerStore
@@ -39,7 +39,7 @@ async def test_it_serves_its_pages_and_stops_at_once(web_host: RuntimeHost) -> N
 
 async def fetch(pid: int, path: str) -> bytes:
     """Fetch a page inside the container's network, where the server may still be about to listen."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         process = await asyncio.create_subprocess_exec(
             *("nsenter", "--target", str(pid), "--net", "/bin/busybox", "wget", "-q", "-O", "-"),

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.calls import Calls, close_all
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 
 EITHER = pytest.mark.parametrize(
     "native",
@@ -20,14 +20,14 @@ def descriptors() -> set[str]:
     return set(os.listdir("/proc/self/fd"))
 
 
-def opened(together: Calls, folder: Path) -> int:
+def opened(together: SyscallBatch, folder: Path) -> int:
     return together.call("openat", n.AT_FDCWD, os.fsencode(folder), os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
 @EITHER
 def test_a_call_uses_what_an_earlier_one_has_opened(tmp_path: Path, native: bool) -> None:
     before = descriptors()
-    together = Calls()
+    together = SyscallBatch()
     folder = opened(together, tmp_path)
     together.call("mkdirat", folder, b"inner", 0o700)
     together.write_file(folder, b"inner/file", b"one\0", b"two", flags=os.O_CREAT, mode=0o600)
@@ -41,7 +41,7 @@ def test_a_call_uses_what_an_earlier_one_has_opened(tmp_path: Path, native: bool
 @EITHER
 def test_the_first_failure_ends_it_and_leaves_nothing_open(tmp_path: Path, native: bool) -> None:
     before = descriptors()
-    together = Calls()
+    together = SyscallBatch()
     folder = opened(together, tmp_path)
     together.write_file(folder, b"written", b"x", flags=os.O_CREAT, mode=0o600)
     together.call("mkdirat", folder, b"no/such", 0o700)
@@ -55,7 +55,7 @@ def test_the_first_failure_ends_it_and_leaves_nothing_open(tmp_path: Path, nativ
 
 @EITHER
 def test_an_expected_failure_is_a_result(tmp_path: Path, native: bool) -> None:
-    together = Calls()
+    together = SyscallBatch()
     folder = opened(together, tmp_path)
     again = together.call("mkdirat", folder, b".", 0o700, tolerated=errno.EEXIST)
     together.write_file(folder, b"missing", b"x", optional=True)
@@ -67,7 +67,7 @@ def test_an_expected_failure_is_a_result(tmp_path: Path, native: bool) -> None:
 
 @EITHER
 def test_what_does_not_fit_on_the_disk_is_a_failure(native: bool) -> None:
-    together = Calls()
+    together = SyscallBatch()
     together.write_file(n.AT_FDCWD, b"/dev/full", b"x")
     with pytest.raises(OSError, match="write") as raised:
         together.make(native=native)
@@ -77,7 +77,7 @@ def test_what_does_not_fit_on_the_disk_is_a_failure(native: bool) -> None:
 @EITHER
 def test_a_failure_names_the_file_and_not_what_was_to_be_written_to_it(tmp_path: Path, native: bool) -> None:
     (tmp_path / "full").symlink_to("/dev/full")
-    together = Calls()
+    together = SyscallBatch()
     together.write_file(opened(together, tmp_path), b"full", b"PASSWORD=secret")
     with pytest.raises(OSError, match="No space left") as raised:
         together.make(native=native)

@@ -31,7 +31,13 @@ def test_a_tuning_goes_into_the_files_of_version_2(tmp_path: Path):
     cgroup_extras.tune(cgroups, "box", cgroup_files.v1_files(resources), cgroup_files.v2_files(resources))
     assert {file: (tmp_path / "p/box" / file).read_text() for file in FILES} == FILES
     assert (tmp_path / "p/cgroup.subtree_control").read_text() == "+cpuset"
-    assert cgroup_extras.lacks_of(cgroups) == {"swap", "swappiness", "oom-kill-disable", "real-time", "blkio-weight"}
+    assert cgroup_extras.missing_features(cgroups) == {
+        "swap",
+        "swappiness",
+        "oom-kill-disable",
+        "real-time",
+        "blkio-weight",
+    }
 
 
 def test_a_parent_counts_from_our_place_apart_or_from_the_top_and_is_no_containers():
@@ -53,10 +59,10 @@ def test_the_filter_of_version_2_lets_through_what_was_granted(tmp_path: Path, m
         os.mknod(tmp_path / str(minor), stat.S_IFCHR | 0o666, os.makedev(240, minor))
     cgroups.prepare()
     try:
-        cgroup_extras.create_apart(cgroups, "box", cgroups.apart, Limits(), ["c 240:1 r"])
-        words = ("sh", "-c", 'echo 0 > "$0/cgroup.procs"; cat 1 2 /dev/null', str(cgroups.birthplace("box")))
-        said = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=10).stderr
+        cgroup_extras.create_separate(cgroups, "box", cgroups.separate_parent, Limits(), ["c 240:1 r"])
+        words = ("sh", "-c", 'echo 0 > "$0/cgroup.procs"; cat 1 2 /dev/null', str(cgroups.clone_target("box")))
+        stderr = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=10).stderr
     finally:
         cgroups.remove("box")
         (cgroups.layout.unified / cgroups.parent).rmdir()
-    assert said.splitlines() == ["cat: 1: No such device or address", "cat: 2: Operation not permitted"]
+    assert stderr.splitlines() == ["cat: 1: No such device or address", "cat: 2: Operation not permitted"]

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import cgroup_layout, device_filter
 from pyswarm.agent_runtime.kernel.cgroup_layout import Layout, parse_mountinfo
@@ -157,7 +157,7 @@ def test_v2_limits_are_written_to_the_containers_own_directory(v2: Cgroups) -> N
     assert (folder / "memory.swap.max").read_text() == "0"
     assert (folder / "pids.max").read_text() == "10"
     assert (folder / "cpu.max").read_text() == "150000 100000"
-    assert (v2.attach_files("box"), v2.birthplace("box")) == ([], folder)
+    assert (v2.attach_files("box"), v2.clone_target("box")) == ([], folder)
 
 
 def test_v2_kernels_without_swap_accounting_are_fine(v2: Cgroups) -> None:
@@ -223,7 +223,7 @@ def test_a_parent_outside_of_the_hierarchy_is_refused(parent: str, tmp_path: Pat
 @pytest.mark.kernel
 @pytest.mark.skipif("devices" not in cgroup_layout.detect().v1, reason="the kernel lacks v1 device cgroups")
 @pytest.mark.parametrize("has_containers", [False, True])
-def test_containers_may_use_the_usual_devices_whoever_was_there_before(has_containers: bool) -> None:
+def test_containers_may_use_the_default_devices_whatever_was_there_before(has_containers: bool) -> None:
     cgroups = Cgroups(cgroup_layout.detect(), f"pyswarm-test-dev-{os.getpid()}")
     parent = cgroups.layout.v1["devices"] / cgroups.parent
     try:
@@ -243,7 +243,7 @@ def test_containers_may_use_the_usual_devices_whoever_was_there_before(has_conta
 
 @pytest.mark.kernel
 @pytest.mark.skipif(cgroup_layout.detect().version != "v2", reason="the kernel lacks cgroup v2 controllers")
-def test_inside_a_container_what_is_in_the_top_cgroup_makes_room() -> None:
+def test_inside_a_container_processes_move_out_of_the_root_cgroup() -> None:
     machine = cgroup_layout.detect().unified
     assert machine is not None
     Cgroups(Layout({}, machine), f"outer-{os.getpid()}").prepare()
@@ -269,7 +269,7 @@ def test_on_this_machine_a_cgroup_is_made_joined_frozen_killed_and_removed() -> 
         cgroups.create("box", Limits(memory_bytes=32 * MIB))  # again: what was left behind is taken over
         assert cgroups.names() == {"box"}
         process = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
-        for path in map(Path, [*cgroups.attach_files("box"), *filter(None, [cgroups.birthplace("box")])]):
+        for path in map(Path, [*cgroups.attach_files("box"), *filter(None, [cgroups.clone_target("box")])]):
             (path / "cgroup.procs" if path.is_dir() else path).write_text(str(process.pid))
         assert cgroups.processes("box") == {process.pid}
         with pytest.raises(OSError):
@@ -278,7 +278,7 @@ def test_on_this_machine_a_cgroup_is_made_joined_frozen_killed_and_removed() -> 
         cgroups.freeze("box", frozen=True)
         cgroups.freeze("box", frozen=False)
         cgroups.kill("box")
-        assert process.wait(PATIENCE_SECONDS) == -9
+        assert process.wait(TIMEOUT_SECONDS) == -9
         cgroups.remove("box")
         cgroups.remove("box")
         assert cgroups.try_remove("box"), "there is nothing to remove"

@@ -7,7 +7,7 @@ import pytest
 from pyswarm.agent_runtime.kernel import cgroups
 from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
-from pyswarm.agent_runtime.kernel.delegation import Place, choose_place, place_of_containers
+from pyswarm.agent_runtime.kernel.delegation import CgroupParent, choose_parent, find_parent
 
 GIVEN = "system.slice/pyswarm-cgroup.service"
 
@@ -15,25 +15,25 @@ GIVEN = "system.slice/pyswarm-cgroup.service"
 @pytest.mark.parametrize(
     ("configured", "given", "is_occupied", "place"),
     [
-        pytest.param("pyswarm", GIVEN, False, Place(f"{GIVEN}/pyswarm", GIVEN), id="systemd hands one over"),
-        pytest.param("pyswarm", "", False, Place("pyswarm"), id="without systemd"),
-        pytest.param("pyswarm", GIVEN, True, Place("pyswarm"), id="containers from before"),
-        pytest.param("machines/ours", GIVEN, False, Place("machines/ours"), id="the administrator's wish"),
+        pytest.param("pyswarm", GIVEN, False, CgroupParent(f"{GIVEN}/pyswarm", GIVEN), id="systemd hands one over"),
+        pytest.param("pyswarm", "", False, CgroupParent("pyswarm"), id="without systemd"),
+        pytest.param("pyswarm", GIVEN, True, CgroupParent("pyswarm"), id="containers from before"),
+        pytest.param("machines/ours", GIVEN, False, CgroupParent("machines/ours"), id="the administrator's wish"),
     ],
 )
-def test_all_containers_have_one_parent(configured: str, given: str, is_occupied: bool, place: Place):
-    assert choose_place(configured, given, is_occupied=is_occupied) == place
+def test_all_containers_have_one_parent(configured: str, given: str, is_occupied: bool, place: CgroupParent):
+    assert choose_parent(configured, given, is_occupied=is_occupied) == place
 
 
 @pytest.mark.parametrize("told", [f"0::/{GIVEN}\n", f"4:memory:/{GIVEN}\n1:name=systemd:/{GIVEN}\n"])
-def test_the_unit_tells_which_cgroup_it_is(told: str, tmp_path: Path):
+def test_the_unit_records_the_delegated_cgroup(told: str, tmp_path: Path):
     layout, file = Layout({}, tmp_path / "cgroup"), tmp_path / "told"
     (tmp_path / "cgroup" / GIVEN).mkdir(parents=True)
-    assert place_of_containers("pyswarm", layout, file) == Place("pyswarm")
+    assert find_parent("pyswarm", layout, file) == CgroupParent("pyswarm")
     file.write_text(told)
-    assert place_of_containers("pyswarm", layout, file).given == GIVEN
+    assert find_parent("pyswarm", layout, file).given == GIVEN
     (tmp_path / "cgroup/pyswarm/a container").mkdir(parents=True)
-    assert place_of_containers("pyswarm", layout, file) == Place("pyswarm")
+    assert find_parent("pyswarm", layout, file) == CgroupParent("pyswarm")
 
 
 def test_what_systemd_has_made_is_not_written_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
@@ -44,5 +44,5 @@ def test_what_systemd_has_made_is_not_written_to(tmp_path: Path, monkeypatch: py
         (folder / "cgroup.controllers").write_text("cpu io memory pids")
         (folder / "cgroup.subtree_control").write_text("")
     Cgroups(Layout({}, tmp_path), f"{GIVEN}/pyswarm", GIVEN).prepare()
-    told = [(folder / "cgroup.subtree_control").read_text() for folder in folders]
-    assert [bool(text) for text in told] == [False, False, True, True]
+    enabled = [(folder / "cgroup.subtree_control").read_text() for folder in folders]
+    assert [bool(text) for text in enabled] == [False, False, True, True]

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from lib import executor_cases
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION, POINTER, Writer
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.kernel
 @pytest.mark.parametrize("case", executor_cases.CASES)
 def test_both_executors(case: str, kind: str) -> None:
     done = subprocess.run(
-        [sys.executable, executor_cases.__file__, case, kind], capture_output=True, text=True, timeout=PATIENCE_SECONDS
+        [sys.executable, executor_cases.__file__, case, kind], capture_output=True, text=True, timeout=TIMEOUT_SECONDS
     )
     assert done.returncode == 0, done.stderr
 

@@ -31,7 +31,7 @@ either_way = pytest.mark.parametrize(
     "make",
     [
         pytest.param(lambda low, up, work, at: mounts.overlay(low, up, work, at=at), id="as this kernel can"),
-        pytest.param(mounts._overlay_picked_up, id="as kernels before 6.5 must"),
+        pytest.param(mounts._overlay_legacy, id="as kernels before 6.5 must"),
     ],
 )
 
@@ -64,7 +64,7 @@ def test_an_overlay_is_private_where_the_machines_mounts_are_shared(folders: Pat
     def attached() -> str:
         syscalls.unshare(_CLONE_FS | n.CLONE_NEWNS)
         syscalls.mount("none", "/", "", n.MS_REC | n.MS_SHARED)
-        root = mounts._overlay_picked_up([folders / "low"], folders / "upper", folders / "work", folders / "point")
+        root = mounts._overlay_legacy([folders / "low"], folders / "upper", folders / "work", folders / "point")
         try:
             # Below a shared mount it would become shared now.
             syscalls.mount("tmpfs", folders / "high", "tmpfs", 0)
@@ -87,7 +87,7 @@ def test_many_layers_fit(folders: Path) -> None:
         layers.append(folders / f"a-rather-long-name-of-a-layer-{number:0100d}")
         layers[-1].mkdir()
         (layers[-1] / f"f{number}").write_text(str(number))
-    for make in (mounts.overlay, mounts._overlay_picked_up):
+    for make in (mounts.overlay, mounts._overlay_legacy):
         arguments = (layers, folders / "upper", folders / "work")
         root = make(*arguments, at=folders / "point") if make is mounts.overlay else make(*arguments, folders / "point")
         try:

@@ -8,7 +8,7 @@ import sys
 import threading
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.kernel import process
@@ -85,14 +85,14 @@ async def test_the_end_of_somebody_elses_child_is_learned_once_it_is_reaped(
 ) -> None:
     monkeypatch.setattr(process, "kernel_version", lambda: version)
     child = started(f"input(); {ending}")
-    told: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
+    reported: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
     watch = ExitWatch()
     pidfd = os.pidfd_open(child.pid)
-    watch.watch(pidfd, told.set_result)
+    watch.watch(pidfd, reported.set_result)
     os.close(pidfd)
     try:
         child.communicate(b"\n")
-        status = await asyncio.wait_for(told, PATIENCE_SECONDS)
+        status = await asyncio.wait_for(reported, TIMEOUT_SECONDS)
         assert status is not None
         assert exit_code(status) == code
     finally:

@@ -88,10 +88,12 @@ def test_a_filter_answers_as_libseccomps_own_and_is_shorter(granted: frozenset[s
 def test_a_far_branch_of_a_search_is_reached() -> None:
     """A conditional jump goes over 255 instructions at most."""
     tables = [
-        seccomp_search.Table(machine, {n: seccomp_search.answer(machine + n) for n in range(1000)}, 999)
+        seccomp_search.Table(machine, {n: seccomp_search.return_action(machine + n) for n in range(1000)}, 999)
         for machine in (7, 8)
     ]
-    code = seccomp_search.write_filter(tables, denied=seccomp_search.answer(1), unknown=seccomp_search.answer(2))
+    code = seccomp_search.write_filter(
+        tables, denied=seccomp_search.return_action(1), unknown=seccomp_search.return_action(2)
+    )
     instructions = decoded(code)
     for machine in (7, 8):
         answers = [answer_of(instructions, number, machine, (0,) * 6) for number in range(1001)]
@@ -113,7 +115,7 @@ def test_32_bit_programs_may_do_what_others_may() -> None:
     def answers(number: int, first: int = 0) -> int:
         return answer_of(code, number, _X86, (first, 0, 0, 0, 0, 0))
 
-    allowed, denied = seccomp_search.ALLOW, seccomp_search.error(1)
+    allowed, denied = seccomp_search.ALLOW, seccomp_search.errno_action(1)
     assert {answers(number) for number in _CALLS_OF_X86.values()} == {allowed}
     assert {answers(number) for number in _CLOSED_ON_X86.values()} == {denied}
     socket, socketcall, make_one = 359, 102, 1

@@ -7,7 +7,7 @@ import pytest
 from lib.fake_systemd import FakeSystemd, fake_systemd
 
 from pyswarm.agent_runtime.kernel import systemd as systemd_module
-from pyswarm.agent_runtime.kernel.systemd import Manager, NoSuchUnit, Refused, UnitExists
+from pyswarm.agent_runtime.kernel.systemd import Manager, NoSuchUnit, SystemdError, UnitExists
 from pyswarm.proto.errors import Unavailable
 
 
@@ -25,7 +25,7 @@ def test_a_scope_begins_around_processes_with_its_properties(systemd: FakeSystem
     assert systemd.scopes == {"a.scope": {"PIDs": [12, 13], "Delegate": True, "MemoryMax": 5}}
 
 
-def test_a_name_that_is_taken_and_one_that_is_gone_are_told_apart(systemd: FakeSystemd) -> None:
+def test_an_existing_unit_and_a_missing_one_are_different_errors(systemd: FakeSystemd) -> None:
     systemd.scopes["a.scope"] = {}
     with Manager(of_user=True) as manager:
         with pytest.raises(UnitExists):
@@ -34,7 +34,7 @@ def test_a_name_that_is_taken_and_one_that_is_gone_are_told_apart(systemd: FakeS
             manager.set_properties("b.scope", [])
 
 
-def test_a_scope_ends_when_told_and_may_have_ended_before(systemd: FakeSystemd) -> None:
+def test_stopping_a_scope_is_idempotent(systemd: FakeSystemd) -> None:
     systemd.scopes["a.scope"] = {}
     with Manager(of_user=True) as manager:
         manager.stop("a.scope")
@@ -44,25 +44,23 @@ def test_a_scope_ends_when_told_and_may_have_ended_before(systemd: FakeSystemd) 
 
 def test_a_scope_that_systemd_could_not_start_is_no_scope(systemd: FakeSystemd) -> None:
     systemd.result = "failed"
-    with Manager(of_user=True) as manager, pytest.raises(Refused, match=r"a\.scope: failed"):
+    with Manager(of_user=True) as manager, pytest.raises(SystemdError, match=r"a\.scope: failed"):
         manager.start_scope("a.scope", [12], [])
 
 
-def test_a_scope_that_systemd_says_no_more_of_is_no_scope(
-    systemd: FakeSystemd, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(systemd_module, "_ANSWER_SECONDS", 0.5)
+def test_a_scope_whose_job_never_finishes_is_an_error(systemd: FakeSystemd, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(systemd_module, "_TIMEOUT_SECONDS", 0.5)
     systemd.result = None
-    with Manager(of_user=True) as manager, pytest.raises(Refused, match=r"did not start a\.scope within"):
+    with Manager(of_user=True) as manager, pytest.raises(SystemdError, match=r"did not start a\.scope within"):
         manager.start_scope("a.scope", [12], [])
 
 
-def test_a_users_own_systemd_says_where_it_keeps_cgroups(systemd: FakeSystemd) -> None:
+def test_a_users_systemd_reports_its_cgroup(systemd: FakeSystemd) -> None:
     with Manager(of_user=True) as manager:
         assert manager.cgroup() == "/user.slice/user-1000.slice/user@1000.service"
 
 
-def test_a_machine_without_a_bus_is_told_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_bus_has_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", f"unix:path={tmp_path}/none")
     with pytest.raises(Unavailable) as refused:
         Manager(of_user=True)

@@ -26,7 +26,7 @@ def ext4(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.kernel
-def test_a_directory_on_ext4_is_marked_once_and_keeps_what_else_it_says(ext4: Path) -> None:
+def test_a_directory_on_ext4_is_marked_once_and_keeps_its_other_attributes(ext4: Path) -> None:
     subprocess.run(["chattr", "+d", str(ext4)], check=True)
     assert "T" not in attributes(ext4)
     assert mark_top_directory(ext4)

@@ -17,7 +17,7 @@ def test_the_machines_time_is_added_up_as_docker_does_and_loopback_is_left_out()
     assert found.interfaces == [Interface("eth0", 1, 2, 3, 4, 5, 6, 7, 8)]
 
 
-def test_both_cgroup_versions_tell_the_same() -> None:
+def test_both_cgroup_versions_give_the_same_details() -> None:
     both = {"cpu.stat": "nr_periods 4\n", "memory.stat": "inactive_file 12\n"}
     v1 = {
         "memory.max_usage_in_bytes": "70\n",

@@ -55,7 +55,7 @@ def test_exec_joins_the_first_process_where_the_container_has_divided_its_cgroup
     assert "/inner\n" in oci("exec", "a", "cat", "/proc/self/cgroup")
 
 
-def test_exec_joins_the_cgroup_it_is_told_to(oci: OciCommand, unified: Path) -> None:
+def test_exec_joins_the_requested_cgroup(oci: OciCommand, unified: Path) -> None:
     oci.start("a", "/bin/sleep", "1000")
     memory = cgroup_layout.detect().v1.get("memory")
     ((memory or unified.parent) / unified.name / "a/inner").mkdir()

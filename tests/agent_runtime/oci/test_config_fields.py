@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from lib.oci_command import Config, OciCommand
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.kernel
 
@@ -30,7 +30,7 @@ def test_the_user_groups_umask_and_environment(oci: OciCommand) -> None:
     assert out.split("\n")[:-1] == ["12", "34", "34 56 78", "0077", "spoken", "/made/for/it"]
 
 
-def test_a_process_that_is_told_no_home_has_that_of_its_user(oci: OciCommand) -> None:
+def test_a_process_without_home_gets_that_of_its_user(oci: OciCommand) -> None:
     def edit(config: Config) -> None:
         config["process"]["user"] = {"uid": 1000, "gid": 1000}
 
@@ -374,7 +374,7 @@ def test_the_listener_of_a_seccomp_filter_is_handed_over(oci: OciCommand, tmp_pa
         thread = threading.Thread(target=_answer_with_errno, args=(server, 99, got))
         thread.start()
         out = oci.run("a", "/bin/sh", "-c", "mkdir /dev/shm/x 2>&1", edit=edit).stdout
-        thread.join(PATIENCE_SECONDS)
+        thread.join(TIMEOUT_SECONDS)
     assert "Cannot assign requested address" in out  # errno 99
     assert got[0]["fds"] == ["seccompFd"]
     assert (got[0]["metadata"], got[0]["state"]["id"]) == ("mine", "a")
@@ -389,7 +389,7 @@ def _answer_with_errno(server: socket.socket, number: int, got: list[Any]) -> No
     listener = descriptors[0]
     poll = select.poll()
     poll.register(listener, select.POLLIN)
-    assert poll.poll(PATIENCE_SECONDS * 1000)
+    assert poll.poll(TIMEOUT_SECONDS * 1000)
     request = array.array("B", bytes(80))
     fcntl.ioctl(listener, 0xC0502100, request)  # SECCOMP_IOCTL_NOTIF_RECV
     (cookie,) = struct.unpack_from("=Q", request.tobytes())
@@ -469,10 +469,10 @@ def test_a_hook_inside_has_no_more_rights_than_the_container(oci: OciCommand) ->
             {"names": ["acct"], "action": "SCMP_ACT_ERRNO"},
         ]}  # fmt: skip
 
-    said = oci.run("a", "/bin/true", edit=edit).stderr.split()
-    assert "hooks.startContainer[0]:" in said
+    output = oci.run("a", "/bin/true", edit=edit).stderr.split()
+    assert "hooks.startContainer[0]:" in output
     # Kill, audit and low ports are what the example grants.
-    assert [said[said.index(name) + 1] for name in ("CapEff:", "Seccomp:")] == ["0000000020000420", "2"]
+    assert [output[output.index(name) + 1] for name in ("CapEff:", "Seccomp:")] == ["0000000020000420", "2"]
 
 
 def test_a_failing_hook_fails_the_create_with_its_words(oci: OciCommand) -> None:
@@ -512,14 +512,14 @@ def test_a_terminal_is_handed_over_with_its_size(oci: OciCommand, tmp_path: Path
         _, descriptors, _, _ = socket.recv_fds(connection, 100, 1)
         connection.close()
     oci("start", "a")
-    said = b""
-    while b"to-console\r\n" not in said:
-        said += os.read(descriptors[0], 1000)
+    output = b""
+    while b"to-console\r\n" not in output:
+        output += os.read(descriptors[0], 1000)
     os.write(descriptors[0], b"hello\n")  # not before: its echo would come in between
-    while b"got hello" not in said:
-        said += os.read(descriptors[0], 1000)
+    while b"got hello" not in output:
+        output += os.read(descriptors[0], 1000)
     os.close(descriptors[0])
-    assert said.startswith(b"/dev/pts/0\r\n33 77\r\nto-console\r\n")
+    assert output.startswith(b"/dev/pts/0\r\n33 77\r\nto-console\r\n")
 
 
 def test_a_terminal_needs_somebody_to_take_it(oci: OciCommand) -> None:
@@ -532,7 +532,7 @@ def test_annotations_are_in_the_state(oci: OciCommand) -> None:
     assert oci.state("a")["annotations"] == {"color": "blue"}
 
 
-def test_a_limit_that_may_not_be_raised_is_told_with_its_field(oci: OciCommand) -> None:
+def test_a_limit_that_may_not_be_raised_is_reported_with_its_field(oci: OciCommand) -> None:
     huge = {"type": "RLIMIT_NOFILE", "soft": 2**40, "hard": 2**40}
     done = oci.run("a", "/bin/true", edit=lambda config: config["process"].update(rlimits=[huge]))
     assert "config.json: process.rlimits: cannot set RLIMIT_NOFILE: Operation not permitted" in done.stderr

@@ -49,7 +49,7 @@ def test_it_gives_them_users_volumes_and_read_only_roots(driver: Driver, tmp_pat
     assert done.stdout.split() == ["1000", "given", "ro", "ro"], done.stderr
 
 
-def test_it_drives_a_container_through_its_life(driver: Driver) -> None:
+def test_it_drives_a_container_through_its_lifecycle(driver: Driver) -> None:
     assert (
         run(driver, "run", "--detach", "--name", "life", *driver.limits, "bench:latest", "sleep", "1000").returncode
         == 0
@@ -70,7 +70,7 @@ def test_it_gives_them_terminals(driver: Driver) -> None:
     assert done.returncode == 0
 
 
-def test_it_is_told_why_a_program_cannot_be_executed(driver: Driver) -> None:
+def test_it_gets_the_reason_why_a_program_cannot_be_executed(driver: Driver) -> None:
     done = run(driver, "run", "--rm", *driver.limits, "bench:latest", "nosuch")
     assert done.returncode == 127
     assert '"nosuch": executable file not found in $PATH' in done.stderr

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from lib.oci_command import PROGRAM, Config, OciCommand
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.kernel
 
@@ -55,7 +55,7 @@ def test_paths_on_the_command_line_begin_where_it_is_called(oci: OciCommand, tmp
 def _wait(pidfd: int) -> None:
     poll = select.poll()
     poll.register(pidfd, select.POLLIN)
-    assert poll.poll(PATIENCE_SECONDS * 1000)
+    assert poll.poll(TIMEOUT_SECONDS * 1000)
     os.close(pidfd)
 
 
@@ -96,7 +96,7 @@ def test_kill_all_reaches_every_process(oci: OciCommand) -> None:
         _wait(pidfd)
 
 
-def test_a_program_that_does_not_exist_is_told_by_create_and_in_the_log(oci: OciCommand, tmp_path: Path) -> None:
+def test_a_missing_program_is_reported_by_create_and_in_the_log(oci: OciCommand, tmp_path: Path) -> None:
     bundle, log = oci.bundle("a", "nosuch"), tmp_path / "log"
     flags = ["--root", str(oci.root), "--log", str(log), "--log-format", "json"]
     command = [str(PROGRAM), *flags, "create", "--bundle", str(bundle), "a"]
@@ -108,7 +108,7 @@ def test_a_program_that_does_not_exist_is_told_by_create_and_in_the_log(oci: Oci
     assert not (oci.root / "a").exists()
 
 
-def test_a_warning_is_written_to_the_log_if_there_is_one_and_not_among_what_the_program_says(
+def test_a_warning_goes_to_the_log_if_there_is_one_and_not_into_the_programs_output(
     oci: OciCommand, tmp_path: Path
 ) -> None:
     oci.start("a", "sleep", "1000")
@@ -121,7 +121,7 @@ def test_a_warning_is_written_to_the_log_if_there_is_one_and_not_among_what_the_
 @pytest.mark.parametrize(
     ("path", "reason"), [("/etc", "permission denied: it is a directory"), ("/etc/passwd", "permission denied")]
 )
-def test_what_is_no_program_is_told_by_create_in_words_that_docker_knows(
+def test_a_non_executable_is_reported_by_create_in_words_that_docker_knows(
     oci: OciCommand, path: str, reason: str
 ) -> None:
     done = oci.attempt("create", "--bundle", str(oci.bundle("a", path)), "a")
@@ -129,7 +129,7 @@ def test_what_is_no_program_is_told_by_create_in_words_that_docker_knows(
     assert f'process.args: cannot execute "{path}": {reason}\n' in done.stderr
 
 
-def test_a_program_that_cannot_be_executed_is_told_by_start(oci: OciCommand, tmp_path: Path) -> None:
+def test_a_program_that_cannot_be_executed_is_reported_by_start(oci: OciCommand, tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("#!/nosuch\n")
     script.chmod(0o755)
@@ -158,11 +158,11 @@ def test_a_failed_create_names_the_field_and_leaves_nothing(oci: OciCommand) -> 
 @contextmanager
 def hanging_creator(oci: OciCommand, tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
     """Yield a `create` of `a` that has come as far as its first hook; at the end it is killed."""
-    told, poststop = tmp_path / "told", tmp_path / "poststop"
-    os.mkfifo(told)
+    hook_fifo, poststop = tmp_path / "told", tmp_path / "poststop"
+    os.mkfifo(hook_fifo)
 
     def hang(config: Config) -> None:
-        script = f"cat > /dev/null; echo here > {told}; sleep 1000"
+        script = f"cat > /dev/null; echo here > {hook_fifo}; sleep 1000"
         config["hooks"] = {
             "createRuntime": [{"path": "/bin/sh", "args": ["sh", "-c", script]}],
             "poststop": [{"path": "/bin/sh", "args": ["sh", "-c", f"cat > {poststop}"]}],
@@ -171,7 +171,7 @@ def hanging_creator(oci: OciCommand, tmp_path: Path) -> Iterator["subprocess.Pop
     bundle = oci.bundle("a", "/bin/true", edit=hang)
     command = [str(PROGRAM), "--root", str(oci.root), "create", "--bundle", str(bundle), "a"]
     creator = subprocess.Popen(command, start_new_session=True)
-    assert told.read_text() == "here\n"
+    assert hook_fifo.read_text() == "here\n"
     children = Path(f"/proc/{creator.pid}/task/{creator.pid}/children").read_text().split()
     watched = [os.pidfd_open(int(pid)) for pid in children]
     assert len(watched) == 2
@@ -240,7 +240,7 @@ def test_descriptors_are_passed_on_when_wanted_and_none_else(oci: OciCommand, tm
     assert len(done.stdout.split()) == 5  # and ls's own
 
 
-def test_a_program_is_told_of_the_sockets_that_it_is_to_listen_on(oci: OciCommand) -> None:
+def test_a_program_gets_the_listen_fds_variables(oci: OciCommand) -> None:
     bundle = oci.bundle("a", "/bin/sh", "-c", "echo $LISTEN_FDS $LISTEN_PID; ls /proc/self/fd")
     words = [str(PROGRAM), "--root", str(oci.root), "run", "--bundle", str(bundle), "a"]
     command = ["/bin/sh", "-c", 'LISTEN_FDS=1 exec "$0" "$@" 3</dev/null', *words]
@@ -277,7 +277,7 @@ def test_a_working_directory_may_be_closed_to_the_user(oci: OciCommand, tmp_path
     oci("exec", "--user", "0", "a", "true")
 
 
-def test_exec_gives_more_or_less_rights_when_told_to(oci: OciCommand) -> None:
+def test_exec_can_add_or_drop_privileges(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000", edit=lambda config: config["process"].update(noNewPrivileges=False))
     show = ("a", "grep", "-E", "CapBnd|NoNewPrivs|Groups", "/proc/self/status")
     groups, bounding, privileges = (line.split()[1:] for line in oci("exec", *show).splitlines())
@@ -305,7 +305,7 @@ def test_exec_takes_its_process_from_a_file_and_leaves_it_running(oci: OciComman
     assert pid in json.loads(oci("ps", "--format", "json", "a"))
 
 
-def test_exec_leaves_nothing_running_that_it_cannot_tell_of(oci: OciCommand) -> None:
+def test_exec_kills_its_process_if_the_pid_file_cannot_be_written(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     output = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     done = oci.attempt("exec", "--detach", "--pid-file", "/nosuch/pid", "a", "sleep", "999", **output)
@@ -321,8 +321,8 @@ def test_exec_gives_a_terminal(oci: OciCommand) -> None:
 def test_a_terminal_takes_more_input_than_it_can_hold_while_it_answers(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     lines = "".join(f"line {number}\n" for number in range(30_000))
-    said = oci("exec", "--tty", "a", "head", "-c", str(len(lines)), stdin=None, input=lines)
-    assert "line 29999" in said
+    output = oci("exec", "--tty", "a", "head", "-c", str(len(lines)), stdin=None, input=lines)
+    assert "line 29999" in output
 
 
 def test_signals_reach_a_container_that_has_our_terminal(oci: OciCommand) -> None:
@@ -347,7 +347,7 @@ def test_a_root_is_entered_without_pivot_root_where_that_cannot_be(oci: OciComma
 
 
 @pytest.mark.parametrize("under", [(), ("unshare", "-mpf", "--mount-proc")], ids=["one proc", "one on the other"])
-def test_nobody_mounts_a_bare_proc_where_the_root_was_not_pivoted(oci: OciCommand, under: tuple[str, ...]) -> None:
+def test_a_bare_proc_cannot_be_mounted_where_the_root_was_not_pivoted(oci: OciCommand, under: tuple[str, ...]) -> None:
     def edit(config: Config) -> None:
         for kind in ("bounding", "permitted"):
             config["process"]["capabilities"][kind].append("CAP_SETFCAP")
@@ -357,7 +357,7 @@ def test_nobody_mounts_a_bare_proc_where_the_root_was_not_pivoted(oci: OciComman
     assert "permission denied" in there.attempt("run", "--no-pivot", "--bundle", str(bundle), "a").stderr
 
 
-def test_what_a_container_uses_is_told_until_it_stops_and_when_it_lacked_memory(oci: OciCommand) -> None:
+def test_events_reports_usage_until_the_exit_and_oom_kills(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     oci("update", "--memory", "16m", "a")
     command = [str(PROGRAM), "--root", str(oci.root), "events", "--interval", "50ms", "a"]

@@ -98,5 +98,5 @@ def test_the_machines_own_mount_namespace_is_not_joined(oci: OciCommand) -> None
     def edit(config: Config) -> None:
         next(each for each in config["linux"]["namespaces"] if each["type"] == "mount")["path"] = "/proc/self/ns/mnt"
 
-    said = oci.run("a", "/bin/true", edit=edit).stderr
-    assert "].path: is the machine's own: its root would become the container's" in said
+    stderr = oci.run("a", "/bin/true", edit=edit).stderr
+    assert "].path: is the machine's own: its root would become the container's" in stderr

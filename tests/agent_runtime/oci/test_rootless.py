@@ -60,7 +60,7 @@ def test_a_container_has_the_ids_that_are_granted_and_devices_and_a_network_of_i
 
 
 @kernel
-def test_the_life_of_a_container(oci: OciCommand) -> None:
+def test_the_container_lifecycle(oci: OciCommand) -> None:
     oci.create("a", "sh", "-c", "trap 'exit 3' TERM; while :; do sleep 1000 & wait; done")
     assert oci.state("a")["status"] == "created"
     oci("start", "a")
@@ -75,13 +75,13 @@ def test_the_life_of_a_container(oci: OciCommand) -> None:
 
 
 @kernel
-def test_without_granted_ids_there_is_ones_own(user: OrdinaryUser, oci: OciCommand) -> None:
+def test_without_subordinate_ids_only_the_users_id_is_mapped(user: OrdinaryUser, oci: OciCommand) -> None:
     user.grant(0)
     assert oci.output("a", "id -u; wc -l < /proc/self/uid_map; cat /proc/self/setgroups").split() == ["0", "1", "deny"]
 
 
 @kernel
-def test_ids_that_are_not_granted_are_refused_by_their_keeper(user: OrdinaryUser, oci: OciCommand) -> None:
+def test_ids_that_are_not_granted_are_refused_by_newuidmap(user: OrdinaryUser, oci: OciCommand) -> None:
     bundle = oci.bundle("a", "true")
     user.grant(1000)
     refused = oci.attempt("run", "--bundle", str(bundle), "a")
@@ -155,10 +155,10 @@ def test_a_delegated_subtree_limits(user: OrdinaryUser, layer: Path) -> None:
 
 
 @kernel
-def test_a_user_without_a_place_for_state_is_told_so(user: OrdinaryUser, oci: OciCommand) -> None:
+def test_a_missing_state_directory_is_reported(user: OrdinaryUser, oci: OciCommand) -> None:
     environment = {name: value for name, value in os.environ.items() if name != "XDG_RUNTIME_DIR"}
-    told = oci.attempt("list", env=environment, root=False)
-    assert "XDG_RUNTIME_DIR is not set" in told.stderr
+    result = oci.attempt("list", env=environment, root=False)
+    assert "XDG_RUNTIME_DIR is not set" in result.stderr
     place = user.folder / "run"
     assert oci.attempt("list", env={**environment, "XDG_RUNTIME_DIR": str(place)}, root=False).returncode == 0
 

@@ -36,13 +36,13 @@ def test_a_slice_lies_in_those_it_is_named_after(name: str, folder: str) -> None
     assert folder_of(name) == folder
 
 
-def test_systemd_is_told_the_limits_that_are_written() -> None:
+def test_the_scopes_properties_match_the_written_limits() -> None:
     resources = Resources(
         memory=MemoryLimit(limit=1 << 26, swap=1 << 27), pids=PidsLimit(limit=-1),
         cpu=CpuLimit(quota=50_000, period=100_000, shares=1024, cpus="0-2,9"),
     )  # fmt: skip
-    told = dict(properties(cgroup_files.v2_files(resources)))
-    assert told == {
+    unit_properties = dict(properties(cgroup_files.v2_files(resources)))
+    assert unit_properties == {
         "MemoryMax": ("t", 1 << 26), "MemorySwapMax": ("t", 1 << 26), "TasksMax": ("t", NO_LIMIT),
         "CPUWeight": ("t", 100), "CPUQuotaPerSecUSec": ("t", 500_000), "CPUQuotaPeriodUSec": ("t", 100_000),
         "AllowedCPUs": ("ay", b"\x07\x02"),
@@ -50,5 +50,5 @@ def test_systemd_is_told_the_limits_that_are_written() -> None:
 
 
 def test_no_quota_is_no_limit() -> None:
-    told = dict(properties(cgroup_files.v2_files(Resources(cpu=CpuLimit(quota=-1, period=50_000)))))
-    assert told["CPUQuotaPerSecUSec"] == ("t", NO_LIMIT)
+    unit_properties = dict(properties(cgroup_files.v2_files(Resources(cpu=CpuLimit(quota=-1, period=50_000)))))
+    assert unit_properties["CPUQuotaPerSecUSec"] == ("t", NO_LIMIT)

@@ -62,8 +62,8 @@ def test_what_it_takes_to_install_a_filter_is_gone_in_the_program(oci: OciComman
 
 
 def test_a_profile_that_lets_nothing_begin_is_refused_with_the_reason(oci: OciCommand) -> None:
-    said = oci.run("a", "/bin/true", edit=lambda c: c["linux"].update(seccomp=_allowing("exit_group"))).stderr
-    assert "config.json: linux.seccomp: does not allow execve: no program begins without it" in said
+    stderr = oci.run("a", "/bin/true", edit=lambda c: c["linux"].update(seccomp=_allowing("exit_group"))).stderr
+    assert "config.json: linux.seccomp: does not allow execve: no program begins without it" in stderr
 
 
 def test_a_start_that_fails_ends_although_the_profile_does_not_let_it(oci: OciCommand, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from lib.runtime_host import RuntimeHost
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.protection.daemon_priority import may_be_moved
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
-from pyswarm.proto.capacity import machine_capacity, within_own_container
+from pyswarm.proto.capacity import cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.proto.v1 import types_pb2 as types
 
 pytestmark = pytest.mark.kernel
@@ -29,7 +29,7 @@ _WRITE_PID_FILE = (
 
 
 def configure(host: RuntimeHost, *, is_capped: bool) -> None:
-    capacity = within_own_container(machine_capacity())
+    capacity = cap_to_enclosing_cgroup(machine_capacity())
     memory, pids = (capacity.memory_bytes - MEMORY_CAP, capacity.pids - PIDS_CAP) if is_capped else (0, 0)
     host.paths.config_file.write_text(
         f'cgroup-parent = "{host.cgroup_parent}"\n[reserve]\nmemory = {memory}\npids = {pids}\n'

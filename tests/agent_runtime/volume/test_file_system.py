@@ -37,7 +37,7 @@ ADDRESSES = {"nas": "10.0.0.1", "10.0.0.2": "10.0.0.2", "fd00::1": "fd00::1"}
         ("none", "/srv/a,b", "rbind,ro", FileSystem("", "/srv/a,b", (), n.MOUNT_ATTR_RDONLY, recursive=True)),
     ],
 )
-def test_the_kernel_is_asked_for_what_the_options_say(kind: str, device: str, o: str, wanted: FileSystem) -> None:
+def test_the_options_are_translated_for_the_kernel(kind: str, device: str, o: str, wanted: FileSystem) -> None:
     assert file_system_of({"type": kind, "device": device, "o": o}, ADDRESSES.__getitem__) == wanted
 
 
@@ -62,5 +62,5 @@ def test_a_server_that_has_no_address_is_named() -> None:
         ("", errno.ENOENT, "Make the directory on this node first"),
     ],
 )
-def test_what_helps_is_told(kind: str, number: int, remedy: str) -> None:
+def test_a_mount_error_has_a_remedy(kind: str, number: int, remedy: str) -> None:
     assert remedy in remedy_for(FileSystem(kind, "x"), number)

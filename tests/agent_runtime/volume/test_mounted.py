@@ -71,9 +71,9 @@ async def test_the_first_container_has_it_mounted_and_the_last_unmounted(tmp_pat
         assert [*kernel.mounts.values()] == [FileSystem("nfs", "nas:/data", ("vers=3", "addr=10.0.0.1"))]
         with pytest.raises(FailedPrecondition, match="with other options for a, b"):
             await volumes.hold("c", volume(OTHER))
-        await volumes.let_go("a")
+        await volumes.release("a")
         assert kernel.mounts
-        await volumes.let_go("b")
+        await volumes.release("b")
         assert not kernel.mounts
         await volumes.hold("c", volume(OTHER))
         assert [wanted.source for wanted in kernel.mounts.values()] == ["nas:/other"]
@@ -90,7 +90,7 @@ async def test_a_new_daemon_keeps_what_running_containers_have_and_nothing_else(
         volumes.adopt({"a": volume(NFS)})
         await kernel.unmounted.wait()
         assert {point.parent.name for point in kernel.mounts} == {"data", "own"}
-        await volumes.let_go("a")
+        await volumes.release("a")
         assert [*kernel.mounts] == [by_hand]
 
 
@@ -123,7 +123,7 @@ async def test_data_in_a_directory_of_the_node_is_not_covered(tmp_path: Path) ->
             await volumes.hold("b", volume(NFS))
 
 
-async def test_a_volume_of_another_driver_is_where_its_plugin_says(tmp_path: Path) -> None:
+async def test_a_plugin_volume_is_mounted_from_the_path_that_the_plugin_returns(tmp_path: Path) -> None:
     kernel = Kernel()
     mount = types.Mount(
         type=types.VOLUME, source="data", volume=types.VolumeSpec(driver="sshfs", options={"to": "nas"})
@@ -137,6 +137,6 @@ async def test_a_volume_of_another_driver_is_where_its_plugin_says(tmp_path: Pat
             await volumes.hold("a", [mount])
             assert [*kernel.mounts.values()] == [FileSystem("", "/mnt/data", recursive=True)]
             assert plugin.volumes == {"data": {"to": "nas"}}
-            await volumes.let_go("a")
+            await volumes.release("a")
             assert not kernel.mounts
             assert plugin.asked == ["Get", "Create", "Mount", "Unmount"]

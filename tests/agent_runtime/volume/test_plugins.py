@@ -8,7 +8,7 @@ from lib.volume_plugin import volume_plugin
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.volume.origin import Origin
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -50,4 +50,4 @@ def test_what_is_no_plugin_is_named(tmp_path: Path) -> None:
     with pytest.raises(
         FailedPrecondition, match=r"the volume plugin gone does not answer VolumeDriver\.Get: .*refused"
     ):
-        Plugins("owner", tmp_path).mount("data", Origin("gone"))
+        Plugins("owner", tmp_path).mount("data", VolumeOrigin("gone"))

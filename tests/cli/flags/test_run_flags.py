@@ -52,7 +52,7 @@ def test_ports_in_each_spelling(text, ports):
     assert spec(f"-p {text} web").ports == tuple(PortBinding(*each) for each in ports)
 
 
-def test_what_is_said_of_a_network_is_about_the_first():
+def test_network_flags_apply_to_the_first_network():
     made = spec("--network front --network name=back,alias=db --network-alias www --ip 172.18.0.9 web")
     assert made.endpoints == (OwnEndpoint("front", ("www",), "172.18.0.9"), OwnEndpoint("back", ("db",)))
 

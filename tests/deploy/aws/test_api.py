@@ -8,12 +8,12 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.aws_front import Call, Front, Reply
+from lib.aws_front import Call, Proxy, Reply
 from lib.aws_mock import product, served
 from lib.aws_template import REGION
 
 from pyswarm.deploy.aws import api, checks
-from pyswarm.deploy.aws.api import Api
+from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.groups import machine_of
 from pyswarm.deploy.aws.prices import rate_in
 from pyswarm.deploy.machines.port import DeployError, MachineState
@@ -23,16 +23,16 @@ Answering = Callable[[Callable[[Call], Reply]], str]
 
 @pytest.fixture
 def answering(monkeypatch: pytest.MonkeyPatch) -> Iterator[Answering]:
-    with served(Front("127.0.0.1", lambda call: Reply(500, b""))) as front:
+    with served(Proxy("127.0.0.1", lambda call: Reply(500, b""))) as front:
         monkeypatch.setenv("AWS_ENDPOINT_URL", url := f"http://127.0.0.1:{front.server_port}")
         yield lambda serve: setattr(front, "serve", serve) or url
 
 
 def ask(profile: str = "") -> None:
-    Api(REGION, profile=profile).call("sts", "get_caller_identity")
+    AwsApi(REGION, profile=profile).call("sts", "get_caller_identity")
 
 
-def test_missing_credentials_and_profiles_say_how_to_log_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_credentials_and_profiles_explain_how_to_log_in(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     for profile in ("", "nobody"):
@@ -47,17 +47,17 @@ def test_a_refusal_names_the_call_and_the_remedy(answering: Answering, code: str
         ask()
 
 
-def test_silence_and_a_region_that_is_none_are_explained(answering: Answering, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_response_and_an_invalid_region_are_explained(answering: Answering, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api, "_ATTEMPTS", 1)
     answering(lambda call: Reply(200, b"Log in to the hotel's network"))
     with pytest.raises(DeployError, match="is not AWS's"):
         ask()
-    with served(Front("127.0.0.1", lambda call: Reply(500, b""))) as gone:
+    with served(Proxy("127.0.0.1", lambda call: Reply(500, b""))) as gone:
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{gone.server_port}")
     with pytest.raises(DeployError, match="AWS does not answer"):
         ask()
     with pytest.raises(DeployError, match="names no region"):
-        Api("eu-west-1a")
+        AwsApi("eu-west-1a")
 
 
 def test_a_package_that_is_not_there_is_refused_and_one_out_of_reach_is_warned_of(
@@ -69,7 +69,7 @@ def test_a_package_that_is_not_there_is_refused_and_one_out_of_reach_is_warned_o
         region = "us-east-2" if call.path == "/far" else REGION
         return Reply(statuses.get(call.path.rpartition("/")[2], 200), b"", {"x-amz-bucket-region": region})
 
-    aws = Api(REGION)
+    aws = AwsApi(REGION)
     for base in (answering(serve), "s3://near"):
         assert checks.package_warnings(aws, f"{base}/there") == []
         assert len(checks.package_warnings(aws, f"{base}/closed")) == 1
@@ -80,13 +80,13 @@ def test_a_package_that_is_not_there_is_refused_and_one_out_of_reach_is_warned_o
 
 
 def test_a_machine_that_its_hook_holds_is_leaving() -> None:
-    told = {"InstanceId": "i-1", "State": {"Name": "running"}, "Placement": {"AvailabilityZone": "a"}}
-    told |= {
+    instance = {"InstanceId": "i-1", "State": {"Name": "running"}, "Placement": {"AvailabilityZone": "a"}}
+    instance |= {
         "InstanceType": "t3.small",
         "InstanceLifecycle": "spot",
         "Tags": [{"Key": "pyswarm:role", "Value": "worker"}],
     }
-    machine = machine_of(told, lifecycle="Terminating:Wait")
+    machine = machine_of(instance, lifecycle="Terminating:Wait")
     assert (machine.state, machine.is_spot, machine.public_address) == (MachineState.LEAVING, True, "")
 
 

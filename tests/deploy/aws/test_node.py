@@ -20,7 +20,7 @@ from lib.aws_template import REGION
 from lib.cloud_sim import World
 
 from pyswarm.deploy.aws.node import connect
-from pyswarm.deploy.aws.node.calls import answer_of, endpoint_of
+from pyswarm.deploy.aws.node.calls import endpoint_of, parse_response
 from pyswarm.deploy.aws.node.metadata import Metadata
 from pyswarm.deploy.aws.node.signing import Credentials, signed
 from pyswarm.deploy.boot import joining
@@ -84,16 +84,16 @@ def test_the_endpoint_is_the_regions_unless_the_environment_names_one() -> None:
         (503, b"<html>", Unavailable, "with 503"),
     ],
 )
-def test_errors_are_told_apart_and_hold_no_secret(status: int, body: bytes, kind: type[Exception], words: str) -> None:
+def test_errors_are_classified_and_hold_no_secret(status: int, body: bytes, kind: type[Exception], words: str) -> None:
     with pytest.raises(kind, match=words):
-        answer_of("Put", status, body).must_be_good(hiding="SECRET")
+        parse_response("Put", status, body).raise_for_error(hiding="SECRET")
 
 
 @settings(max_examples=50)
 @given(st.lists(st.sampled_from([b"{", b"}", b'"__type":', b'"a"', b"1", b"<Code>", b"<", b"\xff", b"[" * 5000])))
 def test_any_failed_answer_is_an_error_of_ours(parts: list[bytes]) -> None:
     with pytest.raises(SwarmError):
-        answer_of("Put", 400, b"".join(parts)).must_be_good()
+        parse_response("Put", 400, b"".join(parts)).raise_for_error()
 
 
 async def test_metadata_is_read_with_a_token_that_is_renewed(session, server: MetadataServer, tree) -> None:
@@ -111,7 +111,7 @@ async def test_metadata_is_read_with_a_token_that_is_renewed(session, server: Me
     assert (await metadata.credentials()).key_id == "ASIAi-2"
 
 
-async def test_a_spot_notice_tells_the_seconds_that_are_left(session, server: MetadataServer, tree) -> None:
+async def test_a_spot_notice_gives_the_seconds_that_are_left(session, server: MetadataServer, tree) -> None:
     world = World()
     metadata = Metadata(session, server.url, world)
     assert (await metadata.spot_seconds_left(), await metadata.is_being_terminated()) == (None, False)
@@ -146,7 +146,7 @@ def metadata_url(aws: AwsMock) -> Iterator[str]:
 async def test_machines_race_outlive_a_dead_winner_and_leave_with_just_the_rights_that_they_have(
     aws: AwsMock, deployment: Deployment, session, metadata_url: str, monkeypatch, tmp_path: Path
 ) -> None:
-    deployment.provider().apply(deployment.wish(3, 1))
+    deployment.provider().apply(deployment.desired_state(3, 1))
     *_, worker = instances = deployment.machines()
     clouds: list[Cloud] = [connect(settings_of(i), session, metadata_url=f"{metadata_url}/{i.id}") for i in instances]
     world = World()
@@ -170,7 +170,7 @@ async def test_machines_race_outlive_a_dead_winner_and_leave_with_just_the_right
         steps = await asyncio.gather(*(each.advance() for each in machines))
         for machine, step in zip(machines, steps, strict=True):
             if isinstance(step, joining.Stay):
-                await machine.look_after_the_board()
+                await machine.maintain_board()
         if all(isinstance(step, joining.Stay) for step in steps):
             break
     (cluster,) = {host.cluster for host in hosts}
@@ -185,14 +185,14 @@ async def test_machines_race_outlive_a_dead_winner_and_leave_with_just_the_right
 
     monkeypatch.setattr(install, "OUTCOME", tmp_path / "outcome")
     for instance, cloud in list(zip(instances, clouds, strict=True))[1:]:
-        told = settings_of(instance)
+        boot_settings = settings_of(instance)
         monkeypatch.setattr(install, "METADATA", f"{metadata_url}/{instance.id}")
-        with install.ask_aws(REGION, "s3", told.artefact.removeprefix("s3:/")) as package:
+        with install.ask_aws(REGION, "s3", boot_settings.artefact.removeprefix("s3:/")) as package:
             assert package.read() == b"!<arch>\n"
-        aws.stacks.all[-1].resources[told.cloud["resource"]].status = "CREATE_IN_PROGRESS"
+        aws.stacks.all[-1].resources[boot_settings.cloud["resource"]].status = "CREATE_IN_PROGRESS"
         for _ in ("the stack waits", "it does not"):
             await cloud.signal(succeeded=True, reason="")
-            assert aws.stacks.all[-1].resources[told.cloud["resource"]].signals == {instance.id}
+            assert aws.stacks.all[-1].resources[boot_settings.cloud["resource"]].signals == {instance.id}
         assert await cloud.notice() is None
         aws.scale_in(instance.id)
         notice = await cloud.notice()

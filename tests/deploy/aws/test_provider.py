@@ -7,7 +7,7 @@ from lib.aws_deployment import Deployment
 from lib.aws_front import Call, Reply
 from lib.aws_mock import AwsMock
 
-from pyswarm.deploy.machines.port import DeployError, Loss, MachineState, Role
+from pyswarm.deploy.machines.port import DataLossWarning, DeployError, MachineState, Role
 
 pytestmark = pytest.mark.long
 
@@ -54,21 +54,24 @@ def signal(aws: AwsMock, deployment: Deployment, failing: str = "") -> None:
             for role in ("manager", "worker"):
                 for each in deployment.machines(role)[: 1 if role == failing else None]:
                     aws.console[each.id] = "a kernel's line\npyswarm-install: the disk is full\n"
-                    told = {"StackName": deployment.stack, "LogicalResourceId": f"{role.title()}Group"}
-                    told |= {"UniqueId": each.id, "Status": "FAILURE" if role == failing else "SUCCESS"}
-                    if aws.stacks.all[-1].resources[told["LogicalResourceId"]].status == "CREATE_IN_PROGRESS":
-                        aws.stacks.SignalResource(told)
+                    fields = {"StackName": deployment.stack, "LogicalResourceId": f"{role.title()}Group"}
+                    fields |= {"UniqueId": each.id, "Status": "FAILURE" if role == failing else "SUCCESS"}
+                    if aws.stacks.all[-1].resources[fields["LogicalResourceId"]].status == "CREATE_IN_PROGRESS":
+                        aws.stacks.SignalResource(fields)
 
     aws.stacks.waits_for_signals, aws.meddle = True, meddle
 
 
 def test_a_cluster_is_made_scaled_changed_and_deleted_with_nothing_left(aws: AwsMock, deployment: Deployment) -> None:
-    provider, wish = deployment.provider(publish=["443", "53/udp"], publish_from="0.0.0.0/0"), deployment.wish()
-    assert provider.check(wish) == []
-    assert "  Zone3: eu-west-1c" in provider.plan(wish)
+    provider, desired = (
+        deployment.provider(publish=["443", "53/udp"], publish_from="0.0.0.0/0"),
+        deployment.desired_state(),
+    )
+    assert provider.check(desired) == []
+    assert "  Zone3: eu-west-1c" in provider.plan(desired)
     assert (everything(aws, deployment.stack), provider.machines()) == ([], [])
 
-    provider.apply(wish)
+    provider.apply(desired)
     first = provider.machines()
     assert [each.role for each in first] == [Role.MANAGER] * 3 + [Role.WORKER] * 2
     assert {each.state for each in first} == {MachineState.RUNNING}
@@ -78,27 +81,27 @@ def test_a_cluster_is_made_scaled_changed_and_deleted_with_nothing_left(aws: Aws
     bucket = f"{deployment.stack}-123456789012-eu-west-1"
     assert all(aws.client("s3").get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"].values())
 
-    deployment.said.clear()
-    provider.apply(wish)
-    assert deployment.said == []
+    deployment.messages.clear()
+    provider.apply(desired)
+    assert deployment.messages == []
 
     provider = deployment.provider(publish=["53/udp", "8000-8100"], publish_from="198.51.100.0/24")
-    newer = deployment.wish(3, 3, content=b"!<arch>\nnewer")
+    newer = deployment.desired_state(3, 3, content=b"!<arch>\nnewer")
     assert "change Workers from 2 to 3" in provider.plan(newer)
     provider.apply(newer)
     assert set(first) < set(provider.machines())
     assert [newer.artefact.sha256 in each.user_data for each in deployment.machines()].count(True) == 1
     assert open_ports(aws, deployment.stack) == between | {"8000-8100/tcp 198.51.100.0/24", "53-53/udp 198.51.100.0/24"}
 
-    provider.apply(deployment.wish(3, 1))
+    provider.apply(deployment.desired_state(3, 1))
     assert len(provider.machines()) == 6, "the group has chosen by itself who goes"
     for _ in range(2):
-        provider.remove(first[3:], deployment.wish(3, 1))
+        provider.remove(first[3:], deployment.desired_state(3, 1))
         assert len(provider.machines()) == 4
         assert not set(first[3:]) & set(provider.machines())
 
     with pytest.raises(DeployError, match=r"the package is for .*/13/.*, and the machines have .*/12/"):
-        provider.check(deployment.wish(name="pyswarm_1-py3.13_amd64.deb"))
+        provider.check(deployment.desired_state(name="pyswarm_1-py3.13_amd64.deb"))
 
     aws.client("ssm").put_parameter(Name=f"/pyswarm/{deployment.stack}/older/board/managers", Value="x", Type="String")
     assert len(provider.leftovers()) > 10
@@ -107,19 +110,19 @@ def test_a_cluster_is_made_scaled_changed_and_deleted_with_nothing_left(aws: Aws
         assert (provider.leftovers(), everything(aws, deployment.stack), deployment.machines()) == ([], [], [])
 
 
-def test_up_goes_on_after_an_interruption_and_after_machines_that_fail(aws: AwsMock, deployment: Deployment) -> None:
-    provider, wish = deployment.provider(), deployment.wish(1, 1)
+def test_up_resumes_after_an_interruption_and_after_machines_that_fail(aws: AwsMock, deployment: Deployment) -> None:
+    provider, desired = deployment.provider(), deployment.desired_state(1, 1)
     aws.stacks.waits_for_signals = True
     aws.meddle = lambda call: call.error("ExpiredToken", "expired") if call.action == "DescribeStackEvents" else None
     with pytest.raises(DeployError, match="aws sso login"):
-        provider.apply(wish)
+        provider.apply(desired)
     (manager,) = deployment.machines("manager")
 
     signal(aws, deployment, failing="manager")
     with pytest.raises(DeployError, match=f"{manager.id} said: pyswarm-install: the disk is full\n.*again"):
-        provider.apply(wish)
+        provider.apply(desired)
     assert manager in deployment.machines(), "its log can no longer be read"
-    assert any("made anew" in each and isinstance(each, Loss) for each in provider.check(wish))
+    assert any("made anew" in each and isinstance(each, DataLossWarning) for each in provider.check(desired))
 
     stacks = len(aws.stacks.all)
 
@@ -129,12 +132,12 @@ def test_up_goes_on_after_an_interruption_and_after_machines_that_fail(aws: AwsM
 
     aws.meddle = once_it_is_made_anew
     with pytest.raises(DeployError, match="WorkerGroup: create failed"):
-        provider.apply(wish)
+        provider.apply(desired)
     (second,) = deployment.machines("manager")
     assert second != manager
 
     signal(aws, deployment)
-    provider.apply(wish)
+    provider.apply(desired)
     assert deployment.machines("manager") == [second]
     assert aws.stacks.all[-1].status == "UPDATE_COMPLETE"
 
@@ -151,7 +154,7 @@ def test_machines_that_aws_does_not_start_are_explained(aws: AwsMock, deployment
 
     aws.stacks.waits_for_signals, aws.meddle = True, meddle
     with pytest.raises(DeployError, match="no manager can be started: no capacity") as caught:
-        deployment.provider().apply(deployment.wish(1, 0))
+        deployment.provider().apply(deployment.desired_state(1, 0))
     assert ": old" not in str(caught.value)
     assert f"{deployment.machines()[0].id} said nothing" in str(caught.value)
 
@@ -161,7 +164,7 @@ def test_machines_that_aws_does_not_start_are_explained(aws: AwsMock, deployment
         deployment.provider().destroy()
     (deployment.folder / "aws-account").unlink()
     with pytest.raises(DeployError, match="not made from here"):
-        deployment.provider().check(deployment.wish())
+        deployment.provider().check(deployment.desired_state())
     deployment.provider().destroy()
     assert deployment.machines(), "the stack of somebody else was deleted"
 
@@ -177,13 +180,13 @@ def test_what_would_fail_is_refused_before_anything_is_made(aws: AwsMock, deploy
     ]:
         aws.quotas = quotas
         with pytest.raises(DeployError, match=words):
-            deployment.provider(**options).check(deployment.wish())
+            deployment.provider(**options).check(deployment.desired_state())
     assert everything(aws, deployment.stack) == []
 
 
 def test_what_cannot_be_read_is_a_warning_or_unknown_and_never_made_up(aws: AwsMock, deployment: Deployment) -> None:
-    provider, wish = deployment.provider(admin_from="198.51.100.9", spot="true"), deployment.wish()
-    price = provider.price(wish)
+    provider, desired = deployment.provider(admin_from="198.51.100.9", spot="true"), deployment.desired_state()
+    price = provider.price(desired)
     assert [(each.count, each.dollars_an_hour) for each in price.items if "spot" not in each.what] == [
         (3, 0.04), (5 * 30 + 3 * 10, pytest.approx(0.0001)), (5, 0.005),
     ]  # fmt: skip
@@ -191,9 +194,9 @@ def test_what_cannot_be_read_is_a_warning_or_unknown_and_never_made_up(aws: AwsM
 
     closed = ("pricing", "servicequotas")
     aws.meddle = lambda call: call.error("AccessDeniedException", "no") if call.service in closed else None
-    price = provider.price(wish)
+    price = provider.price(desired)
     assert [each.dollars_an_hour is None for each in price.items] == [True, False, True, True]
     assert "pricing:GetProducts" in price.note
-    quotas, address = provider.check(wish)
+    quotas, address = provider.check(desired)
     assert "quotas are unknown" in quotas
     assert "add --admin-from 203.0.113.7" in address

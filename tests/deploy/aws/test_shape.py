@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.aws_deployment import PACKAGE, PUBLIC_KEY, options_of
-from lib.aws_template import Filling, load
+from lib.aws_template import TemplateEvaluator, load
 
 from pyswarm.deploy.aws import shape
 from pyswarm.deploy.machines.cloud_options import Access
-from pyswarm.deploy.machines.port import Artefact, DeployError, Wish
+from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster
 
 ARTEFACT = Artefact(PACKAGE, "a" * 64, path="/p")
 
@@ -18,10 +18,10 @@ ARTEFACT = Artefact(PACKAGE, "a" * 64, path="/p")
 def test_the_parameters_are_all_those_of_the_template_and_it_takes_them() -> None:
     options = options_of(publish=["1-2/udp", "80"], publish_from="0.0.0.0/0", network="10.127.0.0/16", spot="true")
     wanted = shape.shape_of(options, ARTEFACT)
-    lasting = shape.lasting_parameters_of(wanted, zones=["a", "b"], public_key=PUBLIC_KEY)
-    parameters = shape.parameters_of(wanted, Wish("shop", 3, 0, ARTEFACT), package_url="s3://b/k") | lasting
-    assert Filling(load(), parameters, "stack/shop/1").parameters == parameters
-    assert tuple(lasting) == shape.LASTING
+    lasting = shape.immutable_parameters_of(wanted, zones=["a", "b"], public_key=PUBLIC_KEY)
+    parameters = shape.parameters_of(wanted, DesiredCluster("shop", 3, 0, ARTEFACT), package_url="s3://b/k") | lasting
+    assert TemplateEvaluator(load(), parameters, "stack/shop/1").parameters == parameters
+    assert tuple(lasting) == shape.IMMUTABLE_PARAMETERS
     assert [lasting[f"Zone{n}"] for n in (1, 2, 3)] == ["a", "b", "a"]
 
 
@@ -62,7 +62,7 @@ def test_bad_options_are_refused_with_a_remedy(options: dict[str, str], words: s
 
 def test_a_key_that_ec2_does_not_take_is_refused() -> None:
     with pytest.raises(DeployError, match="no key of the type ecdsa"):
-        shape.lasting_parameters_of(shape.shape_of(options_of(), ARTEFACT), zones=["a"], public_key="ecdsa-sha2 AAAA")
+        shape.immutable_parameters_of(shape.shape_of(options_of(), ARTEFACT), zones=["a"], public_key="ecdsa-sha2 AAAA")
 
 
 _SLOTS = [f"Publish{n}" for n in range(1, 7)]
@@ -72,7 +72,7 @@ _PORTS = st.permutations([*"abcdefgh", *[""] * 6]).map(lambda texts: dict(zip(_S
 @settings(max_examples=40)
 @given(_PORTS, _PORTS)
 def test_a_port_that_stays_never_moves_to_another_rule(wanted: dict[str, str], there: dict[str, str]) -> None:
-    placed = shape.in_their_old_places(wanted, there)
+    placed = shape.with_stable_port_slots(wanted, there)
     assert sorted(placed.values()) == sorted(wanted.values())
     assert all(placed[slot] == port for slot, port in there.items() if port and port in wanted.values())
 

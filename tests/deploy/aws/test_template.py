@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 from lib.aws_deployment import PUBLIC_KEY
-from lib.aws_template import REGION, Filling, allows, load, statements_of
+from lib.aws_template import REGION, TemplateEvaluator, allows, load, statements_of
 
 from pyswarm.deploy.aws import shape
 from pyswarm.deploy.aws.node.cloud import HOOK, HOOK_SECONDS
@@ -34,7 +34,7 @@ class _Names(dict[str, str]):
 
 
 def resources(**given: str) -> dict[str, Any]:
-    filling = Filling(load(), NEEDED | given, STACK)
+    filling = TemplateEvaluator(load(), NEEDED | given, STACK)
     filling.made = _Names()
     return filling.fill(filling.wanted())
 
@@ -59,16 +59,16 @@ def test_the_copies_of_the_user_data_are_fresh() -> None:
 
 
 @pytest.mark.parametrize("role", ["manager", "worker"])
-def test_a_machine_is_told_its_settings_within_the_limit_and_no_secret(role: str) -> None:
+def test_the_user_data_has_the_settings_fits_the_limit_and_holds_no_secret(role: str) -> None:
     launch = of_type("LaunchTemplate", Package=f"https://example.test/{'p' * 1000}.deb")[f"{role.title()}Launch"]
     text = base64.b64decode(launch["LaunchTemplateData"]["UserData"]).decode()
     line = yaml.load(text, yaml.CSafeLoader)["write_files"][-1]["content"].strip()
     assert text == user_data(line)
     assert len(text) <= 16384
-    told = settings.parse(line.encode())
-    assert (told.role, bool(told.data_devices)) == (role, role == "manager")
-    group = of_type("AutoScalingGroup")[told.cloud["resource"]]["AutoScalingGroupName"]
-    assert told.cloud["group"] == group == f"shop-{role}s"
+    boot_settings = settings.parse(line.encode())
+    assert (boot_settings.role, bool(boot_settings.data_devices)) == (role, role == "manager")
+    group = of_type("AutoScalingGroup")[boot_settings.cloud["resource"]]["AutoScalingGroupName"]
+    assert boot_settings.cloud["group"] == group == f"shop-{role}s"
     assert not [name for name, each in load()["Parameters"].items() if each.get("NoEcho")]
 
 

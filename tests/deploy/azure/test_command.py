@@ -13,9 +13,7 @@ from lib.fake_azure.world import SUBSCRIPTION
 pytestmark = pytest.mark.long
 
 
-def test_a_failed_up_says_why_its_machines_consoles_are_shown_and_down_leaves_nothing(
-    azure: FakeAzure, tmp_path: Path
-) -> None:
+def test_a_failed_up_reports_why_shows_consoles_and_down_leaves_nothing(azure: FakeAzure, tmp_path: Path) -> None:
     environment = {**os.environ, **azure.environment(tmp_path), "PYSWARM_DEPLOYMENTS": str(tmp_path / "records")}
     # Nothing of ours listens at the addresses of the fake's machines.
     (tmp_path / "ssh").write_text("#!/bin/sh\necho 'Connection timed out' >&2; exit 255")
@@ -30,12 +28,12 @@ def test_a_failed_up_says_why_its_machines_consoles_are_shown_and_down_leaves_no
         return done.stdout + done.stderr
 
     azure.world.outcome = lambda machine: "no manager answers" if machine.role == "worker" else ""
-    said = deploy(
+    output = deploy(
         "up", "azure", "--subscription", SUBSCRIPTION, "--region", "westeurope", "--admin-from", "203.0.113.7",
         "--ssh-key", "key.pub", "--package", "pyswarm_1-py3.11_amd64.deb", "--yes", status=1,
     )  # fmt: skip
-    assert "retail prices for westeurope" in said
-    assert "no manager answers" in said
+    assert "retail prices for westeurope" in output
+    assert "no manager answers" in output
     worker = list(azure.world.machines.values())[-1]
     worker.console = "what cloud-init said"
     assert worker.console in deploy("logs", worker.name)

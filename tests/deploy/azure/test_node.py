@@ -94,7 +94,7 @@ async def test_the_templates_roles_are_enough_to_form_one_cluster(nodes: Nodes, 
         for machine in machines:
             with suppress(PermissionDenied):
                 if isinstance(await machine.advance(), Stay):
-                    await machine.look_after_the_board()
+                    await machine.maintain_board()
         if all(host.disk.memory.was_member for host in world.hosts):
             break
     assert world.hosts[0].cluster.members == {host: host.role for host in world.hosts}
@@ -105,10 +105,10 @@ async def test_the_installer_fetches_an_uploaded_package_as_the_machine(
     nodes: Nodes, azure: FakeAzure, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for machine in nodes.machines[2:4]:
-        told = settings_of(machine)
+        boot_settings = settings_of(machine)
         monkeypatch.setattr(install, "METADATA", azure.metadata_url(machine.name))
-        settings = {name: getattr(told, name) for name in told.__struct_fields__}
-        with install.open_artefact(settings, told.artefact) as answer:
+        settings = {name: getattr(boot_settings, name) for name in boot_settings.__struct_fields__}
+        with install.open_artefact(settings, boot_settings.artefact) as answer:
             assert answer.read() == PACKAGE
 
 

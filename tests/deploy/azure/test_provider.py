@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from lib.fake_azure.client import PACKAGE, WISH, Administrator
+from lib.fake_azure.client import DESIRED, PACKAGE, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.world import SCALE_SETS, SUBSCRIPTION, Reply, Request, error
 
@@ -19,7 +19,7 @@ def changes(azure: FakeAzure) -> list[Request]:
 def test_up_twice_makes_the_machines_once_and_down_leaves_nothing(azure: FakeAzure, admin: Administrator) -> None:
     provider, world = admin.provider(), azure.world
     assert provider.machines() == []
-    provider.apply(WISH)
+    provider.apply(DESIRED)
     machines = provider.machines()
     name = "shop-managers_ab000004"
     assert [each.role for each in machines] == [Role.MANAGER] * 3 + [Role.WORKER] * 2
@@ -27,8 +27,8 @@ def test_up_twice_makes_the_machines_once_and_down_leaves_nothing(azure: FakeAzu
         name, Role.MANAGER, MachineState.RUNNING, "172.16.0.4", "198.51.100.4", "westeurope-1", "Standard_D2s_v5"
     )
     assert "azureuser@198.51.100.4" in provider.shell(machines[0]).login()
-    assert "virtualMachineScaleSets shop-workers: succeeded" in admin.said
-    provider.apply(WISH)
+    assert "virtualMachineScaleSets shop-workers: succeeded" in admin.messages
+    provider.apply(DESIRED)
     assert provider.machines() == machines
     assert "resource group pyswarm-shop" in provider.leftovers()
     for _ in range(2):
@@ -37,10 +37,10 @@ def test_up_twice_makes_the_machines_once_and_down_leaves_nothing(azure: FakeAzu
 
 
 def test_check_price_and_plan_change_nothing(azure: FakeAzure, admin: Administrator) -> None:
-    provider, wish = admin.provider(publish="443", publish_from="0.0.0.0/0"), admin.with_local_package()
-    assert provider.check(wish) == []
-    provider.price(wish)
-    assert provider.plan(wish)[1:] == [
+    provider, desired = admin.provider(publish="443", publish_from="0.0.0.0/0"), admin.with_local_package()
+    assert provider.check(desired) == []
+    provider.price(desired)
+    assert provider.plan(desired)[1:] == [
         "let in ssh from 203.0.113.7/32",
         "let in 443/tcp from 0.0.0.0/0",
         "upload pyswarm_1+g1_amd64.deb to a private blob",
@@ -52,23 +52,23 @@ def test_check_price_and_plan_change_nothing(azure: FakeAzure, admin: Administra
 
 def test_just_the_machines_that_are_named_go_and_none_by_azures_choice(azure: FakeAzure, admin: Administrator) -> None:
     provider = admin.provider()
-    provider.apply(replace(WISH, workers=4))
-    provider.apply(WISH)
+    provider.apply(replace(DESIRED, workers=4))
+    provider.apply(DESIRED)
     before = provider.machines()
     assert len(before) == 7
     for _ in range(2):
-        provider.remove(before[3:5], WISH)
-    provider.apply(WISH)
+        provider.remove(before[3:5], DESIRED)
+    provider.apply(DESIRED)
     assert provider.machines() == [*before[:3], *before[5:]]
 
 
 def test_a_local_package_is_uploaded_once_when_the_role_holds(azure: FakeAzure, admin: Administrator) -> None:
-    provider, wish = admin.provider(), admin.with_local_package()
+    provider, desired = admin.provider(), admin.with_local_package()
     azure.world.role_refusals = 3
     azure.world.outcome = lambda _: "" if PACKAGE in azure.world.stored.values() else "there is no package"
-    provider.apply(wish)
-    wish.artefact.file.unlink()
-    provider.apply(wish)
+    provider.apply(desired)
+    desired.artefact.file.unlink()
+    provider.apply(desired)
     assert sum(each.body == PACKAGE for each in azure.requests) == 1
 
 
@@ -84,10 +84,10 @@ def test_another_package_is_for_the_machines_to_come(azure: FakeAzure, admin: Ad
 def test_a_package_that_has_changed_or_may_not_be_uploaded_makes_no_machine(
     azure: FakeAzure, admin: Administrator
 ) -> None:
-    wish = admin.with_local_package()
-    wish.artefact.file.write_bytes(b"other")
+    desired = admin.with_local_package()
+    desired.artefact.file.write_bytes(b"other")
     with pytest.raises(DeployError, match="has changed"):
-        admin.provider().apply(wish)
+        admin.provider().apply(desired)
     azure.world.role_refusals = 1000
     with pytest.raises(DeployError, match=r"right to upload.* 15 minutes"):
         admin.provider().apply(admin.with_local_package())
@@ -101,13 +101,13 @@ def test_a_machine_that_fails_to_join_fails_up_and_the_next_up_replaces_it_alone
     failing = {lost: "no manager answers", late: "the vault refuses"}
     azure.world.outcome = lambda machine: failing.get(machine.name, "")
     with pytest.raises(DeployError, match="no manager answers") as failed:
-        provider.apply(WISH)
+        provider.apply(DESIRED)
     assert "deploy logs" in failed.value.remedy
     before = {each.id: each for each in provider.machines()}
     azure.world.machines[lost].console = "cloud-init: failed\n"
     assert provider.boot_log(before[lost]) == "cloud-init: failed\n"
     del failing[late]
-    provider.apply(WISH)
+    provider.apply(DESIRED)
     assert set(before) ^ set(azure.world.machines) == {lost, "shop-workers_ab000009"}
     assert provider.boot_log(before[lost]) == ""
 
@@ -115,12 +115,12 @@ def test_a_machine_that_fails_to_join_fails_up_and_the_next_up_replaces_it_alone
 def test_a_failed_machine_that_may_be_a_node_is_not_deleted(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.outcome = lambda machine: "late" if machine.role == "manager" else ""
     with pytest.raises(DeployError):
-        admin.provider().apply(WISH)
+        admin.provider().apply(DESIRED)
     azure.interfere = lambda request: (
         error(409, "VMAgentStatusCommunicationError") if request.method == "PATCH" else None
     )
     with pytest.raises(DeployError, match="az vm delete"):
-        admin.provider().apply(WISH)
+        admin.provider().apply(DESIRED)
     assert len(azure.world.machines) == 5
 
 
@@ -135,33 +135,33 @@ def test_a_failed_machine_that_may_be_a_node_is_not_deleted(azure: FakeAzure, ad
 def test_a_failed_machine_without_the_extension_is_replaced_only_if_it_has_never_come_up(
     azure: FakeAzure, admin: Administrator, statuses: tuple[str, ...], is_replaced: bool
 ) -> None:
-    wish = replace(WISH, managers=1, workers=0)
-    admin.provider().apply(wish)
+    desired = replace(DESIRED, managers=1, workers=0)
+    admin.provider().apply(desired)
     (machine,) = azure.world.machines.values()
     machine.outcome, machine.statuses = "failed", statuses
     azure.interfere = lambda request: error(404, "NotFound") if "/extensions/" in request.path else None
-    admin.provider().apply(wish)
+    admin.provider().apply(desired)
     assert [name != machine.name for name in azure.world.machines] == [is_replaced]
 
 
-def test_up_that_has_given_up_waits_for_the_deployment_and_goes_on(azure: FakeAzure, admin: Administrator) -> None:
+def test_up_after_a_timeout_waits_for_the_deployment_and_resumes(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.outcome = lambda _: None
     with pytest.raises(DeployError, match="45 minutes"):
-        admin.provider().apply(WISH)
+        admin.provider().apply(DESIRED)
     machines, until = set(azure.world.machines), admin.seconds + 200
     azure.world.outcome = lambda _: "" if admin.seconds > until else None
-    admin.provider().apply(WISH)
-    assert "waiting for the deployment that is under way" in admin.said
+    admin.provider().apply(DESIRED)
+    assert "waiting for the deployment that is under way" in admin.messages
     assert set(azure.world.machines) == machines
 
 
 @pytest.mark.parametrize("nth", range(4))
-def test_up_goes_on_after_any_change_has_failed(azure: FakeAzure, admin: Administrator, nth: int) -> None:
-    wish = admin.with_local_package()
+def test_up_resumes_after_any_change_has_failed(azure: FakeAzure, admin: Administrator, nth: int) -> None:
+    desired = admin.with_local_package()
     azure.interfere = lambda asked: Reply(400) if asked.method == "PUT" and len(changes(azure)) == nth + 1 else None
     with pytest.raises(DeployError, match="it goes on"):
-        admin.provider().apply(wish)
-    admin.provider().apply(wish)
+        admin.provider().apply(desired)
+    admin.provider().apply(desired)
     assert (len(azure.world.machines), len(azure.world.of_type("Microsoft.KeyVault/vaults"))) == (5, 2)
 
 
@@ -169,27 +169,25 @@ def test_vaults_that_may_not_be_purged_are_named_and_do_not_hinder_the_next_up(
     azure: FakeAzure, admin: Administrator
 ) -> None:
     provider = admin.provider()
-    provider.apply(WISH)
+    provider.apply(DESIRED)
     azure.interfere = lambda request: error(403, "AuthorizationFailed") if request.path.endswith("/purge") else None
     provider.destroy()
     assert [line.partition(" pyswarm-")[0] for line in provider.leftovers()] == ["deleted key vault"] * 2
-    provider.apply(WISH)
+    provider.apply(DESIRED)
     assert len(provider.machines()) == 5
 
 
-def test_a_group_of_somebody_else_is_neither_used_nor_deleted(azure: FakeAzure, admin: Administrator) -> None:
+def test_a_foreign_group_is_neither_used_nor_deleted(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.groups[GROUP] = {"location": "westeurope"}
     for step in (admin.provider().check, admin.provider().apply):
         with pytest.raises(DeployError, match="has not made it"):
-            step(WISH)
+            step(DESIRED)
     admin.provider().destroy()
     assert (changes(azure), admin.provider().leftovers()) == ([], [])
 
 
-def test_down_deletes_nothing_while_the_group_holds_what_somebody_put_there(
-    azure: FakeAzure, admin: Administrator
-) -> None:
-    admin.provider().apply(WISH)
+def test_down_deletes_nothing_while_the_group_holds_foreign_resources(azure: FakeAzure, admin: Administrator) -> None:
+    admin.provider().apply(DESIRED)
     azure.world.put({"id": f"{GROUP}/db", "name": "orders", "type": "Microsoft.Sql/servers", "location": "westeurope"})
     with pytest.raises(DeployError, match=r"deleted: Microsoft\.Sql/servers orders\n"):
         admin.provider().destroy()
@@ -198,7 +196,7 @@ def test_down_deletes_nothing_while_the_group_holds_what_somebody_put_there(
 
 def test_a_subscription_that_the_login_does_not_see_does_not_look_empty(admin: Administrator) -> None:
     provider = admin.provider(subscription=SUBSCRIPTION.replace("1", "2"))
-    for step in (provider.destroy, provider.leftovers, provider.machines, lambda: provider.check(WISH)):
+    for step in (provider.destroy, provider.leftovers, provider.machines, lambda: provider.check(DESIRED)):
         with pytest.raises(DeployError, match="az account list"):
             step()
 
@@ -228,38 +226,38 @@ def test_what_cannot_work_is_refused_before_anything_is_made(
     azure: FakeAzure, admin: Administrator, given: dict[str, str], said: str
 ) -> None:
     with pytest.raises(DeployError, match=said):
-        admin.provider(**given).check(WISH)
+        admin.provider(**given).check(DESIRED)
     assert changes(azure) == []
 
 
 def test_a_package_for_another_python_is_refused_with_the_image_that_has_it(admin: Administrator) -> None:
-    wish = replace(WISH, artefact=replace(WISH.artefact, name="pyswarm-1-py3.13-x86_64.tar.gz"))
+    desired = replace(DESIRED, artefact=replace(DESIRED.artefact, name="pyswarm-1-py3.13-x86_64.tar.gz"))
     with pytest.raises(DeployError, match=r"has Python 3\.11.*\nGive --image Debian:debian-13:13-gen2:latest"):
-        admin.provider().check(wish)
+        admin.provider().check(desired)
     for image in ("Debian:debian-13:13-gen2:latest", "our:own:image:1"):
-        assert admin.provider(image=image).check(wish) == []
+        assert admin.provider(image=image).check(desired) == []
 
 
 @pytest.mark.parametrize("url", ["https://p.test/p.deb?sig=hidden", "https://me:hidden@p.test/p.deb", "s3://b/p.deb"])
 def test_a_url_with_a_secret_or_of_another_cloud_is_refused(admin: Administrator, url: str) -> None:
     with pytest.raises(DeployError, match=r"may hold a secret|cannot fetch from s3") as refused:
-        admin.provider().check(replace(WISH, artefact=replace(WISH.artefact, url=url)))
+        admin.provider().check(replace(DESIRED, artefact=replace(DESIRED.artefact, url=url)))
     assert "hidden" not in str(refused.value)
 
 
 def test_the_quota_has_to_hold_the_machines_that_are_missing(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.quota["standardDSv5Family"] = 10
-    admin.provider(spot="true").check(replace(WISH, workers=4))
+    admin.provider(spot="true").check(replace(DESIRED, workers=4))
     with pytest.raises(DeployError, match="10 more of lowPriorityCores vCPUs are needed, and 0 of 9"):
-        admin.provider(spot="true").check(replace(WISH, workers=5))
-    admin.provider().apply(WISH)
-    admin.provider().check(WISH)
+        admin.provider(spot="true").check(replace(DESIRED, workers=5))
+    admin.provider().apply(DESIRED)
+    admin.provider().check(DESIRED)
     with pytest.raises(DeployError, match=r"2 more of standardDSv5Family .* 10 of 10 are in use\nAsk for more"):
-        admin.provider().check(replace(WISH, workers=3))
+        admin.provider().check(replace(DESIRED, workers=3))
 
 
 def test_what_a_scale_set_cannot_change_is_refused(admin: Administrator) -> None:
-    admin.provider().apply(WISH)
+    admin.provider().apply(DESIRED)
     for given, said in (
         ({"zones": "1,2"}, "Give --zones 1,2,3"),
         ({"spot": "true"}, "--no-spot"),
@@ -267,13 +265,13 @@ def test_what_a_scale_set_cannot_change_is_refused(admin: Administrator) -> None
         ({"worker_size": "Standard_Z9"}, "no size"),
     ):
         with pytest.raises(DeployError, match=said):
-            admin.provider(**given).check(WISH)
+            admin.provider(**given).check(DESIRED)
 
 
 def test_a_region_without_zones_is_taken_when_asked_for_with_a_warning(azure: FakeAzure, admin: Administrator) -> None:
     provider = admin.provider(region="westus", zones="none")
-    assert ["fewer than three zones" in each for each in provider.check(WISH)] == [True]
-    provider.apply(WISH)
+    assert ["fewer than three zones" in each for each in provider.check(DESIRED)] == [True]
+    provider.apply(DESIRED)
     assert {each.zone for each in provider.machines()} == {"westus"}
     assert not any("zones" in each for each in azure.world.of_type(SCALE_SETS))
 
@@ -281,14 +279,14 @@ def test_a_region_without_zones_is_taken_when_asked_for_with_a_warning(azure: Fa
 @pytest.mark.parametrize(("address", "warnings"), [("203.0.113.7", 0), ("203.0.113.8", 1), ("2001:db8::1", 0)])
 def test_an_administrator_who_would_be_locked_out_is_warned(admin: Administrator, address: str, warnings: int) -> None:
     admin.claims["ipaddr"] = address
-    assert len(admin.provider().check(WISH)) == warnings
+    assert len(admin.provider().check(DESIRED)) == warnings
 
 
 def test_overlapping_ports_and_networks_are_joined_since_azure_refuses_them(
     azure: FakeAzure, admin: Administrator
 ) -> None:
     sources = ("203.0.113.0/24", "203.0.113.7")
-    admin.provider(publish=("80-90", "85", "88-95", "443", "85/udp"), publish_from=sources).apply(WISH)
+    admin.provider(publish=("80-90", "85", "88-95", "443", "85/udp"), publish_from=sources).apply(DESIRED)
     (group,) = azure.world.of_type("Microsoft.Network/networkSecurityGroups")
     rules = [each["properties"] for each in group["properties"]["securityRules"] if "published" in each["name"]]
     assert [each["destinationPortRanges"] for each in rules] == [["80-95", "443"], ["85"]]
@@ -297,7 +295,7 @@ def test_overlapping_ports_and_networks_are_joined_since_azure_refuses_them(
 
 def test_prices_are_those_of_linux_by_the_hour_and_unknown_where_the_list_has_none(admin: Administrator) -> None:
     def priced(**given: str) -> list[tuple[float, float | None]]:
-        return [(each.count, each.dollars_an_hour) for each in admin.provider(**given).price(WISH).items]
+        return [(each.count, each.dollars_an_hour) for each in admin.provider(**given).price(DESIRED).items]
 
     assert priced(spot="true") == [(3, 0.1), (2, 0.02), (5, pytest.approx(0.02)), (3, pytest.approx(0.01)), (5, 0.005)]
     assert priced(worker_size="Standard_D4s_v5", disk_size="65")[1:3] == [(2, None), (5, None)]
@@ -305,7 +303,7 @@ def test_prices_are_those_of_linux_by_the_hour_and_unknown_where_the_list_has_no
 
 def test_no_price_is_made_up_when_the_list_does_not_answer(azure: FakeAzure, admin: Administrator) -> None:
     azure.interfere = lambda _: Reply(503)
-    price = admin.provider().price(WISH)
+    price = admin.provider().price(DESIRED)
     assert {each.dollars_an_hour for each in price.items} == {None}
     assert price.note.startswith("No prices: cannot read prices: HTTP 503")
     assert not any("Authorization" in each.headers for each in azure.requests)

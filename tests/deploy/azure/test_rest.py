@@ -7,27 +7,27 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.fake_azure.client import WISH, Administrator
+from lib.fake_azure.client import DESIRED, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.template import DEPLOYER
 from lib.fake_azure.world import Reply, token_for
 from lib.ports import free_port
 
-from pyswarm.deploy.azure.provider.refusals import Refused
+from pyswarm.deploy.azure.provider.refusals import AzureError
 from pyswarm.deploy.azure.provider.rest import MANAGEMENT
 from pyswarm.deploy.machines.port import DeployError
 
 
-def test_a_throttled_request_is_made_again_when_azure_says(azure: FakeAzure, admin: Administrator) -> None:
+def test_a_throttled_request_is_retried_after_retry_after(azure: FakeAzure, admin: Administrator) -> None:
     azure.interfere = lambda _: Reply(429, headers={"Retry-After": "17"}) if len(azure.requests) == 1 else None
     assert admin.provider().machines() == []
     assert admin.seconds == 20 * 17
 
 
-def test_an_azure_out_of_reach_is_said(azure: FakeAzure, admin: Administrator) -> None:
+def test_an_unreachable_azure_is_reported(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.url = f"http://127.0.0.1:{free_port()}"
     with pytest.raises(DeployError, match=r"cannot reach 127\.0\.0\.1.*\n.*HTTPS_PROXY"):
-        admin.provider().check(WISH)
+        admin.provider().check(DESIRED)
 
 
 def test_the_token_follows_neither_a_link_nor_a_redirection_to_another_server(
@@ -43,7 +43,7 @@ def test_the_token_follows_neither_a_link_nor_a_redirection_to_another_server(
 
 
 @pytest.mark.long
-def test_the_login_of_az_is_taken_and_without_one_the_remedy_is_said(
+def test_the_login_of_az_is_used_and_a_missing_one_has_a_remedy(
     azure: FakeAzure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from pyswarm.deploy.azure.provider.login import Login
@@ -72,7 +72,7 @@ def test_the_login_of_az_is_taken_and_without_one_the_remedy_is_said(
 )
 def test_the_cause_is_found_under_its_wrappings_and_has_its_remedy(cause: dict[str, str], remedy: str) -> None:
     wrapped = {"code": "Conflict", "message": json.dumps({"status": "Failed", "error": cause})}
-    refused = Refused("deploy", {"error": {"code": "DeploymentFailed", "details": [wrapped, wrapped]}})
+    refused = AzureError("deploy", {"error": {"code": "DeploymentFailed", "details": [wrapped, wrapped]}})
     assert refused.message == f"cannot deploy: {': '.join(cause.values())}"
     assert remedy in refused.remedy
 
@@ -87,6 +87,6 @@ _ERRORS = st.recursive(
 @settings(max_examples=40)
 @given(_ERRORS)
 def test_any_answer_becomes_a_few_printable_lines(error: Any) -> None:
-    lines = Refused("deploy", error).message.split("\n")
+    lines = AzureError("deploy", error).message.split("\n")
     assert len(lines) <= 6
     assert all(line.isprintable() for line in lines)

@@ -82,7 +82,7 @@ def test_the_command_and_the_portal_have_the_same_defaults() -> None:
     }
 
 
-def test_nodes_reach_each_other_administrators_ssh_and_nobody_anything_else() -> None:
+def test_only_traffic_between_nodes_and_ssh_for_administrators_is_allowed() -> None:
     world = deployed()
     sources = (NODE, ADMIN, STRANGER, PEERED)
     assert [open_ports(world, each, "Tcp") for each in sources] == [{2377, 2378, 7946, 7947}, {22}, set(), set()]
@@ -120,7 +120,7 @@ def test_workers_alone_are_spot_machines_and_those_cannot_have_terminate_notific
     assert kinds(deployed(spot=True)) == [(None, None, True), ("Spot", "Delete", False)]
 
 
-def test_a_machine_is_told_its_role_and_where_things_are_and_no_secret() -> None:
+def test_the_user_data_has_the_role_and_endpoints_and_no_secret() -> None:
     manager, worker = map(settings_of, profiles(deployed()))
     assert (manager.role, worker.role, worker.artefact) == ("manager", "worker", NEEDED["package"])
     assert not worker.artefact_is_private

@@ -4,7 +4,7 @@ import pytest
 
 from pyswarm.deploy.boot import joining, upkeep
 from pyswarm.deploy.boot.board import Claim, Newcomer, Roster
-from pyswarm.deploy.boot.joining import CLAIM_SECONDS, Memory, Seen, Standing, Term
+from pyswarm.deploy.boot.joining import CLAIM_SECONDS, BootState, NodeStatus, Observation, Term
 from pyswarm.deploy.boot.upkeep import Manager
 
 ROSTER = Roster("digest", ("b:2377", "c:2377"), has_room=True, rotated_at=0.0)
@@ -13,25 +13,27 @@ ROSTER = Roster("digest", ("b:2377", "c:2377"), has_room=True, rotated_at=0.0)
 @pytest.mark.parametrize(
     ("standing", "step"),
     [
-        (Standing("worker", ("a:2377",), "no manager answers"), joining.Abandon),
-        (Standing("worker", ("a:2377", "b:2377"), "no manager answers"), joining.Stay),
-        (Standing("worker", ("a:2377",)), joining.Stay),
-        (Standing("manager", ("a:2377",), "no manager answers"), joining.Stay),
+        (NodeStatus("worker", ("a:2377",), "no manager answers"), joining.Abandon),
+        (NodeStatus("worker", ("a:2377", "b:2377"), "no manager answers"), joining.Stay),
+        (NodeStatus("worker", ("a:2377",)), joining.Stay),
+        (NodeStatus("manager", ("a:2377",), "no manager answers"), joining.Stay),
     ],
 )
-def test_only_a_worker_that_is_cut_off_from_all_present_managers_begins_anew(standing: Standing, step: type) -> None:
-    assert isinstance(joining.decide(Seen("i", "worker", Memory(was_member=True), standing, ROSTER), now=0.0), step)
+def test_only_a_worker_that_is_cut_off_from_all_present_managers_starts_over(standing: NodeStatus, step: type) -> None:
+    assert isinstance(
+        joining.decide(Observation("i", "worker", BootState(was_member=True), standing, ROSTER), now=0.0), step
+    )
 
 
 def test_later_claimants_have_longer() -> None:
-    seen = Seen("i", "manager", Memory(), Standing(), term=Term(3, Claim("other", 0.0)))
-    assert isinstance(joining.decide(seen, now=2.9 * CLAIM_SECONDS), joining.Wait)
-    assert joining.decide(seen, now=3.1 * CLAIM_SECONDS) == joining.Depose()
+    observed = Observation("i", "manager", BootState(), NodeStatus(), term=Term(3, Claim("other", 0.0)))
+    assert isinstance(joining.decide(observed, now=2.9 * CLAIM_SECONDS), joining.Wait)
+    assert joining.decide(observed, now=3.1 * CLAIM_SECONDS) == joining.ExpireClaim()
 
 
-def test_a_dead_manager_that_somebody_has_added_by_hand_stays_and_keeps_nobody_waiting() -> None:
+def test_a_dead_manager_that_was_added_manually_stays_and_blocks_no_newcomer() -> None:
     managers = [Manager("a", "a:2377", True, True), Manager("b", "b:2377", True, True)]
-    managers.append(Manager("c", "c:2377", is_of_the_cloud=False, is_reachable=False, down_since=0.0))
+    managers.append(Manager("c", "c:2377", is_cloud_managed=False, is_reachable=False, down_since=0.0))
     plan = upkeep.decide(managers, digest="digest", roster=ROSTER, newcomer=Newcomer("i", 999.0), now=1000.0)
     assert (plan.remove, plan.roster.has_room) == ("", True)
 

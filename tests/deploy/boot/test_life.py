@@ -9,11 +9,11 @@ from lib.cloud_sim import Host, World, formed
 
 from pyswarm.deploy.boot import life, settings
 from pyswarm.deploy.boot.files import BootFiles
-from pyswarm.deploy.boot.joining import Memory
-from pyswarm.deploy.boot.port import Notice
+from pyswarm.deploy.boot.joining import BootState
+from pyswarm.deploy.boot.port import TerminationNotice
 from pyswarm.proto.errors import SwarmError
 
-SPOT = Notice("spot interruption", 1000.0)
+SPOT = TerminationNotice("spot interruption", 1000.0)
 
 
 @pytest.fixture(autouse=True)
@@ -22,38 +22,38 @@ def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(life, name, 0.0)
 
 
-async def live(host: Host, *stages: Callable[[], object], wait_seconds: float = 1000.0) -> None:
+async def run_machine(host: Host, *stages: Callable[[], object], wait_seconds: float = 1000.0) -> None:
     """Run the machine until each of the stages is reached, and then send it a termination notice."""
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-        group.create_task(life.Life(host.machine, host, host.disk, wait_seconds).run())  # type: ignore[arg-type]
+        group.create_task(life.Lifecycle(host.machine, host, host.disk, wait_seconds).run())  # type: ignore[arg-type]
         for stage in stages:
             while not stage():  # noqa: ASYNC110
                 await asyncio.sleep(0)
         host.given = SPOT
 
 
-async def test_a_worker_joins_tells_the_template_and_drains_on_notice() -> None:
+async def test_a_worker_joins_signals_the_template_and_drains_on_notice() -> None:
     world = formed()
     host = world.add("worker")
-    await live(host, lambda: host.disk.memory.told)
+    await run_machine(host, lambda: host.disk.memory.told)
     assert (host.events, host.disk.outcome) == (["succeeded", "drained for 300 s", "released"], "")
 
 
 async def test_a_manager_steps_down_before_it_leaves() -> None:
     host = formed().hosts[0]
-    await live(host, lambda: host.disk.memory.told)
+    await run_machine(host, lambda: host.disk.memory.told)
     assert host.events == ["succeeded", "stepped down", "drained for 300 s", "released"]
 
 
 async def test_the_last_manager_keeps_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(life, "STEP_DOWN_SECONDS", 0.01)
     host = World().add("manager")
-    await live(host, lambda: host.disk.memory.told)
+    await run_machine(host, lambda: host.disk.memory.told)
     assert host.events == ["succeeded", "released"]
     assert host.cluster is not None
 
 
-async def test_a_machine_that_is_no_node_in_time_says_so_and_tries_on() -> None:
+async def test_a_machine_that_is_no_node_in_time_signals_failure_and_keeps_trying() -> None:
     world = World()
     host = world.add("worker")
     host.is_frozen = True  # it lives on the event loop, not by the world's steps
@@ -64,26 +64,26 @@ async def test_a_machine_that_is_no_node_in_time_says_so_and_tries_on() -> None:
             world.run(60)
         return host.disk.memory.told == "success"
 
-    await live(host, lambda: host.disk.memory.told == "failure", has_joined, wait_seconds=0.0)
+    await run_machine(host, lambda: host.disk.memory.told == "failure", has_joined, wait_seconds=0.0)
     assert host.events[0].startswith("failed: no node after 0 s: ")
     assert host.events[1] == "succeeded"
 
 
-async def test_who_had_notice_stays_out_until_the_next_boot_and_tells_the_template_once() -> None:
+async def test_after_a_notice_it_stays_out_until_the_next_boot_and_signals_once() -> None:
     host = formed().add("worker")
-    await live(host, lambda: host.disk.memory.told)
+    await run_machine(host, lambda: host.disk.memory.told)
     host.given, turns = None, iter(range(500))
-    await live(host, lambda: next(turns, None) is None)
+    await run_machine(host, lambda: next(turns, None) is None)
     assert host.events == ["succeeded", "drained for 300 s", "released", "released"]
     host.given, host.disk.boot_id = None, "second"
-    await live(host, lambda: host.disk.memory.was_member)
+    await run_machine(host, lambda: host.disk.memory.was_member)
     assert host.events[4:] == ["drained for 300 s", "released"]
 
 
 def test_memory_lasts_and_damage_is_named(tmp_path: Path) -> None:
-    assert BootFiles(tmp_path).read() == Memory()
-    BootFiles(tmp_path).write(Memory(founding=2))
-    assert BootFiles(tmp_path).read() == Memory(founding=2)
+    assert BootFiles(tmp_path).read() == BootState()
+    BootFiles(tmp_path).write(BootState(founding=2))
+    assert BootFiles(tmp_path).read() == BootState(founding=2)
     (tmp_path / "memory.json").write_bytes(b"\xff")
     with pytest.raises(SwarmError, match=r"memory\.json is damaged"):
         BootFiles(tmp_path).read()

@@ -114,7 +114,7 @@ def test_a_damaged_outcome_is_not_taken_for_none() -> None:
     assert (host.cluster, list(world.history)) == (None, ["outcome-1"])
 
 
-def test_a_damaged_roster_and_wrong_secrets_are_mended() -> None:
+def test_a_damaged_roster_and_wrong_secrets_are_repaired() -> None:
     world = formed()
     for key in (board.ROSTER, board.NEWCOMER, "secret-worker"):
         world.put(key, "[]")
@@ -144,7 +144,7 @@ def test_a_dead_manager_is_removed_also_when_its_replacement_was_quicker() -> No
     assert_whole(world)
 
 
-def test_a_manager_that_is_away_keeps_its_place_while_nobody_waits_for_it() -> None:
+def test_an_absent_manager_keeps_its_place_while_no_newcomer_waits() -> None:
     world = formed()
     world.hosts[1].kill()
     world.run(10 * DEAD_SECONDS, pace=5.0)
@@ -154,7 +154,7 @@ def test_a_manager_that_is_away_keeps_its_place_while_nobody_waits_for_it() -> N
     assert world.hosts[1].events == []
 
 
-def test_a_node_that_was_removed_while_it_was_away_joins_anew() -> None:
+def test_a_node_that_was_removed_while_it_was_away_rejoins() -> None:
     world = formed()
     (cluster,) = world.served
     del cluster.members[world.hosts[3]]
@@ -163,7 +163,7 @@ def test_a_node_that_was_removed_while_it_was_away_joins_anew() -> None:
     assert world.hosts[3].events == ["left"]
 
 
-def test_a_node_that_somebody_has_made_leave_stays_out() -> None:
+def test_a_node_that_an_administrator_made_leave_stays_out() -> None:
     world = formed()
     worker = world.hosts[3]
     worker.cluster = None

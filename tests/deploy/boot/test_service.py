@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from lib.cloud_network import GATEWAY, METADATA, ip, own_network
+from lib.cloud_network import GATEWAY, METADATA, ip, private_network_namespace
 
 from pyswarm.deploy.boot import service
 
@@ -24,12 +24,12 @@ def this_namespace(kept: ExitStack) -> str:
 
 def test_containers_reach_all_but_the_machines_identity() -> None:
     with ExitStack() as kept:
-        kept.enter_context(own_network())
+        kept.enter_context(private_network_namespace())
         machine, own = this_namespace(kept), kept.enter_context(socket.socket(type=socket.SOCK_DGRAM))
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         sockets = {}
         for side, number in (("cloud", 1), ("container", 2)):
-            with own_network():
+            with private_network_namespace():
                 this_namespace(kept)
                 ip("link", "add", "eth0", "up", "type", "veth", "peer", "name", side, "netns", machine)
                 ip("address", "add", f"10.0.{number}.2/24", "dev", "eth0")

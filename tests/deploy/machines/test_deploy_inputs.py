@@ -23,25 +23,25 @@ from pyswarm.deploy.machines.cloud_options import Ports, access_of, public_key_o
 from pyswarm.deploy.machines.commands.deploy import deploy
 from pyswarm.deploy.machines.port import (
     Artefact,
-    Context,
     DeployError,
+    DesiredCluster,
     Machine,
     MachineState,
     Offer,
     Options,
     Provider,
+    ProviderContext,
     Role,
-    Wish,
 )
 from pyswarm.deploy.machines.shells import SshShell
-from pyswarm.deploy.machines.ssh.listed import hosts_of, is_elsewhere
+from pyswarm.deploy.machines.ssh.listed import hosts_of, is_in_other_cluster
 from pyswarm.deploy.machines.steps.choices import surplus
-from pyswarm.deploy.machines.steps.facts import Facts, facts_of, must_fit
-from pyswarm.deploy.machines.steps.picture import Member, Node, objects_in, picture_of
+from pyswarm.deploy.machines.steps.facts import MachineInfo, must_fit, parse_machine_info
+from pyswarm.deploy.machines.steps.picture import Member, Node, cluster_state_of, objects_in
 
 SUM = "a" * 64
 DEB = Artefact("pyswarm_1-py3.11_amd64.deb", SUM)
-DEBIAN = Facts(processor="x86_64", architecture="amd64", pythons=("3.11",))
+DEBIAN = MachineInfo(processor="x86_64", architecture="amd64", pythons=("3.11",))
 
 
 def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
@@ -71,12 +71,12 @@ def test_what_the_pages_show_can_be_typed(page: str):
 
 
 def test_a_provider_without_its_libraries_names_the_extra(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    def open_it(_: Context) -> Provider:
+    def open_it(_: ProviderContext) -> Provider:
         raise ModuleNotFoundError(name="azure")
 
     monkeypatch.setattr(offers, "offer_of", lambda _: Offer("", (), open_it))
     with pytest.raises(DeployError, match=r"needs the library azure.*\n.*pip install '\.\[azure\]'"):
-        offers.open_provider("azure", Context("x", Options(), tmp_path, print))
+        offers.open_provider("azure", ProviderContext("x", Options(), tmp_path, print))
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_a_url_is_fetched_and_kept_only_with_the_right_checksum(tmp_path: Path, 
         def fetched(name: str, sha256: str) -> Artefact:
             threading.Thread(target=server.handle_request, daemon=True).start()
             named = artefacts.artefact_of(f"http://127.0.0.1:{server.server_port}/{name}", sha256)
-            return artefacts.kept(named, folder, is_fetched_here=True)
+            return artefacts.stored_copy(named, folder, is_fetched_here=True)
 
         with pytest.raises(DeployError, match="cannot fetch"):
             fetched("other.deb", SUM)
@@ -134,7 +134,7 @@ def test_a_url_is_fetched_and_kept_only_with_the_right_checksum(tmp_path: Path, 
         (replace(DEBIAN, system="FreeBSD"), "Nodes need Linux"),
     ],
 )
-def test_a_package_that_does_not_fit_a_machine_is_refused_with_a_remedy(facts: Facts, told: str):
+def test_a_package_that_does_not_fit_a_machine_is_refused_with_a_remedy(facts: MachineInfo, told: str):
     must_fit("m", DEBIAN, DEB)
     with pytest.raises(DeployError, match=told):
         must_fit("m", facts, DEB)
@@ -151,16 +151,16 @@ def test_a_list_of_machines_that_cannot_be_is_refused(managers: tuple[str, ...])
 @pytest.mark.parametrize(
     ("facts", "noted", "is_anothers"),
     [
-        pytest.param(Facts(), "c1", False, id="no node"),
-        pytest.param(Facts(cluster_id="c1"), "c1", False, id="joined by hand"),
-        pytest.param(Facts(cluster_id="c2"), "", True, id="before our first manager"),
-        pytest.param(Facts(cluster_id="c1", owner="we"), "", False, id="our first manager, not noted yet"),
-        pytest.param(Facts(cluster_id="c2", owner="we"), "c1", True, id="moved since"),
-        pytest.param(facts_of("owner=we\nnode={"), "c1", True, id="a damaged record"),
+        pytest.param(MachineInfo(), "c1", False, id="no node"),
+        pytest.param(MachineInfo(cluster_id="c1"), "c1", False, id="joined by hand"),
+        pytest.param(MachineInfo(cluster_id="c2"), "", True, id="before our first manager"),
+        pytest.param(MachineInfo(cluster_id="c1", owner="we"), "", False, id="our first manager, not noted yet"),
+        pytest.param(MachineInfo(cluster_id="c2", owner="we"), "c1", True, id="moved since"),
+        pytest.param(parse_machine_info("owner=we\nnode={"), "c1", True, id="a damaged record"),
     ],
 )
-def test_a_node_of_another_cluster_is_recognised(facts: Facts, noted: str, is_anothers: bool):
-    assert is_elsewhere(facts, owner="we", cluster_id=noted) is is_anothers
+def test_a_node_of_another_cluster_is_recognised(facts: MachineInfo, noted: str, is_anothers: bool):
+    assert is_in_other_cluster(facts, owner="we", cluster_id=noted) is is_anothers
 
 
 def test_words_arrive_as_they_are():
@@ -184,7 +184,7 @@ def test_nothing_is_opened_on_a_cloud_without_a_word_on_for_whom(tmp_path: Path)
 @given(st.lists(st.sampled_from(["node=", '{"', "[", "}", "=", "\n", "http://", "/p.deb", ":"]) | st.text(max_size=4)))
 def test_any_text_is_read_or_refused(parts: list[str]):
     text = "".join(parts)
-    facts_of(text)
+    parse_machine_info(text)
     for read in (
         objects_in,
         lambda text: artefacts.artefact_of(f"https://{text}", SUM),
@@ -201,8 +201,8 @@ def test_an_address_that_was_a_dead_machines_belongs_to_the_living():
         for name, state in (("z", MachineState.LEAVING), ("a", MachineState.RUNNING))
     )
     ready, dead = Node("n2", address="10.0.0.1"), Node("n1", address="10.0.0.1", state="down")
-    picture = picture_of([old, new], [ready, dead])
-    assert (picture.members, picture.strays) == ((Member(new, ready), Member(old, None)), (dead,))
+    cluster_state = cluster_state_of([old, new], [ready, dead])
+    assert (cluster_state.members, cluster_state.strays) == ((Member(new, ready), Member(old, None)), (dead,))
 
 
 @settings(max_examples=50)
@@ -214,11 +214,11 @@ def test_those_that_are_not_ready_go_first_and_then_those_of_the_fullest_zones(
         Member(Machine(f"w{n}", Role.WORKER, MachineState.RUNNING, zone=zone), Node(f"n{n}") if is_ready else None)
         for n, (zone, is_ready) in enumerate(kinds)
     ]
-    going = surplus(members, Wish("x", 1, keep, None))
-    left = [each for each in members if each not in going]
+    to_remove = surplus(members, DesiredCluster("x", 1, keep, None))
+    left = [each for each in members if each not in to_remove]
     assert len(left) == min(keep, len(members))
     zones = Counter(each.machine.zone for each in left)
-    for each in going:
+    for each in to_remove:
         if each.is_ready:
             assert all(other.is_ready for other in left)
             assert zones[each.machine.zone] + 1 >= max(zones.values(), default=0)

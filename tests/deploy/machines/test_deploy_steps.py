@@ -15,8 +15,8 @@ from lib.fake_deployment import BROKEN, World, a_package
 from pyswarm.cli.main import cli
 from pyswarm.deploy.machines import offers, records
 from pyswarm.deploy.machines.commands import shared
-from pyswarm.deploy.machines.port import Loss, Offer, Option
-from pyswarm.deploy.machines.steps.deployment import Manner
+from pyswarm.deploy.machines.port import DataLossWarning, Offer, Option
+from pyswarm.deploy.machines.steps.deployment import Interaction
 
 OPTIONS = (
     Option("region", "Where.", "NAME", default="north", is_fixed=True),
@@ -49,8 +49,8 @@ def a_user(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFac
         world, folder = World(forms_itself), tmp_path_factory.mktemp("user")
         offer = Offer("", OPTIONS, lambda _: world, forms_itself=forms_itself)
         monkeypatch.setitem(sys.modules, "fake_offer", SimpleNamespace(OFFER=offer))
-        monkeypatch.setitem(offers.PROVIDERS, "fake", offers.Listed("fake_offer", "In memory"))
-        monkeypatch.setattr(shared, "Manner", partial(Manner, now=lambda: world.now, pause=world.pause))
+        monkeypatch.setitem(offers.PROVIDERS, "fake", offers.ProviderEntry("fake_offer", "In memory"))
+        monkeypatch.setattr(shared, "Interaction", partial(Interaction, now=lambda: world.now, pause=world.pause))
         monkeypatch.setenv("PYSWARM_DEPLOYMENTS", str(folder / "deployments"))
         # Each record would wait for the disk.
         monkeypatch.setattr(records.os, "fsync", lambda _: None)
@@ -73,13 +73,13 @@ def user(a_user: Callable[..., User]) -> User:
         pytest.param("--dry-run", "", 0, "have 3 managers", id="a dry run"),
     ],
 )
-def test_the_price_is_told_and_nothing_is_made_without_a_yes(
+def test_the_price_is_shown_and_nothing_is_made_without_a_yes(
     user: User, flags: str, answer: str, status: int, told: str
 ):
-    said = user.types(f"up fake --package @1 {flags}", input=answer, status=status)
-    assert "$36.50" in said
-    assert told in said
-    assert (user.world.done, records.home().exists()) == ([], False)
+    output = user.types(f"up fake --package @1 {flags}", input=answer, status=status)
+    assert "$36.50" in output
+    assert told in output
+    assert (user.world.done, records.deployments_directory().exists()) == ([], False)
 
 
 def test_up_again_remembers_all_asks_nothing_and_needs_the_first_file_no_more(user: User):
@@ -97,7 +97,7 @@ def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypa
     user.types("up fake --package @1 --yes")
     user.world.done.clear()
     del user.world.there["w1"], user.world.nodes["w1"]
-    monkeypatch.setattr(user.world, "check", lambda wish: [Loss("all is made anew.")])
+    monkeypatch.setattr(user.world, "check", lambda wish: [DataLossWarning("all is made anew.")])
     assert "Warning: all is made anew." in user.types("up fake", input="n\n", status=1)
     assert user.world.done == []
 
@@ -130,9 +130,9 @@ def test_what_cannot_be_is_refused_before_anything_changes(user: User, line: str
 
 def test_a_machine_that_never_comes_up_is_named_with_its_console(user: User):
     user.world.stillborn = ["w2"]
-    said = user.types("up fake --package @1 --yes --timeout 2m", status=1)
-    assert "--- the log of w2\n(cannot log in to w2)\n[2Jno space left on device" in said
-    assert "waited 120 s for\n  w2: it has not joined" in said
+    output = user.types("up fake --package @1 --yes --timeout 2m", status=1)
+    assert "--- the log of w2\n(cannot log in to w2)\n[2Jno space left on device" in output
+    assert "waited 120 s for\n  w2: it has not joined" in output
     assert "only 1 of 2 workers are ready" in user.types("status", status=1)
     assert user.types("logs").startswith("--- the log of w2")
     user.types("scale --workers 1 --yes")
@@ -154,7 +154,7 @@ def test_a_manager_is_not_taken_out_while_the_others_need_it(user: User):
     assert world.managers == ["m1", "m4", "m5"]
 
 
-def test_an_upgrade_takes_followers_then_the_leader_then_workers_and_nobody_twice(user: User):
+def test_an_upgrade_takes_followers_then_the_leader_then_workers_each_once(user: User):
     world = user.has()
     user.types("upgrade --package @2 --dry-run")
     user.types("upgrade --package @2", input="y\n")
@@ -166,7 +166,7 @@ def test_an_upgrade_takes_followers_then_the_leader_then_workers_and_nobody_twic
 
 def test_an_upgrade_never_has_the_provider_delete_machines(user: User, monkeypatch: pytest.MonkeyPatch):
     world = user.has()
-    monkeypatch.setattr(world, "check", lambda wish: [Loss("all is made anew.")])
+    monkeypatch.setattr(world, "check", lambda wish: [DataLossWarning("all is made anew.")])
     assert "at any change, all is made anew." in user.types("upgrade --package @2 --yes", status=1)
     assert world.done == []
 
@@ -196,7 +196,7 @@ def test_no_manager_is_restarted_while_another_is_away(user: User):
         pytest.param((3, 1), "upgrade --package @2", "m1 m2 m3 w1", "2", id="upgrade"),
     ],
 )
-def test_a_command_that_is_interrupted_after_any_step_goes_on(
+def test_a_command_that_is_interrupted_after_any_step_resumes(
     a_user: Callable[..., User], forms_itself: bool, before: tuple[int, int] | None, line: str, names: str, version: str
 ):
     def begun() -> User:
@@ -221,7 +221,7 @@ def test_a_command_that_is_interrupted_after_any_step_goes_on(
 
 def test_two_commands_do_not_change_one_deployment_at_once(user: User):
     world = user.has()
-    with records.held(records.folder_of("pyswarm"), seen=records.existing(None)):
+    with records.locked(records.folder_of("pyswarm"), seen=records.existing(None)):
         assert "another command is changing" in user.types("scale --workers 3 --yes", status=1)
         user.types("status")
     assert world.done == []
@@ -236,7 +236,7 @@ def test_down_wants_the_name_and_forgets_only_what_is_gone(user: User):
     assert "this is left of pyswarm:\n  a bucket" in user.types("down", input="pyswarm\n", status=1)
     assert user.types("ls -q") == "pyswarm\n"
     user.types("down --forget --name pyswarm --yes")
-    assert list(records.home().iterdir()) == []
+    assert list(records.deployments_directory().iterdir()) == []
 
 
 def test_the_cost_of_other_numbers_changes_nothing(user: User):

@@ -23,7 +23,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return thin_tarball(tmp_path_factory.mktemp("dist"))
 
 
-def test_all_that_is_wrong_with_the_machines_is_told_at_once_and_nothing_is_touched(
+def test_all_problems_with_the_machines_are_reported_at_once_and_nothing_is_touched(
     machines: SshMachines, package: Path, tmp_path: Path
 ):
     other = Path(shutil.copy(package, tmp_path / package.name.replace(f"-py{PYTHON}-", "-py3.99-")))
@@ -38,8 +38,8 @@ def test_all_that_is_wrong_with_the_machines_is_told_at_once_and_nothing_is_touc
     machines["b"].check("ip", "address", "add", "10.77.3.9/16", "dev", "eth0")
     first, *others = wrong
     flags = ["--manager", first, *(word for each in others for word in ("--worker", each))]
-    said = machines.deploy("up", "ssh", "--ssh-config", machines.config, "--package", other, *flags, status=1)
-    assert [text for text in wrong.values() if text not in said] == []
+    output = machines.deploy("up", "ssh", "--ssh-config", machines.config, "--package", other, *flags, status=1)
+    assert [text for text in wrong.values() if text not in output] == []
     assert files_of_ours(machines["a"]) == before
     assert not (machines.folder / "deployments/pyswarm").exists()
 
@@ -47,12 +47,12 @@ def test_all_that_is_wrong_with_the_machines_is_told_at_once_and_nothing_is_touc
 def test_machines_become_a_cluster_and_are_given_back_as_they_were(machines: SshMachines, package: Path):
     before = {name: (files_of_ours(machines[name]), machines[name].check("cat", CONFIG)) for name in "ab"}
     up = ("up", "ssh", "--ssh-config", machines.config, "--package", package)
-    said = machines.deploy(*up, "--name", "shop", "--manager", "a", "--worker", "b")
-    assert "shop is up" in said
-    assert "b: ready" in said
+    output = machines.deploy(*up, "--name", "shop", "--manager", "a", "--worker", "b")
+    assert "shop is up" in output
+    assert "b: ready" in output
     commands = machines["b"].check("cat", "/var/log/sudo.log")
     assert "pyswarm join" in commands
-    assert "SWMTKN" not in commands + said
+    assert "SWMTKN" not in commands + output
 
     assert "b belongs to another deployment, shop" in machines.deploy(*up, "--name", "x", "--manager", "b", status=1)
 

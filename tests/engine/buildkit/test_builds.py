@@ -9,10 +9,20 @@ from pathlib import Path
 import grpc
 import pytest
 from lib.building import tar_of, write_files
-from lib.buildkit_client import BRIDGE, CONTROL, Built, Client, Packet, Side, buildkit_client, details_of, upgraded
+from lib.buildkit_client import (
+    BRIDGE,
+    CONTROL,
+    Client,
+    Packet,
+    SessionServices,
+    SolveOutcome,
+    buildkit_client,
+    details_of,
+    upgraded,
+)
 from lib.engine import EngineClient
-from lib.own_node import OwnNode
-from lib.patience import PATIENCE_SECONDS
+from lib.own_node import StandaloneNode
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
@@ -24,19 +34,19 @@ NO_NETWORK = {"force-network-mode": "none"}
 
 
 @pytest.fixture
-async def client(own_node: OwnNode) -> AsyncIterator[Client]:
+async def client(own_node: StandaloneNode) -> AsyncIterator[Client]:
     async with buildkit_client(own_node.socket("docker.sock")) as connected:
         yield connected
     assert "Traceback" not in (own_node.paths.logs / "pyswarm-engine.log").read_text()
 
 
 @pytest.fixture
-def engine(own_node: OwnNode, tmp_path: Path) -> EngineClient:
+def engine(own_node: StandaloneNode, tmp_path: Path) -> EngineClient:
     return EngineClient(own_node.socket("docker.sock"), tmp_path)
 
 
-def side_of(dockerfile: str, files: dict[str, bytes | None] | None = None, **more: object) -> Side:
-    return Side({"dockerfile": {"Dockerfile": dockerfile.encode()}, "context": files or {}}, **more)
+def side_of(dockerfile: str, files: dict[str, bytes | None] | None = None, **more: object) -> SessionServices:
+    return SessionServices({"dockerfile": {"Dockerfile": dockerfile.encode()}, "context": files or {}}, **more)
 
 
 async def test_an_image_is_built_and_the_second_time_nothing_is_sent(client: Client, engine: EngineClient) -> None:
@@ -46,7 +56,7 @@ async def test_an_image_is_built_and_the_second_time_nothing_is_sent(client: Cli
     side = side_of(text, {"d": None, "d/big": os.urandom(700_000), "empty": b""}, secrets={"s": b"hush"})
     wanted = (side, {"build-arg:A": "one", **NO_NETWORK}, [kit.Choice(kind="moby", options={"name": "kit:1"})])
     first = await client.build(*wanted)
-    assert (first.failure, first.said, side.sent) == (None, b"one hush 700000\n", ["Dockerfile", "d/big"])
+    assert (first.failure, first.log_output, side.sent) == (None, b"one hush 700000\n", ["Dockerfile", "d/big"])
     assert first.facts["containerimage.digest"] == (await engine.ask("GET", "/images/kit:1/json")).json["Id"]
     second = await client.build(*wanted)
     assert (second.facts, side.sent[2:]) == (first.facts, ["Dockerfile"])
@@ -54,14 +64,14 @@ async def test_an_image_is_built_and_the_second_time_nothing_is_sent(client: Cli
     assert (await engine.ask("DELETE", "/images/kit:1")).status == 200
 
 
-async def test_a_step_that_fails_ends_the_order_with_its_lines(client: Client) -> None:
+async def test_a_failed_step_ends_the_solve_with_its_output(client: Client) -> None:
     built = await client.build(side_of("FROM busybox\nRUN echo a \\\n && exit 3"), NO_NETWORK, LOCAL)
     assert built.failure.message.startswith('process "/bin/sh -c echo a  && exit 3" did not complete')
     assert json.loads(built.failure.details[0].value)["ranges"] == [{"start": {"line": 2}, "end": {"line": 3}}]
     assert "exit code: 3" in built.progress.steps[-1].error
 
 
-async def test_an_agent_that_is_required_and_not_offered_is_told(client: Client) -> None:
+async def test_a_missing_required_ssh_agent_is_reported(client: Client) -> None:
     built = await client.build(side_of("FROM busybox\nRUN --mount=type=ssh,required true"), NO_NETWORK, LOCAL)
     assert "--ssh default" in built.failure.message
 
@@ -72,7 +82,7 @@ async def test_files_go_back_in_the_order_that_clients_insist_on(client: Client)
     assert list(side.received.items()) == [(b"a", b""), (b"a/z", b"1"), (b"a-b", b"2"), (b"a.c", bytes(300_000))]
 
 
-async def test_the_client_is_told_what_to_leave_out_or_it_is_left_out_here(client: Client) -> None:
+async def test_excludes_are_applied_by_the_client_or_else_by_the_engine(client: Client) -> None:
     side = side_of("FROM scratch\nCOPY kept /", {".dockerignore": b"/tmp/\n!./tmp/x", "kept": b"1"})
     await client.build(side, exporters=LOCAL)
     assert {("exclude-patterns", "tmp"), ("exclude-patterns", "!tmp/x"), ("followpaths", "kept")} <= {*side.asked[-1]}
@@ -82,7 +92,7 @@ async def test_the_client_is_told_what_to_leave_out_or_it_is_left_out_here(clien
 
 
 async def test_a_context_comes_from_the_clients_standard_input(client: Client) -> None:
-    side = Side({}, upload=tar_of({"Dockerfile": "FROM scratch\nCOPY f /", "f": "1"}, "w:gz"))
+    side = SessionServices({}, upload=tar_of({"Dockerfile": "FROM scratch\nCOPY f /", "f": "1"}, "w:gz"))
     await client.build(side, {"context": "http://buildkit-session/x"}, LOCAL)
     assert side.received == {b"f": b"1"}
 
@@ -109,26 +119,28 @@ async def test_a_context_that_is_not_as_it_should_be_fails_the_build(
     assert words in built.failure.message
 
 
-async def test_a_dockerfile_that_is_missing_or_huge_is_told(client: Client) -> None:
+async def test_a_missing_or_huge_dockerfile_is_reported(client: Client) -> None:
     assert "open Other: no such file" in (await client.build(side_of(""), {"filename": "Other"}, LOCAL)).failure.message
     assert "more than 4 MiB" in (await client.build(side_of("#" * (5 << 20)), exporters=LOCAL)).failure.message
 
 
-async def test_a_client_that_goes_away_ends_its_build_and_leaves_no_socket(client: Client, own_node: OwnNode) -> None:
+async def test_a_client_that_goes_away_ends_its_build_and_leaves_no_socket(
+    client: Client, own_node: StandaloneNode
+) -> None:
     def steps() -> list[Path]:
         return list(own_node.paths.runtime.glob("containers/build-*"))
 
-    built = Built()
+    built = SolveOutcome()
     side = side_of("FROM busybox\nRUN echo go; sleep 1000")
     building = asyncio.create_task(client.build(side, NO_NETWORK, LOCAL, into=built))
-    await asyncio.wait_for(built.has_output.wait(), PATIENCE_SECONDS)
+    await asyncio.wait_for(built.has_output.wait(), TIMEOUT_SECONDS)
     assert (len(steps()), list(own_node.socket("").glob("buildkit-*"))) == (1, [])
     building.cancel()
     await asyncio.wait([building])
     await asyncio.to_thread(own_node.until, lambda: not steps(), "the step's end")
 
 
-def test_the_runtime_has_its_supervisors_umask_so_that_git_can_enter_its_home(own_node: OwnNode) -> None:
+def test_the_runtime_has_its_supervisors_umask_so_that_git_can_enter_its_home(own_node: StandaloneNode) -> None:
     status = own_node.host.run("cat", f"/proc/{own_node.pid_of('runtime')}/status").stdout
     assert "Umask:\t0177" not in status
 
@@ -163,7 +175,7 @@ async def test_what_is_no_call_of_ours_is_refused(client: Client, engine: Engine
     assert (await engine.ask("POST", "/grpc")).status == 400
     assert (await engine.ask("POST", "/session", headers={"Upgrade": "h2c"})).status == 400
     assert (await engine.ask("POST", "/build?version=2")).status == 400
-    async with upgraded(engine.socket, "/grpc") as wire, asyncio.timeout(PATIENCE_SECONDS):
+    async with upgraded(engine.socket, "/grpc") as wire, asyncio.timeout(TIMEOUT_SECONDS):
         await wire.write(b"this is no HTTP/2, and the connection ends\r\n")
         while await wire.read():
             pass

@@ -19,19 +19,19 @@ from pyswarm.proto.paths import NodePaths
 FEW = settings(max_examples=40, deadline=None)
 
 
-def made_of(*pieces: bytes) -> st.SearchStrategy[bytes]:
-    return st.lists(st.sampled_from(pieces) | st.binary(max_size=3), max_size=14).map(b"".join)
+def made_of(*chunks: bytes) -> st.SearchStrategy[bytes]:
+    return st.lists(st.sampled_from(chunks) | st.binary(max_size=3), max_size=14).map(b"".join)
 
 
 class ScriptedWire:
     def __init__(self, pieces: list[bytes]) -> None:
-        self.pieces, self.written = [piece for piece in pieces if piece], b""
+        self.chunks, self.written = [piece for piece in pieces if piece], b""
 
     async def read(self) -> bytes:
-        return self.pieces.pop(0) if self.pieces else b""
+        return self.chunks.pop(0) if self.chunks else b""
 
     def unread(self, data: bytes) -> None:
-        self.pieces[:0] = [data] if data else []
+        self.chunks[:0] = [data] if data else []
 
     async def write(self, data: bytes) -> None:
         self.written += data
@@ -88,11 +88,11 @@ def masked(opcode: int, data: bytes, mask: bytes = b"\x01\x02\x03\x04") -> bytes
 @FEW
 @given(st.lists(st.binary(max_size=200), max_size=4), st.integers(1, 50))
 @example([b"x" * 70_000], 9999)
-def test_a_websocket_says_the_same_wherever_it_is_cut(messages: list[bytes], size: int) -> None:
+def test_websocket_parsing_does_not_depend_on_chunk_boundaries(messages: list[bytes], size: int) -> None:
     sent = b"".join(masked(2, each) + masked(9, b"hi") for each in messages) + masked(8, b"") + masked(2, b"late")
     reader = websocket.Reader()
-    taken = [reader.take(sent[at : at + size]) for at in range(0, len(sent), size)]
-    assert b"".join(said for said, _ in taken) == b"".join(messages)
+    taken = [reader.feed(sent[at : at + size]) for at in range(0, len(sent), size)]
+    assert b"".join(payload for payload, _ in taken) == b"".join(messages)
     assert b"".join(pongs for _, pongs in taken) == b"\x8a\x02hi" * len(messages)
     assert reader.close_code == websocket.NORMAL
 
@@ -102,7 +102,7 @@ def test_a_websocket_says_the_same_wherever_it_is_cut(messages: list[bytes], siz
 def test_a_websocket_holds_next_to_nothing(pieces: list[bytes]) -> None:
     reader = websocket.Reader()
     for piece in pieces:
-        reader.take(piece)
+        reader.feed(piece)
         assert len(reader._held) < 140
 
 
@@ -111,8 +111,8 @@ def test_a_websocket_holds_next_to_nothing(pieces: list[bytes]) -> None:
 )
 def test_what_no_websocket_may_send_closes_it(sent: bytes) -> None:
     reader = websocket.Reader()
-    assert (reader.take(sent), reader.close_code) == ((b"", b""), websocket.PROTOCOL_ERROR)
+    assert (reader.feed(sent), reader.close_code) == ((b"", b""), websocket.PROTOCOL_ERROR)
 
 
 def test_the_key_is_answered_as_in_rfc_6455() -> None:
-    assert websocket.accepting("dGhlIHNhbXBsZSBub25jZQ==") == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+    assert websocket.accept_key("dGhlIHNhbXBsZSBub25jZQ==") == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="

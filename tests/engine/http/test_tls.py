@@ -108,7 +108,7 @@ async def test_a_connection_does_not_outlast_its_certificates_revocation(tmp_pat
         client.close()
 
 
-async def test_plain_http_is_told_what_is_wrong_and_not_served(tmp_path: Path) -> None:
+async def test_plain_http_gets_an_explanation_and_is_not_served(tmp_path: Path) -> None:
     async with over_tls(node_of(OURS, tmp_path)) as port:
         client = await RawClient.to(port)
         client.send(PING)
@@ -116,7 +116,7 @@ async def test_plain_http_is_told_what_is_wrong_and_not_served(tmp_path: Path) -
         client.close()
 
 
-async def test_who_say_nothing_keep_no_client_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_connections_do_not_lock_clients_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls, "HANDSHAKES_MAX", 3)
     async with over_tls(node_of(OURS, tmp_path)) as port:
         silent = [await RawClient.to(port) for _ in range(5)]

@@ -12,7 +12,7 @@ from lib import engine_routes
 from lib.cluster_ca import ClusterCA
 from lib.engine import running_engine
 from lib.engine_wire import RawClient, client_context, docker_files, node_of, over_tls
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine.http import body, connection
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 Connect = Callable[[], Awaitable[RawClient]]
 
-USUAL = re.compile(
+DEFAULT_HEADERS = re.compile(
     rb"Api-Version: 1.44\r\nDocker-Experimental: false\r\nOstype: linux\r\nServer: Docker/\S+ \(linux\)\r\n"
 )
 RAW = "Content-Type: application/vnd.docker.raw-stream\n"
@@ -206,8 +206,8 @@ async def test_bytes_in_and_out(connect: Connect, case: str) -> None:
     sent, expected = TABLE[case]
     client = await connect()
     client.send(raw(sent))
-    client.end_half()
-    assert USUAL.sub(b"*", await client.until()) == raw(expected)
+    client.half_close()
+    assert DEFAULT_HEADERS.sub(b"*", await client.until()) == raw(expected)
 
 
 async def test_input_may_follow_the_head_of_a_hijack_at_any_time(connect: Connect) -> None:
@@ -215,16 +215,16 @@ async def test_input_may_follow_the_head_of_a_hijack_at_any_time(connect: Connec
     client.send(raw(ask("POST /t/cat", "Upgrade: tcp\n")))
     assert await client.until(b"\r\n\r\n") == raw(UPGRADED)
     client.send(b"x" * 300_000)
-    client.end_half()
+    client.half_close()
     assert await client.until() == b"<" + b"x" * 300_000 + b">"
 
 
-async def test_who_expects_to_be_asked_for_a_body_is_asked_only_when_it_is_wanted(connect: Connect) -> None:
+async def test_100_continue_is_sent_only_when_the_body_is_read(connect: Connect) -> None:
     client, expects = await connect(), "Expect: 100-continue\nContent-Length: 2\n"
     client.send(raw(ask("POST /t/echo", expects)))
     assert await client.until(b"\r\n\r\n") == raw("HTTP/1.1 100 Continue\n\n")
     client.send(raw("ab" + ask("POST /nothing", expects)))
-    assert USUAL.sub(b"*", await client.until()) == raw(
+    assert DEFAULT_HEADERS.sub(b"*", await client.until()) == raw(
         whole("200 OK", "ab") + refused("404 Not Found", "page not found", CLOSE)
     )
 
@@ -245,7 +245,9 @@ async def test_what_has_no_end_is_refused_before_it_ends(connect: Connect, begin
 
 
 @pytest.mark.parametrize("sent", ["GET /t", ask("POST /t/echo", "Content-Length: 5\n", "ab")], ids=["head", "body"])
-async def test_who_falls_silent_is_told_so(connect: Connect, monkeypatch: pytest.MonkeyPatch, sent: str) -> None:
+async def test_an_idle_client_gets_a_timeout_response(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch, sent: str
+) -> None:
     monkeypatch.setattr(body, "SILENCE_SECONDS" if "echo" in sent else "HEAD_SECONDS", 0.01)
     monkeypatch.setattr(connection, "LINGER_SECONDS", 0.01)
     client = await connect()
@@ -264,5 +266,5 @@ async def test_a_client_that_goes_away_ends_only_what_is_for_it_alone(
     client.send(raw(ask(f"GET /t/{gone}/stream?gone={gone}&pieces={pieces}")))
     assert (await client.until(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 OK"), "the head comes before there is anything"
     client.close()
-    await asyncio.wait_for(engine_routes.ended[gone].wait(), PATIENCE_SECONDS)
+    await asyncio.wait_for(engine_routes.ended[gone].wait(), TIMEOUT_SECONDS)
     assert (engine_routes.made[gone] == pieces) == all_made

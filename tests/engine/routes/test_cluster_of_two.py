@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from lib.own_node import IMAGE, busybox_image
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab
@@ -37,7 +37,7 @@ class Two:
         socket = NodePaths(self.lab.host(host).state).docker_socket
         own = ("--host", f"unix://{socket}", "--config", str(self.lab.directory / "docker"))
         return self.lab.host(host).run(
-            "docker", *own, *words, input=input, check=False, timeout_seconds=PATIENCE_SECONDS
+            "docker", *own, *words, input=input, check=False, timeout_seconds=TIMEOUT_SECONDS
         )
 
     def docker(self, host: str, *words: str, input: str = "") -> str:
@@ -49,7 +49,7 @@ class Two:
 
     def until(self, host: str, expected: str, *words: str) -> None:
         self.lab.wait_until(
-            lambda: expected in self.attempt(host, *words).stdout, expected, timeout_seconds=PATIENCE_SECONDS
+            lambda: expected in self.attempt(host, *words).stdout, expected, timeout_seconds=TIMEOUT_SECONDS
         )
 
     def until_state(self, host: str, state: str) -> None:
@@ -91,10 +91,10 @@ def test_a_cluster_is_made_read_from_its_worker_locked_and_left(two: Two) -> Non
     before = two.docker("m1", "service", "inspect", "s_web")
     two.docker("m1", *deploy, input=STACK)
     assert two.docker("m1", "service", "inspect", "s_web") == before
-    told = two.docker("w1", "inspect", "--type", "task", two.docker("w1", "service", "ps", "--quiet", "s_web"))
-    assert json.loads(told)[0]["NetworksAttachments"][0]["Addresses"]
-    told += two.docker("w1", "service", "inspect", "s_web")
-    assert [word for word in ("sesame", "sleep", "StopGracePeriod") if word in told or word not in before] == []
+    output = two.docker("w1", "inspect", "--type", "task", two.docker("w1", "service", "ps", "--quiet", "s_web"))
+    assert json.loads(output)[0]["NetworksAttachments"][0]["Addresses"]
+    output += two.docker("w1", "service", "inspect", "s_web")
+    assert [word for word in ("sesame", "sleep", "StopGracePeriod") if word in output or word not in before] == []
     two.lab.host("m1").run("pyswarm", "update", "--worker-reads=false")
     assert "Worker nodes can't be used" in two.attempt("w1", "service", "ls").stderr
 
@@ -139,7 +139,7 @@ def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(
         return two.attempt("w1", "exec", two.docker("w1", "ps", "--quiet"), "cat", "/version").stdout.strip()
 
     def until(holds: Callable[[], bool], what: str) -> None:
-        two.lab.wait_until(holds, what, timeout_seconds=PATIENCE_SECONDS)
+        two.lab.wait_until(holds, what, timeout_seconds=TIMEOUT_SECONDS)
 
     wall = "table inet wall { chain in { type filter hook input priority 0; tcp dport 7947 drop; }; }"
     manager.run("nft", "-f", "-", input=wall)
@@ -178,7 +178,7 @@ def test_options_of_a_recovery_take_effect_or_are_refused(two: Two) -> None:
     two.lab.wait_until(
         lambda: two.lab.host("m1").run("pyswarm", "raft", "status", check=False).returncode != 0,
         "no quorum",
-        timeout_seconds=PATIENCE_SECONDS,
+        timeout_seconds=TIMEOUT_SECONDS,
     )
     flags = ("--autolock", "--task-history-limit", "3", "--availability", "pause")
     assert "SWMKEY" in two.lab.host("m1").run("pyswarm", *recover, *flags).stdout

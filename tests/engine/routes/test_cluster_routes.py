@@ -11,15 +11,15 @@ from urllib.parse import quote
 
 import pytest
 from lib.builders import a_network, a_node, a_service_spec, with_overlay
-from lib.engine import EngineClient, Heard, running_engine
+from lib.engine import EngineClient, EngineResponse, running_engine
 from lib.live_manager import LiveManager, live_manager
 from msgspec.structs import replace
 
-from pyswarm.engine.routes.cluster.places import places_of
+from pyswarm.engine.routes.cluster.places import parse_addresses
 from pyswarm.manager.orchestrator.services import create_service
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.addresses import InterfaceAddress
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, ReplicatedMode, ServiceMode
@@ -52,7 +52,7 @@ class Cluster:
         assert heard.status == 200, heard.body
         return heard.json
 
-    async def update(self, path: str, body: Json, more: str = "") -> Heard:
+    async def update(self, path: str, body: Json, more: str = "") -> EngineResponse:
         """The leader's loops may change the object between the two requests."""
         while True:
             version = (await self.get(path))["Version"]["Index"]
@@ -62,7 +62,7 @@ class Cluster:
 
     def runs(self, name: str, count: int = 1) -> Service:
         self.manager.until(lambda: len(self.manager.running(name)) == count)
-        service = self.manager.seen.service_by_name(name)
+        service = self.manager.snapshot.service_by_name(name)
         assert service is not None
         return service
 
@@ -101,7 +101,7 @@ async def test_the_same_spec_again_writes_nothing(cluster: Cluster) -> None:
 
 async def test_dockers_command_scales_a_service_of_ours_and_its_task_stays(cluster: Cluster) -> None:
     spec = a_service_spec(container=ContainerSpec(readiness=HealthConfig(("TCP", "80")), oom_score_adj=3), priority=4)
-    cluster.manager.write(*create_service(cluster.manager.seen, spec, new_id=lambda: "s" * 25).changes)
+    cluster.manager.write(*create_service(cluster.manager.snapshot, spec, new_id=lambda: "s" * 25).changes)
     cluster.runs("web")
     (first,) = cluster.manager.running("web")
     done = await cluster.engine.docker("service", "scale", "--detach", "web=2")
@@ -128,7 +128,7 @@ async def test_tasks_are_up_to_date_that_no_update_will_replace(cluster: Cluster
     assert len(await cluster.get("/tasks", {"service": ["web"], "_up-to-date": ["true"]})) == 1
 
 
-async def test_lists_are_filtered_and_tell_addresses(cluster: Cluster) -> None:
+async def test_lists_are_filtered_and_include_addresses(cluster: Cluster) -> None:
     cluster.manager.write(Create(replace(a_network(), version=0)))
     await cluster.create(a_body("db", Networks=[{"Target": "net"}]) | {"Labels": {STACK_LABEL: "s"}})
     id = await cluster.create(a_body() | {"Mode": {"Global": {}}})
@@ -179,7 +179,7 @@ async def test_nodes_and_the_swarm_are_updated(cluster: Cluster) -> None:
     assert (await cluster.get("/swarm/unlockkey"))["UnlockKey"].startswith("SWMKEY-1-")
 
 
-async def test_what_is_missing_is_told_in_dockers_words(cluster: Cluster) -> None:
+async def test_missing_objects_get_dockers_messages(cluster: Cluster) -> None:
     for kind in ("service", "task", "node", "secret", "config"):
         heard = await cluster.engine.ask("GET", f"/{kind}s/nothing")
         assert (heard.status, heard.message) == (404, f"{kind} nothing not found")
@@ -192,7 +192,7 @@ FOR_MANAGERS = (
 )
 
 
-async def test_only_a_manager_writes_and_tells_what_is_secret(paths: NodePaths) -> None:
+async def test_only_a_manager_writes_and_returns_secret_fields(paths: NodePaths) -> None:
     async with running_engine(paths) as engine:
         for asked in (*FOR_MANAGERS, "GET /services", "GET /tasks", "GET /nodes"):
             heard = await engine.ask(*asked.split())
@@ -219,10 +219,13 @@ LOOPBACK, ETH0 = InterfaceAddress("lo", "127.0.0.1"), InterfaceAddress("eth0", "
 def test_a_node_is_found_where_docker_would_be(
     listen: str, advertise: str, addresses: list[InterfaceAddress], expected: tuple[str, str, int]
 ) -> None:
-    assert tuple(places_of(Members({"ListenAddr": listen, "AdvertiseAddr": advertise}), addresses).values()) == expected
+    assert (
+        tuple(parse_addresses(JsonObject({"ListenAddr": listen, "AdvertiseAddr": advertise}), addresses).values())
+        == expected
+    )
 
 
 @pytest.mark.parametrize("advertise", ["", "0.0.0.0", "eth0:4000", "nothing", "10.0.0.1:x"])
 def test_an_address_that_would_be_a_guess_or_of_no_use_is_refused(advertise: str) -> None:
     with pytest.raises(SwarmError):
-        places_of(Members({"AdvertiseAddr": advertise}), [ETH0, InterfaceAddress("eth1", "10.0.1.1")])
+        parse_addresses(JsonObject({"AdvertiseAddr": advertise}), [ETH0, InterfaceAddress("eth1", "10.0.1.1")])

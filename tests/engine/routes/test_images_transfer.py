@@ -45,7 +45,7 @@ async def engine(host: RuntimeHost, tmp_path: Path) -> AsyncIterator[EngineClien
         yield client
 
 
-async def test_an_image_is_pushed_and_pulled_with_a_login_that_nobody_keeps(
+async def test_an_image_is_pushed_and_pulled_with_a_login_that_is_not_stored(
     engine: EngineClient, host: RuntimeHost, registry: LocalRegistry
 ) -> None:
     name = f"{registry.host}/team/small"
@@ -78,8 +78,8 @@ async def test_an_image_is_pushed_and_pulled_with_a_login_that_nobody_keeps(
     await host.kill_daemon()
     await host.start_daemon()
     async with running_engine(host.paths) as later:
-        told = (await later.ask("GET", f"/images/{name}@{digest}/json")).json
-    assert (told["RepoTags"], told["RepoDigests"]) == ([f"{name}:1", f"{name}:2"], [f"{name}@{digest}"])
+        inspected = (await later.ask("GET", f"/images/{name}@{digest}/json")).json
+    assert (inspected["RepoTags"], inspected["RepoDigests"]) == ([f"{name}:1", f"{name}:2"], [f"{name}@{digest}"])
     kept = await asyncio.to_thread(lambda: [each.read_bytes() for each in host.root.rglob("*") if each.is_file()])
     assert not [data for data in kept if LOGIN.encode() in data]
 
@@ -106,9 +106,9 @@ async def test_a_platform_is_chosen_from_an_index_whose_digest_the_image_is_know
         name = f"{registry.host}/many"
         assert "no matching manifest" in (await engine.ask("POST", f"/images/create?fromImage={name}:1")).message
         await engine.ask("POST", f"/images/create?fromImage={name}:1&platform=linux/s390x")
-    told = (await engine.ask("GET", f"/images/{name}:1/json")).json
-    assert (told["Architecture"], told["RepoDigests"]) == ("s390x", [f"{name}@{digest_of(index)}"])
-    assert (await engine.ask("DELETE", f"/images/{told['RepoDigests'][0]}")).json == [
-        {"Untagged": told["RepoDigests"][0]}
+    inspected = (await engine.ask("GET", f"/images/{name}:1/json")).json
+    assert (inspected["Architecture"], inspected["RepoDigests"]) == ("s390x", [f"{name}@{digest_of(index)}"])
+    assert (await engine.ask("DELETE", f"/images/{inspected['RepoDigests'][0]}")).json == [
+        {"Untagged": inspected["RepoDigests"][0]}
     ]
     assert (await engine.ask("GET", f"/images/{name}:1/json")).json["RepoDigests"] == []

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.engine import EngineClient
-from lib.own_node import IMAGE, OwnNode
+from lib.own_node import IMAGE, StandaloneNode
 
 from pyswarm.proto.kept_volumes import write_kept_volumes
 
@@ -17,7 +17,7 @@ MINE = '{"label":["objects"]}'
 
 
 @pytest.fixture
-async def engine(own_node: OwnNode, tmp_path: Path) -> AsyncIterator[EngineClient]:
+async def engine(own_node: StandaloneNode, tmp_path: Path) -> AsyncIterator[EngineClient]:
     client = EngineClient(own_node.socket("docker.sock"), tmp_path)
     yield client
     for each in (await client.ask("GET", f"/containers/json?all=1&filters={MINE}")).json:
@@ -36,7 +36,7 @@ async def inspect(engine: EngineClient, name: str) -> Any:
     return (await engine.ask("GET", f"/containers/{name}/json")).json
 
 
-async def test_each_step_of_a_life_has_dockers_status(engine: EngineClient) -> None:
+async def test_each_lifecycle_step_has_dockers_status(engine: EngineClient) -> None:
     made = await create(engine, "web", "sleep", "60")
     steps = [
         ("stop", 304), ("kill", 409), ("pause", 409), ("start", 204), ("start", 304), ("unpause", 500), ("pause", 204),
@@ -46,8 +46,8 @@ async def test_each_step_of_a_life_has_dockers_status(engine: EngineClient) -> N
     assert [(step, (await engine.ask("POST", f"/containers/web/{step}")).status) for step, _ in steps] == steps
     assert "You cannot remove a running container" in (await engine.ask("DELETE", "/containers/www")).message
     assert (await engine.ask("POST", f"/containers/{made[:12]}/kill")).status == 204
-    told = await inspect(engine, "www")
-    assert (told["Name"], told["State"]["Status"], told["State"]["ExitCode"]) == ("/www", "exited", 137)
+    inspected = await inspect(engine, "www")
+    assert (inspected["Name"], inspected["State"]["Status"], inspected["State"]["ExitCode"]) == ("/www", "exited", 137)
     assert (await engine.ask("POST", f"/containers/prune?filters={MINE}")).json["ContainersDeleted"] == [made]
 
 
@@ -74,13 +74,13 @@ async def test_a_directory_that_is_not_there_is_refused_at_once(engine: EngineCl
     assert (heard.status, "bind source path does not exist: /nowhere" in heard.message) == (400, True)
 
 
-async def test_an_update_is_what_inspect_tells_from_then_on(engine: EngineClient) -> None:
+async def test_inspect_reflects_an_update(engine: EngineClient) -> None:
     await create(engine, "small", "true", Memory=64 * MIB, PidsLimit=9)
     changes = {"MemorySwap": 64 * MIB, "CpuShares": 5, "RestartPolicy": {"Name": "always", "MaximumRetryCount": 0}}
     assert (await engine.ask("POST", "/containers/small/update", changes)).status == 200
     wanted = {**changes, "Memory": 64 * MIB, "PidsLimit": 9}
-    told = (await inspect(engine, "small"))["HostConfig"]
-    assert {name: told[name] for name in wanted} == wanted
+    inspected = (await inspect(engine, "small"))["HostConfig"]
+    assert {name: inspected[name] for name in wanted} == wanted
 
 
 async def test_a_volume_stays_while_it_is_used_and_a_named_one_until_all_are_pruned(engine: EngineClient) -> None:
@@ -97,7 +97,7 @@ async def test_a_volume_stays_while_it_is_used_and_a_named_one_until_all_are_pru
 
 
 async def test_a_prune_keeps_the_volume_in_which_a_service_has_its_data(
-    engine: EngineClient, own_node: OwnNode
+    engine: EngineClient, own_node: StandaloneNode
 ) -> None:
     for name in ("of-db", "of-nobody"):
         await engine.ask("POST", "/volumes/create", {"Name": name, "Labels": {"objects": ""}})

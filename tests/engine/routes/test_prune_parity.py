@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.engine import EngineClient
-from lib.own_node import IMAGE, OwnNode, busybox_image
+from lib.own_node import IMAGE, StandaloneNode, busybox_image
 
 pytestmark = pytest.mark.kernel
 
@@ -23,7 +23,7 @@ LIST = {
 
 
 class Clients:
-    def __init__(self, node: OwnNode, folder: Path) -> None:
+    def __init__(self, node: StandaloneNode, folder: Path) -> None:
         self.node, self._engine = node, EngineClient(node.socket("docker.sock"), folder)
 
     async def run(self, program: str, line: str) -> str:
@@ -39,7 +39,7 @@ class Clients:
 
 
 @pytest.fixture
-def clients(own_node: OwnNode, tmp_path: Path) -> Clients:
+def clients(own_node: StandaloneNode, tmp_path: Path) -> Clients:
     return Clients(own_node, tmp_path)
 
 

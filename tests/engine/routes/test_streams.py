@@ -13,8 +13,8 @@ import pytest
 from lib.cluster_ca import ClusterCA
 from lib.engine import EngineClient
 from lib.engine_wire import RawClient, docker_files, node_of, over_tls
-from lib.own_node import IMAGE, OwnNode
-from lib.patience import PATIENCE_SECONDS
+from lib.own_node import IMAGE, StandaloneNode
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine.node import Node
 from pyswarm.proto.codec.docker.frames import frame
@@ -53,14 +53,14 @@ class Engine(EngineClient):
         return "/exec/" + (await self.ask("POST", f"{container}/exec", body)).json["Id"]
 
     async def exit_code(self, made: str) -> int:
-        async with asyncio.timeout(PATIENCE_SECONDS):
-            while (told := (await self.ask("GET", f"{made}/json")).json)["Running"]:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            while (inspected := (await self.ask("GET", f"{made}/json")).json)["Running"]:
                 pass
-        return told["ExitCode"]
+        return inspected["ExitCode"]
 
 
 @pytest.fixture
-async def engine(own_node: OwnNode, tmp_path: Path) -> AsyncIterator[Engine]:
+async def engine(own_node: StandaloneNode, tmp_path: Path) -> AsyncIterator[Engine]:
     engine = Engine(own_node.socket("docker.sock"), tmp_path)
     yield engine
     for client in engine.clients:
@@ -69,10 +69,10 @@ async def engine(own_node: OwnNode, tmp_path: Path) -> AsyncIterator[Engine]:
         await engine.ask("DELETE", f"/containers/{made}?force=1")
 
 
-async def test_who_attaches_and_waits_before_the_start_misses_nothing(engine: Engine) -> None:
+async def test_attaching_and_waiting_before_the_start_misses_nothing(engine: Engine) -> None:
     container = await engine.create("cat; printf err >&2; exit 7", OpenStdin=True, StdinOnce=True)
     client = await engine.hijack(f"POST {container}/attach?{ALL}", "{}", early=b"early")
-    client.end_half()
+    client.half_close()
     async with engine.asking("POST", f"{container}/wait?condition=next-exit") as (_, result):
         await engine.ask("POST", f"{container}/start")
         assert await client.until() in (frame(1, b"early") + frame(2, b"err"), frame(2, b"err") + frame(1, b"early"))
@@ -80,13 +80,13 @@ async def test_who_attaches_and_waits_before_the_start_misses_nothing(engine: En
     assert (await engine.ask("GET", f"{container}/logs?stderr=1&follow=1")).body == frame(2, b"err")
 
 
-async def test_the_past_comes_before_the_present_and_the_keys_let_go(engine: Engine) -> None:
+async def test_logs_precede_live_output_and_the_detach_keys_detach(engine: Engine) -> None:
     container = await engine.run("echo past; while read x; do stty size; done", Tty=True, OpenStdin=True)
     async with engine.asking("GET", f"{container}/logs?stdout=1&follow=1") as (_, lines):
-        said = b""
-        while not said.endswith(b"\n"):  # a terminal may hand on a line and its end apart
-            said += await anext(lines)
-        assert said == b"past\r\n"
+        output = b""
+        while not output.endswith(b"\n"):  # a terminal may hand on a line and its end apart
+            output += await anext(lines)
+        assert output == b"past\r\n"
     client = await engine.hijack(f"POST {container}/attach?{ALL}&logs=1&detachKeys=ctrl-a,b")
     assert (await engine.ask("POST", f"{container}/resize?h=11&w=22")).status == 200
     client.send(b"\n\x01")
@@ -105,12 +105,12 @@ async def test_a_websocket_carries_both_ways(engine: Engine) -> None:
     assert await client.until() == b"\x82\x03hi\n" + b"\x88\x02\x03\xe8"
 
 
-async def test_an_exec_runs_once_and_its_exit_code_is_kept_whoever_listens(engine: Engine) -> None:
+async def test_an_exec_runs_once_and_its_exit_code_is_kept_with_or_without_a_client(engine: Engine) -> None:
     container = await engine.run("sleep 600")
     heard = await engine.exec(container, "cat; exit 3", AttachStdin=True)
     assert (await engine.ask("GET", f"{container}/json")).json["ExecIDs"] == [heard.removeprefix("/exec/")]
     client = await engine.hijack(f"POST {heard}/start", "{}", early=b"in")
-    client.end_half()
+    client.half_close()
     assert await client.until() == frame(1, b"in")
     assert (await engine.ask("GET", f"{heard}/json")).json["ExitCode"] == 3
     assert "has already run" in (await engine.ask("POST", f"{heard}/start", {})).message
@@ -170,7 +170,7 @@ async def test_files_go_out_of_and_into_a_container_that_does_not_run(engine: En
     assert b"tmp/passwd" in (await engine.ask("GET", f"{container}/export")).body
 
 
-async def test_events_are_heard_as_they_happen_and_told_again(engine: Engine) -> None:
+async def test_events_are_streamed_live_and_replayed(engine: Engine) -> None:
     filters = 'filters={"label":["heard"],"event":["create","die"]}'
     async with engine.asking("GET", f"/events?{filters}") as (_, lines):
         await engine.run("exit 2", Labels={"heard": ""})
@@ -182,7 +182,7 @@ async def test_events_are_heard_as_they_happen_and_told_again(engine: Engine) ->
     assert (await engine.ask("GET", f"/events?until={live[1]['timeNano'] / 1e9 + 1e-4}&{filters}")).lines == live
 
 
-async def test_the_node_tells_what_it_has_and_uses(engine: Engine) -> None:
+async def test_the_node_reports_its_info_and_usage(engine: Engine) -> None:
     container = await engine.run("exec sleep 600")
     info, used = (await engine.ask("GET", "/info")).json, (await engine.ask("GET", "/system/df")).json
     assert (info["ContainersRunning"] >= 1, info["Swarm"]["LocalNodeState"]) == (True, "inactive")
@@ -191,7 +191,7 @@ async def test_the_node_tells_what_it_has_and_uses(engine: Engine) -> None:
     assert len((await engine.ask("GET", f"{container}/top")).json["Processes"]) == 1
 
 
-async def test_docker_run_has_all_its_output_over_tls(own_node: OwnNode, tmp_path: Path) -> None:
+async def test_docker_run_has_all_its_output_over_tls(own_node: StandaloneNode, tmp_path: Path) -> None:
     ca, sent = ClusterCA(), os.urandom(1 << 20)
     paths = node_of(ca, tmp_path)
 
@@ -212,7 +212,7 @@ async def test_docker_run_has_all_its_output_over_tls(own_node: OwnNode, tmp_pat
             env=environment,
             input=sent,
             capture_output=True,
-            timeout=PATIENCE_SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
         )
     assert (done.returncode, done.stderr, done.stdout == sent + b"end\n") == (3, b"", True)

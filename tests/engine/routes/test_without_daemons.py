@@ -22,7 +22,7 @@ TASK = pb.Container(
 )
 
 
-class PlayedRuntime:
+class FakeRuntime:
     async def GetContainer(self, request: pb.ContainerId) -> pb.Container:
         if request.id != OWN.id:
             raise NotFound("no such container")
@@ -44,7 +44,7 @@ class PlayedRuntime:
 @pytest.fixture
 async def engine(tmp_path: Path) -> AsyncIterator[EngineClient]:
     node = Node(NodePaths(tmp_path))
-    node.runtime = PlayedRuntime()
+    node.runtime = FakeRuntime()
     async with running_engine(node.paths, node=node) as running:
         yield running
 
@@ -55,7 +55,7 @@ async def test_a_task_is_waited_for_by_its_name_and_either_id(engine: EngineClie
     assert heard.json == {"Error": None, "StatusCode": 4}
 
 
-async def test_a_wait_does_without_the_worker_and_says_when_it_cannot(engine: EngineClient) -> None:
+async def test_a_wait_works_without_the_worker_and_reports_when_it_cannot(engine: EngineClient) -> None:
     assert (await engine.ask("POST", "/containers/own/wait")).json == {"Error": None, "StatusCode": 3}
     unfinished = (await engine.ask("POST", f"/containers/{OWN.id}/wait?condition=removed")).json
     assert (unfinished["StatusCode"], "runtime has ended" in unfinished["Error"]["Message"]) == (125, True)
@@ -68,5 +68,9 @@ async def test_a_login_is_checked_at_the_registry(engine: EngineClient, password
 
 
 async def test_the_version_needs_no_daemon(engine: EngineClient) -> None:
-    told = (await engine.ask("GET", "/version")).json
-    assert (told["ApiVersion"], told["MinAPIVersion"], told["Components"][0]["Name"]) == ("1.44", "1.24", "Engine")
+    version = (await engine.ask("GET", "/version")).json
+    assert (version["ApiVersion"], version["MinAPIVersion"], version["Components"][0]["Name"]) == (
+        "1.44",
+        "1.24",
+        "Engine",
+    )

@@ -11,19 +11,19 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from lib.builders import a_node
-from lib.network_news import ALL_KINDS, a_data_path, news_of
+from lib.network_news import ALL_KINDS, a_data_path, update_from
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.assignments import Assigned
+from pyswarm.manager.dispatcher.assignments import AssignedTask
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.assigner import Assigner
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.network.views import Views, after
+from pyswarm.worker.network.views import Views, apply_updates
 
 CALL_SECONDS = 1.0
 RETRY_SECONDS = (0.1, 0.4)
@@ -40,7 +40,7 @@ UNWELL = "unwell"
 HEALTH_SECONDS = (0.0, 0.8)
 """Until a health check passes for the first time."""
 
-PATIENCE_SECONDS = 3.0
+UNHEALTHY_SECONDS = 3.0
 """How long a container may be unhealthy before its agent gives it up."""
 
 JOB_SECONDS = (0.5, 6.0)
@@ -48,10 +48,10 @@ JOB_SECONDS = (0.5, 6.0)
 
 
 @dataclass
-class Held:
+class AgentTask:
     """A task as the agent knows it; `is_running` is about its container."""
 
-    assigned: Assigned
+    assigned: AssignedTask
     status: TaskState = TaskState.ASSIGNED
     is_running: bool = False
     is_forgotten: bool = False
@@ -74,13 +74,13 @@ class SimAgent:
         labels: Mapping[str, str],
         *,
         rng: random.Random,
-        edge: Callable[[], DispatcherEdge | None],
-        started: Callable[["SimAgent", Held], None],
-        told_to_stop: Callable[[Held], None],
+        edge: Callable[[], Dispatcher | None],
+        started: Callable[["SimAgent", AgentTask], None],
+        on_stop_requested: Callable[[AgentTask], None],
     ) -> None:
         self.node_id = node_id
         self.node = a_node(node_id, labels=labels, version=0)
-        self.tasks: dict[str, Held] = {}
+        self.tasks: dict[str, AgentTask] = {}
         self.views = Views()
         self.outages: list[tuple[float, float | None]] = []
         """The start and end times of its outages."""
@@ -93,7 +93,7 @@ class SimAgent:
         self._rng = rng
         self._edge = edge
         self._started = started
-        self._told_to_stop = told_to_stop
+        self._on_stop_requested = on_stop_requested
         self._boots = 0
         self._session_since: tuple[float, SessionEnd] | None = None
         self._goes_on = asyncio.Event()
@@ -175,9 +175,11 @@ class SimAgent:
 
     # -- the session
 
-    def has_session_since(self, moment: float) -> bool:
+    def has_session_since(self, timestamp: float) -> bool:
         return (
-            self._session_since is not None and self._session_since[0] < moment and not self._session_since[1].is_over
+            self._session_since is not None
+            and self._session_since[0] < timestamp
+            and not self._session_since[1].is_over
         )
 
     async def _live(self) -> None:
@@ -188,7 +190,7 @@ class SimAgent:
                 pass  # as the real agent: the next session begins with everything
             await asyncio.sleep(self._rng.uniform(*RETRY_SECONDS))
 
-    async def _way(self) -> DispatcherEdge:
+    async def _connect(self) -> Dispatcher:
         """Reach the current leader; raises Unavailable when no response comes in time."""
         await self._goes_on.wait()
         try:
@@ -203,7 +205,7 @@ class SimAgent:
         return edge
 
     async def _session(self) -> None:
-        edge = await self._way()
+        edge = await self._connect()
         # It comes back from each loss of power with another address, which may have been another node's.
         description = replace(self.node.description, data_path=a_data_path(int(self.node_id[1:]) + self._boots))
         session_id, end = await edge.nodes.register(self.node_id, description, "", conditions=self.conditions)
@@ -214,33 +216,35 @@ class SimAgent:
             group.create_task(self._assignments(edge, session_id, end))
             group.create_task(self._send_reports(edge, session_id))
 
-    async def _same(self, edge: DispatcherEdge) -> None:
-        if await self._way() is not edge:
+    async def _same(self, edge: Dispatcher) -> None:
+        if await self._connect() is not edge:
             raise Unavailable("another manager leads")
 
-    async def _heartbeats(self, edge: DispatcherEdge, session_id: str) -> None:
+    async def _heartbeats(self, edge: Dispatcher, session_id: str) -> None:
         while True:
             await asyncio.sleep(edge.nodes.period_seconds)
             await self._same(edge)
             edge.nodes.beat(self.node_id, session_id)
             edge.nodes.node_writer.report_conditions(self.node_id, self.conditions)
 
-    async def _assignments(self, edge: DispatcherEdge, session_id: str, end: SessionEnd) -> None:
+    async def _assignments(self, edge: Dispatcher, session_id: str, end: SessionEnd) -> None:
         assigner = Assigner(edge, self.node_id, session_id, ALL_KINDS)
         stop = end.wakes(assigner.woken)
         self._session_since = (asyncio.get_running_loop().time(), end)
         try:
             with assigner.listening():
                 while not end.is_over:
-                    if (due := assigner.look()) is not None:
+                    if (due := assigner.next_message()) is not None:
                         # What is under way when the line is cut comes late, not never: TCP sends it again.
                         await self._is_connected.wait()
                         await self._goes_on.wait()
                         await asyncio.sleep(self._rng.uniform(*LATENCY_SECONDS))
                         if due.networks or due.sequence == 1:
-                            self.views, _ = after(self.views, [news_of(due.networks, is_complete=due.sequence == 1)])
+                            self.views, _ = apply_updates(
+                                self.views, [update_from(due.networks, is_complete=due.sequence == 1)]
+                            )
                         if due.changed or due.sequence == 1:
-                            self._take(assigner.told.tasks)
+                            self._take(assigner.sent.tasks)
                         if due.wants_receipt and self._is_connected.is_set():
                             assigner.received(due.sequence)
                     await assigner.woken.wait()
@@ -249,7 +253,7 @@ class SimAgent:
             stop()
         raise Unavailable("the manager ended the session")
 
-    async def _send_reports(self, edge: DispatcherEdge, session_id: str) -> None:
+    async def _send_reports(self, edge: Dispatcher, session_id: str) -> None:
         while True:
             await self._reported.wait()
             self._reported.clear()
@@ -264,7 +268,7 @@ class SimAgent:
 
     # -- tasks
 
-    def _take(self, assigned: Mapping[str, Assigned]) -> None:
+    def _take(self, assigned: Mapping[str, AssignedTask]) -> None:
         for task_id in sorted(set(self.tasks) - set(assigned)):
             self.tasks[task_id].is_forgotten = True
             self.tasks[task_id].changed.set()
@@ -277,16 +281,16 @@ class SimAgent:
                 if assignment.task.desired_state >= held.assigned.task.desired_state:
                     had_to_stop, held.assigned = held.must_stop, assignment
                     if held.must_stop and not had_to_stop:
-                        self._told_to_stop(held)
+                        self._on_stop_requested(held)
                 held.changed.set()
             elif not assignment.task.state.is_terminal:
-                self.tasks[task_id] = Held(assignment)
+                self.tasks[task_id] = AgentTask(assignment)
                 self._drive(task_id)
 
     def _drive(self, task_id: str) -> None:
         self._drivers[task_id] = asyncio.create_task(self._driven(task_id, self.tasks[task_id]))
 
-    async def _driven(self, task_id: str, held: Held) -> None:
+    async def _driven(self, task_id: str, held: AgentTask) -> None:
         state = await self._run_container(task_id, held)
         held.is_running = False
         self._report(task_id, held, state)
@@ -294,7 +298,7 @@ class SimAgent:
         if held.is_forgotten:
             self.tasks.pop(task_id, None)
 
-    async def _run_container(self, task_id: str, held: Held) -> TaskState:
+    async def _run_container(self, task_id: str, held: AgentTask) -> TaskState:
         """Do all that a task goes through; return how it ended."""
         await self._work()
         if held.must_stop:
@@ -313,7 +317,7 @@ class SimAgent:
         self._started(self, held)
         self._report(task_id, held, TaskState.STARTING)
         is_unwell = UNWELL in held.assigned.revision.task_template.container_spec.image
-        await self._until_or(PATIENCE_SECONDS if is_unwell else self._rng.uniform(*HEALTH_SECONDS), held)
+        await self._until_or(UNHEALTHY_SECONDS if is_unwell else self._rng.uniform(*HEALTH_SECONDS), held)
         if held.is_running and not held.must_stop:
             if is_unwell:
                 return TaskState.FAILED
@@ -327,7 +331,7 @@ class SimAgent:
         await self._work()
         return TaskState.SHUTDOWN
 
-    async def _until_or(self, seconds: float | None, held: Held) -> bool:
+    async def _until_or(self, seconds: float | None, held: AgentTask) -> bool:
         """Wait until a container must stop or ends; return whether so many seconds were over first."""
         try:
             async with asyncio.timeout(seconds):
@@ -342,13 +346,13 @@ class SimAgent:
         await self._runtime_responds.wait()
         await self._goes_on.wait()
 
-    def _report(self, task_id: str, held: Held, state: TaskState) -> None:
+    def _report(self, task_id: str, held: AgentTask, state: TaskState) -> None:
         held.status = state
         self._reports[task_id] = held.report
         self._reported.set()
 
 
-async def _until(held: Held, holds: Callable[[], bool]) -> None:
+async def _until(held: AgentTask, holds: Callable[[], bool]) -> None:
     while not holds():
         held.changed.clear()
         await held.changed.wait()

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from lib.cluster_sim.agent import Held, SimAgent
+from lib.cluster_sim.agent import AgentTask, SimAgent
 
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.store.snapshot import Snapshot
@@ -24,7 +24,7 @@ class InvariantBroken(AssertionError):
     """A run violated an invariant."""
 
 
-class Judge:
+class InvariantChecker:
     def __init__(self, agents: Mapping[str, SimAgent]) -> None:
         self._agents = agents
         self._given_up: set[str] = set()
@@ -48,19 +48,19 @@ class Judge:
                 self._service_written(subject)
             elif isinstance(subject, Task):
                 if event.action == "create":
-                    self._judge_canary(subject, commit.snapshot, now)
+                    self._check_canary(subject, commit.snapshot, now)
                 self._task_written(old if isinstance(old, Task) else None, subject, commit.snapshot, now)
             elif isinstance(subject, Node) and is_lost(subject) and not (isinstance(old, Node) and is_lost(old)):
                 self._node_lost(subject, commit.snapshot, now)
 
-    def _task_written(self, old: Task | None, new: Task, seen: Snapshot, now: float) -> None:
+    def _task_written(self, old: Task | None, new: Task, snapshot: Snapshot, now: float) -> None:
         if old is not None and (new.desired_state < old.desired_state or new.state < old.state):
             raise InvariantBroken(f"task {new.id} went back: {old.state.name} to {new.state.name}, or its desired one")
-        if new.state is TaskState.RUNNING and (service := seen.service(new.service_id)) is not None:
+        if new.state is TaskState.RUNNING and (service := snapshot.service(new.service_id)) is not None:
             self._have_run.add(service.spec.name)
         if new.state is TaskState.ASSIGNED and (old is None or old.state < TaskState.ASSIGNED):
             self.placements += 1
-            self._judge_placement(new, seen, now)
+            self._check_placement(new, snapshot, now)
 
     def _service_written(self, service: Service) -> None:
         """No scheduled time has two runs, and no two runs are active where the policy forbids it."""
@@ -75,15 +75,15 @@ class Judge:
         if service.spec.schedule.concurrency is not Concurrency.ALLOW and len(active) > 1:
             raise InvariantBroken(f"runs {active} of {service.spec.name} are active at once")
 
-    def _judge_canary(self, task: Task, seen: Snapshot, now: float) -> None:
+    def _check_canary(self, task: Task, snapshot: Snapshot, now: float) -> None:
         """An update takes no slot beyond a canary step whose slots were not all watched for their monitor time."""
-        service = seen.service(task.service_id)
+        service = snapshot.service(task.service_id)
         if service is None or not task.why.startswith("updating to") or task.spec_version != service.spec_version:
             return
         if service.update_status.state is not UpdateState.UPDATING:
             return
         config = service.spec.update_config
-        slots = slots_of(service, seen.tasks_of_service(service.id))
+        slots = slots_of(service, snapshot.tasks_of_service(service.id))
         fresh = [t for slot in slots.values() for t in slot.tasks if t.spec_version == service.spec_version]
         known = {slot_key(service, t) for t in fresh if _was_watched(t, config.monitor_seconds, now)}
         # A slot that lost its new task with its node, or waits for its node to recover, is none that was taken.
@@ -92,11 +92,11 @@ class Judge:
             if len(taken) > step > len(known):
                 raise InvariantBroken(f"{service.spec.name} goes on to {taken}, and {known} are all that is known well")
 
-    def _judge_placement(self, task: Task, seen: Snapshot, now: float) -> None:
-        node, revision = seen.node(task.node_id), seen.revision_of(task)
+    def _check_placement(self, task: Task, snapshot: Snapshot, now: float) -> None:
+        node, revision = snapshot.node(task.node_id), snapshot.revision_of(task)
         if node is None or revision is None:
             raise InvariantBroken(f"task {task.id} was placed on {task.node_id}, which is not there")
-        service = seen.service(task.service_id)
+        service = snapshot.service(task.service_id)
         awaited = {each.service for each in service.spec.depends_on} if service is not None else set()
         if awaited - self._have_run:
             raise InvariantBroken(f"task {task.id} of {revision.service_name} comes before {awaited - self._have_run}")
@@ -108,20 +108,20 @@ class Judge:
         if not is_open and is_old:
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which takes none")
         if _is_broken(node, now) and any(
-            _is_healthy(n, now) and satisfies(n, placement.constraints) for n in seen.nodes()
+            _is_healthy(n, now) and satisfies(n, placement.constraints) for n in snapshot.nodes()
         ):
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which has a condition")
-        here = [t for t in seen.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
-        reserved = [r.task_template.resources.reservations for t in here if (r := seen.revision_of(t)) is not None]
+        here = [t for t in snapshot.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+        reserved = [r.task_template.resources.reservations for t in here if (r := snapshot.revision_of(t)) is not None]
         if sum(r.nano_cpus for r in reserved) > node.description.resources.nano_cpus:
             raise InvariantBroken(f"more processors are reserved on {node.id} than it has, with task {task.id}")
         fellows = [t for t in here if t.service_id == task.service_id and t.is_wanted]
         if 0 < placement.max_replicas < len(fellows):
             raise InvariantBroken(f"{len(fellows)} replicas on {node.id}, where {placement.max_replicas} may be")
 
-    def _node_lost(self, node: Node, seen: Snapshot, now: float) -> None:
+    def _node_lost(self, node: Node, snapshot: Snapshot, now: float) -> None:
         self.nodes_lost += 1
-        self._given_up |= {task.id for task in seen.tasks_of_node(node.id)}
+        self._given_up |= {task.id for task in snapshot.tasks_of_node(node.id)}
         # The virtual wall clock is the loop's, so outages and commits are timed by one clock.
         longest = max((end or now) - began for began, end in [*self._agents[node.id].outages[-3:], (now, now)])
         if longest <= BLIP_SECONDS:
@@ -129,10 +129,10 @@ class Judge:
 
     # -- at every start of a container
 
-    def started(self, held: Held, seen: Snapshot, now: float) -> None:
+    def started(self, held: AgentTask, snapshot: Snapshot, now: float) -> None:
         """Never more running containers of one slot than the order of the update, or a move, allows."""
         task = held.assigned.task
-        service = seen.service(task.service_id)
+        service = snapshot.service(task.service_id)
         if service is None:
             return
         if service.spec.mode.is_job:
@@ -148,16 +148,16 @@ class Judge:
             and slot_key(service, other.assigned.task) == key
             and other.assigned.task.id not in self._given_up
         ]
-        stored = [t for id in running if (t := seen.task(id)) is not None]
+        stored = [t for id in running if (t := snapshot.task(id)) is not None]
         orders = {service.spec.update_config.order}
         if service.previous_spec is not None:
             orders.add(service.previous_spec.update_config.order)
-        is_moved = any(t.move is not None or _is_drained(seen.node(t.node_id), now) for t in stored)
+        is_moved = any(t.move is not None or _is_drained(snapshot.node(t.node_id), now) for t in stored)
         is_doubled = UpdateOrder.START_FIRST in orders or is_moved
         if len(running) > (2 if is_doubled else 1):
             raise InvariantBroken(f"slot {key} of {service.spec.name} runs {sorted(running)} at once")
 
-    def _job_started(self, held: Held, service: Service) -> None:
+    def _job_started(self, held: AgentTask, service: Service) -> None:
         """A job never has more containers at work than it may, and never two that do the same work."""
         job, run = service.spec.mode.replicated_job, held.assigned.task.job_iteration
         at_work = [

@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping
 
-from lib.cluster_sim.agent import Held, SimAgent
+from lib.cluster_sim.agent import AgentTask, SimAgent
 from lib.cluster_sim.judge import InvariantBroken
-from lib.network_news import same_views, views_due
+from lib.network_news import expected_views, same_views
 
 from pyswarm.manager.dispatcher.networks import addresses_of, is_serving
 from pyswarm.manager.store.snapshot import Snapshot
@@ -17,7 +17,7 @@ DECIDED_SECONDS = 0.4
 """A new leader counts from when a stop was decided, which may be so long before it was committed."""
 
 
-class NetworkJudge:
+class NetworkChecker:
     def __init__(self, agents: Mapping[str, SimAgent]) -> None:
         self._agents = agents
         self._stopped_at: dict[str, float] = {}
@@ -33,7 +33,7 @@ class NetworkJudge:
             if new.addresses and is_serving(old) and not new.is_wanted:
                 self._stopped_at[new.id] = now
 
-    def started(self, agent: SimAgent, held: Held, seen: Snapshot) -> None:
+    def started(self, agent: SimAgent, held: AgentTask, snapshot: Snapshot) -> None:
         """No address has two owners: neither two containers, also on a node that is down, nor a service and one."""
         task = held.assigned.task
         if len(task.addresses) != len(held.assigned.revision.task_template.networks):
@@ -42,7 +42,7 @@ class NetworkJudge:
             return
         others = [o.assigned.task for a in self._agents.values() for o in a.tasks.values() if o.is_running]
         taken = {address for other in others if other.id != task.id for address in other.addresses}
-        taken |= {virtual.address for service in seen.services() for virtual in service.virtual_addresses}
+        taken |= {virtual.address for service in snapshot.services() for virtual in service.virtual_addresses}
         if twice := taken.intersection(task.addresses):
             raise InvariantBroken(f"{sorted(twice)} has two owners, with task {task.id}")
         for network_id, address in addresses_of(task, held.assigned.revision).items():
@@ -50,7 +50,7 @@ class NetworkJudge:
             if view is None or address not in view.endpoints or view.endpoints[address].container_id != task.id:
                 raise InvariantBroken(f"task {task.id} starts on {agent.node_id}, which does not know its endpoint")
 
-    def told_to_stop(self, held: Held, now: float) -> None:
+    def stop_requested(self, held: AgentTask, now: float) -> None:
         """Before its time is up, no node with a session and a container on its networks takes a task for serving."""
         task = held.assigned.task
         stopped_at = self._stopped_at.pop(task.id, None)
@@ -64,9 +64,9 @@ class NetworkJudge:
                 if endpoint is not None and endpoint.is_serving and _is_waited_for(agent, network_id, stopped_at):
                     raise InvariantBroken(f"task {task.id} is told to stop, and {agent.node_id} sends it connections")
 
-    def what_is_untold(self, seen: Snapshot) -> str:
+    def stale_views(self, snapshot: Snapshot) -> str:
         """Return the nodes whose network views differ from the store."""
-        behind = [id for id, agent in self._agents.items() if not same_views(agent.views, views_due(seen, id))]
+        behind = [id for id, agent in self._agents.items() if not same_views(agent.views, expected_views(snapshot, id))]
         return f"the views of {behind} are not the store's" if behind else ""
 
 

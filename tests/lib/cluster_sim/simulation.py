@@ -18,13 +18,13 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from lib.builders import a_cluster, a_service_spec
-from lib.cluster_sim.agent import BROKEN, UNWELL, Held, SimAgent
-from lib.cluster_sim.judge import InvariantBroken, Judge
-from lib.cluster_sim.network_judge import NetworkJudge
+from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
+from lib.cluster_sim.judge import InvariantBroken, InvariantChecker
+from lib.cluster_sim.network_judge import NetworkChecker
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.services import create_service, update_service
@@ -83,8 +83,8 @@ NETWORKS = (NetworkSpec("back", subnets=(Subnet("10.9.0.0/26"),)), NetworkSpec("
 class Broken(Exception):
     """A seed that shows a defect: the violated invariant, and the tail of the trace."""
 
-    def __init__(self, seed: int, why: BaseException, story: Iterable[str]) -> None:
-        super().__init__("\n".join([f"seed {seed}: {type(why).__name__}: {why}", *story]))
+    def __init__(self, seed: int, why: BaseException, trace_lines: Iterable[str]) -> None:
+        super().__init__("\n".join([f"seed {seed}: {type(why).__name__}: {why}", *trace_lines]))
 
 
 @dataclass
@@ -131,7 +131,7 @@ class Simulation:
         self.store = Store()
         self.consensus = _SlowConsensus(self.store, self.rng)
         self.writer = self._new_writer()
-        self.edge: DispatcherEdge | None = None
+        self.edge: Dispatcher | None = None
         self.story: deque[str] = deque(maxlen=STORY_LINES)
         self.report = Report(seed)
         self.agents = {
@@ -141,12 +141,12 @@ class Simulation:
                 rng=self.rng,
                 edge=lambda: self.edge,
                 started=self._container_started,
-                told_to_stop=self._told_to_stop,
+                on_stop_requested=self._on_stop_requested,
             )
             for n in range(1, self.rng.randint(3, 6) + 1)
         }
-        self.judge = Judge(self.agents)
-        self.network_judge = NetworkJudge(self.agents)
+        self.checker = InvariantChecker(self.agents)
+        self.network_checker = NetworkChecker(self.agents)
         self._leading: asyncio.Task[None] | None = None
         self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._faulty: set[str] = set()
@@ -166,9 +166,9 @@ class Simulation:
             await self._stop_leading()
             with contextlib.suppress(asyncio.CancelledError):
                 await work
-        self.report.placements, self.report.nodes_lost = self.judge.placements, self.judge.nodes_lost
-        self.report.scheduled_runs = self.judge.runs
-        self.report.releases = self.network_judge.releases
+        self.report.placements, self.report.nodes_lost = self.checker.placements, self.checker.nodes_lost
+        self.report.scheduled_runs = self.checker.runs
+        self.report.releases = self.network_checker.releases
         self.report.completions = sum(t.state is TaskState.COMPLETE for t in self.store.view.tasks())
         self.report.commits = self.store.view.version
         self.report.virtual_seconds = asyncio.get_running_loop().time()
@@ -183,9 +183,11 @@ class Simulation:
         for agent in self.agents.values():
             agent.boot()
         for network in NETWORKS:
-            await self._write(lambda seen, spec=network: create_network(seen, spec, new_id=self.entropy.new_id)[0])
+            await self._write(
+                lambda snapshot, spec=network: create_network(snapshot, spec, new_id=self.entropy.new_id)[0]
+            )
         for spec in self._services():
-            await self._write(lambda seen, spec=spec: create_service(seen, spec, new_id=self.entropy.new_id))
+            await self._write(lambda snapshot, spec=spec: create_service(snapshot, spec, new_id=self.entropy.new_id))
         loop = asyncio.get_running_loop()
         ends = loop.time() + FAULT_SECONDS
         async with asyncio.TaskGroup() as faults:
@@ -203,7 +205,7 @@ class Simulation:
 
     def _lead(self, *, after_outage: bool = False) -> None:
         self.writer = self._new_writer()
-        self.edge = DispatcherEdge(
+        self.edge = Dispatcher(
             store=self.store, writer=self.writer, clock=self.clock, entropy=self.entropy, after_outage=after_outage
         )
         leading = lead(
@@ -212,13 +214,13 @@ class Simulation:
             clock=self.clock,
             entropy=self.entropy,
             consensus=self.consensus,
-            aside=self._aside,
+            offload=self._decide_in_thread,
             also=[self.edge.run],
         )
         self._leading = asyncio.create_task(leading)
         self._leading.add_done_callback(self._ended)
 
-    async def _aside(self, decide: Callable[[], T], *, tasks: int) -> T:
+    async def _decide_in_thread(self, decide: Callable[[], T], *, tasks: int) -> T:
         """Decide on the current snapshot and return the result late, as a slow thread does."""
         decision = decide()
         await asyncio.sleep(self.rng.uniform(*DECISION_SECONDS))
@@ -241,27 +243,27 @@ class Simulation:
         with commits:
             async for commit in commits:
                 for event in commit.events:
-                    self._tell(f"v{commit.version} {event.action} {_short(event.object)}")
-                self._judged(lambda commit=commit: self.judge.committed(commit, self.clock.now()))
-                self.network_judge.committed(commit, self.clock.now())
+                    self._trace(f"v{commit.version} {event.action} {_short(event.object)}")
+                self._check(lambda commit=commit: self.checker.committed(commit, self.clock.now()))
+                self.network_checker.committed(commit, self.clock.now())
 
-    def _container_started(self, agent: SimAgent, held: Held) -> None:
-        self._tell(f"{agent.node_id}: {held.assigned.task.id[:6]} runs")
-        self._judged(lambda: self.judge.started(held, self.store.view, self.clock.now()))
-        self._judged(lambda: self.network_judge.started(agent, held, self.store.view))
+    def _container_started(self, agent: SimAgent, held: AgentTask) -> None:
+        self._trace(f"{agent.node_id}: {held.assigned.task.id[:6]} runs")
+        self._check(lambda: self.checker.started(held, self.store.view, self.clock.now()))
+        self._check(lambda: self.network_checker.started(agent, held, self.store.view))
 
-    def _told_to_stop(self, held: Held) -> None:
-        self._tell(f"{held.assigned.task.id[:6]} is told to stop")
-        self._judged(lambda: self.network_judge.told_to_stop(held, self.clock.now()))
+    def _on_stop_requested(self, held: AgentTask) -> None:
+        self._trace(f"{held.assigned.task.id[:6]} is told to stop")
+        self._check(lambda: self.network_checker.stop_requested(held, self.clock.now()))
 
-    def _judged(self, look: Any) -> None:
+    def _check(self, check: Any) -> None:
         try:
-            look()
+            check()
         except InvariantBroken as broken:
             if not self._broken.done():
                 self._broken.set_exception(broken)
 
-    def _tell(self, what: str) -> None:
+    def _trace(self, what: str) -> None:
         self.story.append(f"{asyncio.get_running_loop().time():10.3f} {what}")
 
     # -- user actions
@@ -324,7 +326,7 @@ class Simulation:
         else:
             image = f"{self.rng.choice([BROKEN, UNWELL])}:1" if kind > 0.85 else f"web:{self.rng.randint(1, 9)}"
             spec = self._with_image(spec, image)
-        self._tell(f"update {service.spec.name}")
+        self._trace(f"update {service.spec.name}")
         await self._respecify(service.id, spec)
 
     @staticmethod
@@ -383,9 +385,9 @@ class Simulation:
             yield None
             return
         self._faulty.add(agent.node_id)
-        self._tell(f"{agent.node_id}: {what}")
+        self._trace(f"{agent.node_id}: {what}")
         yield agent
-        self._tell(f"{agent.node_id}: recovers")
+        self._trace(f"{agent.node_id}: recovers")
         agent.recover()
         self._faulty.discard(agent.node_id)
         self._blipped[agent.node_id] = self.clock.now() + BETWEEN_BLIPS_SECONDS
@@ -420,17 +422,17 @@ class Simulation:
     async def _leader_change(self) -> None:
         if self._leading is None:
             return
-        self._tell("the leader dies")
+        self._trace("the leader dies")
         self.consensus.lose_leadership()
         await self._stop_leading()
         await asyncio.sleep(self.rng.uniform(*ELECTION_SECONDS))
         self.consensus.lead_again()
-        self._tell("a new leader")
+        self._trace("a new leader")
         self._lead()
 
     async def _drain(self) -> None:
         node_id = self.rng.choice(sorted(self.agents))
-        self._tell(f"{node_id}: drained")
+        self._trace(f"{node_id}: drained")
         await self._set_availability(node_id, Availability.DRAIN)
         await asyncio.sleep(self.rng.uniform(1.0, 15.0))
         await self._set_availability(node_id, Availability.ACTIVE)
@@ -439,13 +441,13 @@ class Simulation:
         running = [(a, id) for a in self.agents.values() for id, held in sorted(a.tasks.items()) if held.is_running]
         if running:
             agent, task_id = self.rng.choice(running)
-            self._tell(f"{agent.node_id}: {task_id[:6]} crashes")
+            self._trace(f"{agent.node_id}: {task_id[:6]} crashes")
             agent.crash(task_id)
 
     # -- peace
 
     async def _heal(self) -> None:
-        self._tell("peace")
+        self._trace("peace")
         for agent in self.agents.values():
             agent.recover()
         for service in list(self.store.view.services()):
@@ -467,50 +469,50 @@ class Simulation:
             await asyncio.sleep(1.0)
 
     def _what_is_wrong(self) -> str:
-        seen = self.store.view
-        for node in seen.nodes():
+        snapshot = self.store.view
+        for node in snapshot.nodes():
             if node.status.state is not NodeState.READY:
                 return f"node {node.id} is {node.status.state.name}"
         running = Counter(
             (held.assigned.task.service_id, held.assigned.task.slot or held.assigned.task.node_id)
             for agent in self.agents.values()
             for held in agent.tasks.values()
-            if held.is_running and not self._is_job(seen, held)
+            if held.is_running and not self._is_job(snapshot, held)
         )
-        services = [service for service in seen.services() if not service.spec.mode.is_job]
-        wanted = Counter(key for service in services for key in self._wanted(service, seen))
+        services = [service for service in snapshot.services() if not service.spec.mode.is_job]
+        wanted = Counter(key for service in services for key in self._wanted(service, snapshot))
         if running != wanted:
             return f"{dict(running)} runs, not {dict(wanted)}"
-        jobs = [s for s in seen.services() if s.spec.mode.is_job and s.spec.schedule is None]
-        undone = "; ".join(filter(None, (self._what_is_undone(seen, job) for job in jobs)))
-        return undone or self.network_judge.what_is_untold(seen)
+        jobs = [s for s in snapshot.services() if s.spec.mode.is_job and s.spec.schedule is None]
+        undone = "; ".join(filter(None, (self._what_is_undone(snapshot, job) for job in jobs)))
+        return undone or self.network_checker.stale_views(snapshot)
 
     @staticmethod
-    def _is_job(seen: Snapshot, held: Held) -> bool:
-        service = seen.service(held.assigned.task.service_id)
+    def _is_job(snapshot: Snapshot, held: AgentTask) -> bool:
+        service = snapshot.service(held.assigned.task.service_id)
         return service is not None and service.spec.mode.is_job
 
-    def _what_is_undone(self, seen: Snapshot, service: Any) -> str:
+    def _what_is_undone(self, snapshot: Snapshot, service: Any) -> str:
         """A job's present run is complete when each of its slots has completed, and nothing of it works on."""
-        tasks = [t for t in seen.tasks_of_service(service.id) if t.job_iteration == service.job_status.iteration]
+        tasks = [t for t in snapshot.tasks_of_service(service.id) if t.job_iteration == service.job_status.iteration]
         done = {slot_key(service, t) for t in tasks if t.state is TaskState.COMPLETE}
         job = service.spec.mode.replicated_job
         slots = set(range(1, job.total_completions + 1)) if job is not None else set(self.agents)
         is_over = service.job_status.state is JobState.COMPLETE and not any(t.is_live for t in tasks)
         return "" if done == slots and is_over else f"job {service.spec.name}: {sorted(done)} of {sorted(slots)} done"
 
-    def _wanted(self, service: Any, seen: Snapshot) -> list[tuple[str, object]]:
+    def _wanted(self, service: Any, snapshot: Snapshot) -> list[tuple[str, object]]:
         if service.spec.mode.replicated is not None:
-            return [(service.id, slot) for slot in self._slots(service, seen)]
+            return [(service.id, slot) for slot in self._slots(service, snapshot)]
         constraints = service.spec.task_template.placement.constraints
         return [
             (service.id, id) for id, a in self.agents.items() if not constraints or a.node.spec.labels["zone"] == "a"
         ]
 
     @staticmethod
-    def _slots(service: Any, seen: Snapshot) -> list[object]:
+    def _slots(service: Any, snapshot: Snapshot) -> list[object]:
         """The slots in use: which numbers they have is not fixed, how many there are is."""
-        slots = sorted({slot_key(service, t) for t in seen.tasks_of_service(service.id) if t.is_wanted})
+        slots = sorted({slot_key(service, t) for t in snapshot.tasks_of_service(service.id) if t.is_wanted})
         wanted = service.spec.mode.replicated.replicas
         return list(slots) if len(slots) == wanted else [f"{wanted} slots"]
 

@@ -10,19 +10,21 @@ from lib.fake_azure.world import SUBSCRIPTION, token_for
 
 from pyswarm.deploy.azure.offer import OFFER
 from pyswarm.deploy.azure.provider.provider import AzureProvider
-from pyswarm.deploy.azure.provider.rest import Endpoints, Rest
-from pyswarm.deploy.machines.port import Artefact, Context, Options, Wish
+from pyswarm.deploy.azure.provider.rest import Endpoints, RestClient
+from pyswarm.deploy.machines.port import Artefact, DesiredCluster, Options, ProviderContext
 
 KEY = "ssh-ed25519 " + "A" * 68
 PACKAGE = b"!<arch> of a test"
-WISH = Wish("shop", 3, 2, Artefact("pyswarm_1_amd64.deb", "5" * 64, url="https://packages.test/pyswarm_1_amd64.deb"))
+DESIRED = DesiredCluster(
+    "shop", 3, 2, Artefact("pyswarm_1_amd64.deb", "5" * 64, url="https://packages.test/pyswarm_1_amd64.deb")
+)
 
 
 @dataclass
 class Administrator:
     azure: FakeAzure
     folder: Path
-    said: list[str] = field(default_factory=list)
+    messages: list[str] = field(default_factory=list)
     seconds: float = 0.0
     claims: dict[str, str] = field(default_factory=dict)
 
@@ -33,13 +35,13 @@ class Administrator:
         values |= {"ssh-key": str(self.folder / "key.pub"), **{key.replace("_", "-"): given[key] for key in given}}
         options = Options({name: (each,) if isinstance(each, str) else each for name, each in values.items()})
         url = self.azure.world.url
-        rest = Rest(Endpoints(url, url), self._token, self._pause, lambda: self.seconds)
-        return AzureProvider(Context(WISH.name, options, self.folder, self.said.append), rest)
+        rest = RestClient(Endpoints(url, url), self._token, self._pause, lambda: self.seconds)
+        return AzureProvider(ProviderContext(DESIRED.name, options, self.folder, self.messages.append), rest)
 
-    def with_local_package(self, content: bytes = PACKAGE) -> Wish:
+    def with_local_package(self, content: bytes = PACKAGE) -> DesiredCluster:
         file = self.folder / "pyswarm_1+g1_amd64.deb"
         file.write_bytes(content)
-        return replace(WISH, artefact=Artefact(file.name, hashlib.sha256(content).hexdigest(), path=str(file)))
+        return replace(DESIRED, artefact=Artefact(file.name, hashlib.sha256(content).hexdigest(), path=str(file)))
 
     def _token(self, audience: str) -> str:
         return token_for(DEPLOYER, audience, **self.claims)

@@ -228,8 +228,8 @@ def _state(machine: VirtualMachine) -> str:
 
 
 def _failure(reason: str) -> dict[str, str]:
-    said = f"Enable failed: failed to execute command: command terminated with exit status=1\n[stderr]\n{reason}"
-    return {"code": "VMExtensionProvisioningError", "message": f"VM has reported a failure: {said}"}
+    message = f"Enable failed: failed to execute command: command terminated with exit status=1\n[stderr]\n{reason}"
+    return {"code": "VMExtensionProvisioningError", "message": f"VM has reported a failure: {message}"}
 
 
 def _parts(machine: VirtualMachine) -> list[dict[str, Any]]:

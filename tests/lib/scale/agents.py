@@ -34,7 +34,7 @@ from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, dispatcher_pb2, types_pb2
 from pyswarm.worker.agent import session
 from pyswarm.worker.agent.agent import Agent
-from pyswarm.worker.agent.assignments import Told, read_assignments
+from pyswarm.worker.agent.assignments import AssignmentUpdate, read_assignments
 from pyswarm.worker.agent.contact import Contact
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.session import Sessions
@@ -57,9 +57,9 @@ class Identity:
 
 
 class CountingReporter(Reporter):
-    def __init__(self, seen: Seen) -> None:
+    def __init__(self, stats: Seen) -> None:
         super().__init__()
-        self._seen = seen
+        self._seen = stats
 
     async def take(self) -> Any:
         taken = await super().take()
@@ -68,14 +68,14 @@ class CountingReporter(Reporter):
 
 
 class SimulatedAgent:
-    def __init__(self, name: str, identity: Identity, managers: list[str], seen: Seen) -> None:
+    def __init__(self, name: str, identity: Identity, managers: list[str], stats: Seen) -> None:
         self.name = name
         self.is_open = asyncio.Event()
         self._session_id = ""
         self._identity = identity
-        self._seen = seen
-        self._reporter = CountingReporter(seen)
-        self.tasks = SimulatedTasks(self._reporter, seen, random.Random(name))
+        self._seen = stats
+        self._reporter = CountingReporter(stats)
+        self.tasks = SimulatedTasks(self._reporter, stats, random.Random(name))
         self._pool = ManagerPool(managers, identity.credentials)
         self._life: asyncio.Task[None] | None = None
 
@@ -87,7 +87,7 @@ class SimulatedAgent:
             entropy=SYSTEM_ENTROPY,
             describe=self._describe,
             addr="",
-            on_message=self._told,
+            on_message=self._on_message,
             contact=Contact(),
         )
         self.tasks.is_on = True
@@ -107,7 +107,7 @@ class SimulatedAgent:
         platform = Platform(architecture="x86_64", os="linux")
         return NodeDescription(hostname=self.name, platform=platform, resources=resources, data_path=path)
 
-    async def _told(self, message: dispatcher_pb2.SessionMessage) -> None:
+    async def _on_message(self, message: dispatcher_pb2.SessionMessage) -> None:
         if message.session_id != self._session_id:
             self._session_id = message.session_id
             self._seen.sessions_opened += 1
@@ -161,16 +161,16 @@ class AgentsProcess:
         return {"killed": len(chosen), "tasks": lost}
 
     async def look(self) -> dict[str, Any]:
-        seen, fresh = self._seen, Seen()
+        stats, fresh = self._seen, Seen()
         answer = {
             "open": sum(agent.is_open.is_set() for agent in self._agents),
             "running": sum(agent.tasks.running for agent in self._agents),
-            "dispatch_seconds": [round(seconds, 4) for seconds in seen.dispatch_seconds],
-            "reports": seen.reports_sent,
-            "sessions": seen.sessions_opened,
+            "dispatch_seconds": [round(seconds, 4) for seconds in stats.dispatch_seconds],
+            "reports": stats.reports_sent,
+            "sessions": stats.sessions_opened,
         }
         # The agents hold on to the record itself.
-        seen.__dict__.update(fresh.__dict__)
+        stats.__dict__.update(fresh.__dict__)
         return answer
 
     @staticmethod
@@ -201,7 +201,7 @@ async def _identity(bootstrap: Any, token: str, name: str) -> Identity:
     return Identity(issued.node_id, *pems)
 
 
-def _read_without_news(message: dispatcher_pb2.AssignmentsMessage) -> Told:
+def _read_without_networks(message: dispatcher_pb2.AssignmentsMessage) -> AssignmentUpdate:
     """Network updates are received but not decoded: each real node does that on its own processor."""
     rest = [assignment for assignment in message.assigned if assignment.WhichOneof("what") not in ("network", "packed")]
     return read_assignments(
@@ -226,7 +226,7 @@ if __name__ == "__main__":
     # Machines of their own would take no processor time from the managers.
     os.nice(10)
     logging.configure(component="agents", level="warning")
-    session.read_assignments = _read_without_news
+    session.read_assignments = _read_without_networks
     gc.freeze()
     gc.set_threshold(50_000, 50, 100)
     with asyncio.Runner(loop_factory=GrpcSelectorLoop) as runner:

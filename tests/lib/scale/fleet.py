@@ -73,7 +73,7 @@ class Fleet:
         asked = zip(self._processes, shares, strict=True)
         return sum(a["tasks"] for a in await asyncio.gather(*(_ask(p, "kill", count=n) for p, n in asked)))
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Collect what happened since the last poll."""
         answers = await self._ask_all("look")
         self.open = sum(answer["open"] for answer in answers)
@@ -85,10 +85,10 @@ class Fleet:
 
     async def until(self, holds: Callable[["Fleet"], bool]) -> None:
         """Poll until `holds(self)`."""
-        await self.look()
+        await self.poll()
         while not holds(self):
             await asyncio.sleep(LOOK_SECONDS)
-            await self.look()
+            await self.poll()
 
     async def _ask_all(self, do: str) -> list[dict[str, Any]]:
         return await asyncio.gather(*(_ask(process, do) for process in self._processes))

@@ -11,7 +11,7 @@ from typing import Any
 from lib.network_news import ALL_KINDS
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
@@ -57,7 +57,7 @@ class Leader:
         self.entropy = SeededEntropy(1)
         self.consensus = SingleNodeConsensus(self.store)
         self.writer = Writer(self.consensus, self.store, clock=LoopClock(), entropy=self.entropy)
-        self.edge: DispatcherEdge | None = None
+        self.edge: Dispatcher | None = None
         self.servicer = DispatcherServicer(lambda: self.edge)
         self._group = group
         self._running: list[asyncio.Task[None]] = []
@@ -71,9 +71,7 @@ class Leader:
     async def lead(self, clock: Clock | None = None) -> None:
         """Be a new leader: the sessions with the one before end."""
         await self.stop()
-        self.edge = DispatcherEdge(
-            store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy
-        )
+        self.edge = Dispatcher(store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy)
         self._running.append(self._group.create_task(self.edge.run()))
         await asyncio.sleep(0)
 
@@ -97,22 +95,24 @@ class Leader:
         description: NodeDescription | None = None,
         kinds: Collection[str] = ALL_KINDS,
         **opening: Any,
-    ) -> "Line":
+    ) -> "AgentSession":
         """Open a node's session. By default the node describes itself as it is stored.
 
         `opening`: further fields of the OpenSessionRequest.
         """
         node = self.store.view.node(node_id)
         assert node is not None
-        said = to_message(description or node.description, types_pb2.NodeDescription)
-        line = Line(node_id)
-        line.say(pb.SessionRequest(open=pb.OpenSessionRequest(description=said, kinds=kinds, **opening)))
+        description_message = to_message(description or node.description, types_pb2.NodeDescription)
+        line = AgentSession(node_id)
+        line.send(
+            pb.SessionRequest(open=pb.OpenSessionRequest(description=description_message, kinds=kinds, **opening))
+        )
         line.life = self.start(line.live(self.servicer, hear))
         await line.is_open.wait()
         return line
 
 
-class Line:
+class AgentSession:
     """The agent's end of a session."""
 
     life: "asyncio.Task[None]"
@@ -121,13 +121,13 @@ class Line:
         self.caller = Caller(node_id=node_id, role=Role.WORKER, expires_at=float("inf"))
         self.session_id = ""
         self.is_open = asyncio.Event()
-        self._said: asyncio.Queue[pb.SessionRequest] = asyncio.Queue()
+        self._outbox: asyncio.Queue[pb.SessionRequest] = asyncio.Queue()
 
-    def say(self, request: pb.SessionRequest) -> None:
-        self._said.put_nowait(request)
+    def send(self, request: pb.SessionRequest) -> None:
+        self._outbox.put_nowait(request)
 
     def send_receipt(self, sequence: int) -> None:
-        self.say(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
+        self.send(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
 
     async def live(self, servicer: DispatcherServicer, hear: Hear) -> None:
         set_caller(self.caller)
@@ -140,7 +140,7 @@ class Line:
 
     async def _requests(self) -> AsyncIterator[pb.SessionRequest]:
         while True:
-            yield await self._said.get()
+            yield await self._outbox.get()
 
 
 @asynccontextmanager

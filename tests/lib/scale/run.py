@@ -97,7 +97,7 @@ class Run:
             failure = f"not done after {self.size.patience_seconds:g} s: {how_far}"
         except (SwarmError, AssertionError) as error:
             failure = str(error)
-        await self.fleet.look()
+        await self.fleet.poll()
         seconds = time.monotonic() - began
         spent = [manager.cpu_seconds - before for manager, before in zip(self.managers.all, cpu, strict=True)]
         found = Phase(

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.agent.assignments import Told
+from pyswarm.worker.agent.assignments import AssignmentUpdate
 from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.agent.reporter import Reporter
 
@@ -23,7 +23,7 @@ STOP_SECONDS = (0.02, 0.2)
 
 
 @dataclass(slots=True)
-class Held:
+class SimulatedTask:
     """A task and how far it got; `timer` is what it waits for."""
 
     task: Task
@@ -45,12 +45,12 @@ class Seen:
 class SimulatedTasks:
     """`resumed`, `take`, `statuses` and `networks_in_force` are what a session needs of an agent."""
 
-    def __init__(self, reporter: Reporter, seen: Seen, rng: random.Random) -> None:
+    def __init__(self, reporter: Reporter, stats: Seen, rng: random.Random) -> None:
         self.is_on = True
         self._reporter = reporter
-        self._seen = seen
+        self._seen = stats
         self._rng = rng
-        self._held: dict[str, Held] = {}
+        self._held: dict[str, SimulatedTask] = {}
         self.running = 0
 
     async def resumed(self) -> None:
@@ -59,14 +59,14 @@ class SimulatedTasks:
     async def networks_in_force(self) -> None:
         """There is no kernel to configure."""
 
-    def take(self, told: Told) -> None:
-        assert not told.unread
-        if told.is_complete:
-            for task_id in set(self._held) - {a.task.id for a in told.tasks}:
+    def take(self, assignments: AssignmentUpdate) -> None:
+        assert not assignments.unread
+        if assignments.is_complete:
+            for task_id in set(self._held) - {a.task.id for a in assignments.tasks}:
                 self.forget(task_id)
-        for assignment in told.tasks:
+        for assignment in assignments.tasks:
             self.assign(assignment)
-        for kind, id in told.withdrawn:
+        for kind, id in assignments.withdrawn:
             if kind == "task":
                 self.forget(id)
 
@@ -79,7 +79,7 @@ class SimulatedTasks:
         elif not task.state.is_terminal:
             if task.state is TaskState.ASSIGNED:
                 self._seen.dispatch_seconds.append(time.time() - task.status.timestamp)
-            held = self._held[task.id] = Held(task, replace(task.status, state=TaskState.ASSIGNED))
+            held = self._held[task.id] = SimulatedTask(task, replace(task.status, state=TaskState.ASSIGNED))
             self._note(held, TaskState.ACCEPTED)
             self._go_on(held)
 
@@ -105,7 +105,7 @@ class SimulatedTasks:
 
     # -- the lifecycle of a task
 
-    def _go_on(self, held: Held) -> None:
+    def _go_on(self, held: SimulatedTask) -> None:
         """Begin the next step, unless one is under way or there is nothing to do."""
         state = held.status.state
         if state.is_terminal:
@@ -122,22 +122,22 @@ class SimulatedTasks:
             self._note(held, TaskState.STARTING)
             self._later(held, START_SECONDS, TaskState.RUNNING)
 
-    def _later(self, held: Held, seconds: tuple[float, float], then: TaskState) -> None:
+    def _later(self, held: SimulatedTask, seconds: tuple[float, float], then: TaskState) -> None:
         loop = asyncio.get_running_loop()
         held.timer = loop.call_later(self._rng.uniform(*seconds), self._arrive, held, then)
 
-    def _arrive(self, held: Held, state: TaskState) -> None:
+    def _arrive(self, held: SimulatedTask, state: TaskState) -> None:
         held.timer = None
         self._note(held, state)
         self._go_on(held)
 
-    def _note(self, held: Held, state: TaskState) -> None:
+    def _note(self, held: SimulatedTask, state: TaskState) -> None:
         self.running += (state is TaskState.RUNNING) - (held.status.state is TaskState.RUNNING)
         held.status = replace(held.status, state=state, message=state.name.lower(), timestamp=time.time())
         self._reporter.report(held.task.id, held.status)
 
     @staticmethod
-    def _stop_waiting(held: Held) -> None:
+    def _stop_waiting(held: SimulatedTask) -> None:
         if held.timer is not None:
             held.timer.cancel()
             held.timer = None

@@ -5,7 +5,7 @@ from lib.shapes.parts import Work, shape
 
 from pyswarm.deploy.azure.provider.capacity import check_size, sizes_in
 from pyswarm.deploy.azure.provider.choices import Choices
-from pyswarm.deploy.azure.provider.refusals import Refused
+from pyswarm.deploy.azure.provider.refusals import AzureError
 from pyswarm.deploy.machines.cloud_options import Access
 from pyswarm.deploy.machines.port import Role
 
@@ -18,7 +18,7 @@ def _(size: int) -> Work:
     return lambda: check_size(sizes_in(listed), choices, Role.WORKER, package_name="p.deb")
 
 
-@shape(Refused, "each machine fails in its own words")
+@shape(AzureError, "each machine fails in its own words")
 def _(size: int) -> Work:
     error = {"details": [{"details": [{"code": "Failed", "message": f"machine {n}"}]} for n in range(size)]}
-    return lambda: Refused("deploy", error)
+    return lambda: AzureError("deploy", error)

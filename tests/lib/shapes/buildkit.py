@@ -5,10 +5,10 @@ from functools import partial
 
 from lib.shapes.parts import Work, shape
 
-from pyswarm.engine.buildkit.cache import chosen
-from pyswarm.engine.buildkit.listing import Sieve, go_mode, place_of
-from pyswarm.engine.buildkit.telling import Steps, failure_of
-from pyswarm.engine.buildkit.wishes import wishes_of
+from pyswarm.engine.buildkit.cache import filter_records
+from pyswarm.engine.buildkit.listing import FileFilter, go_mode, index_of
+from pyswarm.engine.buildkit.telling import Vertexes, failure_of
+from pyswarm.engine.buildkit.wishes import parse_solve_request
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
@@ -20,56 +20,62 @@ def _files(size: int) -> list[kit.File]:
     return [*folders, *(kit.File(path=b"d%d/f%d" % (n // 10, n)) for n in range(size))]
 
 
-@shape(wishes_of, "many options of every kind, contexts and outputs")
+@shape(parse_solve_request, "many options of every kind, contexts and outputs")
 def _(size: int) -> Work:
     kinds = {"build-arg:": "x", "label:": "x", "context:": "local:x", "attest:": "disabled=true", "novel": "x"}
     options = {f"{kind}{n}": value for kind, value in kinds.items() for n in range(size)}
     exporters = [kit.Choice(kind="moby", options={"name": f"a{n}"}) for n in range(size)]
-    return partial(wishes_of, kit.Order(exporters=exporters), kit.Wish(frontend="dockerfile.v0", options=options), "")
+    return partial(
+        parse_solve_request, kit.Order(exporters=exporters), kit.Wish(frontend="dockerfile.v0", options=options), ""
+    )
 
 
-@shape(wishes_of, "long lists in its options")
+@shape(parse_solve_request, "long lists in its options")
 def _(size: int) -> Work:
     items = {"no-cache": "stage,", "add-hosts": "db=10.0.0.5,", "ulimit": "nofile=1:2,"}
-    wish = kit.Wish(frontend="dockerfile.v0", options={name: item * size for name, item in items.items()})
-    return partial(wishes_of, kit.Order(lone_exporter="moby", lone_options={"name": "a," * size}), wish, "")
+    request = kit.Wish(frontend="dockerfile.v0", options={name: item * size for name, item in items.items()})
+    return partial(
+        parse_solve_request, kit.Order(lone_exporter="moby", lone_options={"name": "a," * size}), request, ""
+    )
 
 
-@shape(Sieve.headers, "many patterns, and a deep one")
+@shape(FileFilter.headers, "many patterns, and a deep one")
 def _(size: int) -> Work:
-    return Sieve([f"!d{n}/*" for n in range(size)], ["a/" * size, *(f"d{n}/**/f" for n in range(size))]).headers
+    return FileFilter([f"!d{n}/*" for n in range(size)], ["a/" * size, *(f"d{n}/**/f" for n in range(size))]).headers
 
 
-@shape(Sieve.kept, "many files")
+@shape(FileFilter.kept, "many files")
 def _(size: int) -> Work:
-    return partial(Sieve(["**/ü", "d1", "!d1/f10"]).kept, _files(size))
+    return partial(FileFilter(["**/ü", "d1", "!d1/f10"]).kept, _files(size))
 
 
-@shape(place_of, "a long way through many files, to a link that leads to itself")
+@shape(index_of, "a long way through many files, to a link that leads to itself")
 def _(size: int) -> Work:
     files = [*_files(size), kit.File(path=b"loop", mode=go_mode(stat.S_IFLNK), link=b"loop")]
-    return partial(place_of, "d0/../" * size + "loop", files)
+    return partial(index_of, "d0/../" * size + "loop", files)
 
 
-@shape(chosen, "many records")
+@shape(filter_records, "many records")
 def _(size: int) -> Work:
-    return partial(chosen, [pb.BuildCacheRecord(id=f"{n}") for n in range(size)], ["id~=1,type!=regular", "id==2"])
+    return partial(
+        filter_records, [pb.BuildCacheRecord(id=f"{n}") for n in range(size)], ["id~=1,type!=regular", "id==2"]
+    )
 
 
-@shape(chosen, "a filter with many conditions")
+@shape(filter_records, "a filter with many conditions")
 def _(size: int) -> Work:
-    return partial(chosen, [pb.BuildCacheRecord(id="1")], ["id~=1," * size])
+    return partial(filter_records, [pb.BuildCacheRecord(id="1")], ["id~=1," * size])
 
 
-@shape(Steps.told, "many steps under way, which are given up")
+@shape(Vertexes.update, "many steps under way, which are given up")
 def _(size: int) -> Work:
-    news = [pb.BuildNews(step=n, kind=pb.BuildNews.BEGUN, name="RUN") for n in range(size)]
+    updates = [pb.BuildNews(step=n, kind=pb.BuildNews.BEGUN, name="RUN") for n in range(size)]
 
     def work() -> None:
-        steps = Steps("build")
-        for each in news:
-            steps.told(each)
-        steps.given_up(1.0)
+        steps = Vertexes("build")
+        for each in updates:
+            steps.update(each)
+        steps.cancel_all(1.0)
 
     return work
 

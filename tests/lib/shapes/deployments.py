@@ -2,13 +2,15 @@
 
 from lib.shapes.parts import Work, shape
 
-from pyswarm.deploy.machines.port import Machine, MachineState, Role, Wish
-from pyswarm.deploy.machines.steps.choices import in_turn, surplus
-from pyswarm.deploy.machines.steps.picture import Node, picture_of
+from pyswarm.deploy.machines.port import DesiredCluster, Machine, MachineState, Role
+from pyswarm.deploy.machines.steps.choices import in_upgrade_order, surplus
+from pyswarm.deploy.machines.steps.picture import Node, cluster_state_of
 
 
 @shape(surplus, "half of the workers go, from many zones")
 def _(size: int) -> Work:
     machines = [Machine(f"w{n}", Role.WORKER, MachineState.RUNNING, f"a{n}", zone=f"z{n // 4}") for n in range(size)]
     nodes = [Node(f"n{n}", address=f"a{n}") for n in range(size) if n % 10]
-    return lambda: in_turn(surplus(picture_of(machines, nodes).members, Wish("x", 1, size // 2, None)))
+    return lambda: in_upgrade_order(
+        surplus(cluster_state_of(machines, nodes).members, DesiredCluster("x", 1, size // 2, None))
+    )

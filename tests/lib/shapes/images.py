@@ -3,7 +3,7 @@
 from functools import partial
 
 from lib.builders import a_revision, a_service, a_task
-from lib.shapes.parts import NOW, Work, nodes, seen_by, shape
+from lib.shapes.parts import NOW, Work, nodes, shape, snapshot_of
 
 from pyswarm.manager.dispatcher.assignments import assignments_of
 from pyswarm.manager.dispatcher.image_needs import image_needs
@@ -12,20 +12,20 @@ from pyswarm.manager.orchestrator import cluster_images
 from pyswarm.proto.model.objects import ClusterImage
 
 
-def _image(n: int, *keepers: str, former_since: float = 0.0) -> ClusterImage:
+def _image(n: int, *holders: str, former_since: float = 0.0) -> ClusterImage:
     digest = f"sha256:{n:064x}"
-    return ClusterImage(f"app:1@{digest}", name="app:1", digest=digest, keepers=keepers, former_since=former_since)
+    return ClusterImage(f"app:1@{digest}", name="app:1", digest=digest, keepers=holders, former_since=former_since)
 
 
-@shape(SourceTree.deal, "many nodes fetch one image, have it, and leave")
+@shape(SourceTree.assign_sources, "many nodes fetch one image, have it, and leave")
 def _(size: int) -> Work:
     def work() -> None:
         tree = SourceTree()
         for n in range(size):
-            tree.deal(f"n{n}", serves=True)
+            tree.assign_sources(f"n{n}", serves=True)
         for n in range(size):
-            tree.hold(f"n{n}", serves=True)
-            tree.deal(f"later{n}", serves=True)
+            tree.add_holder(f"n{n}", serves=True)
+            tree.assign_sources(f"later{n}", serves=True)
         for n in range(size):
             tree.leave(f"n{n}")
 
@@ -37,21 +37,21 @@ def _(size: int) -> Work:
     # Other names at each size: what the size before has left in a cache would make this one look cheaper.
     services = [a_service(f"s{n}", image=f"app{n}:{size}") for n in range(size)]
     tasks = [a_task(f"t{n}", service=service, node="n") for n, service in enumerate(services)]
-    seen = seen_by(services, map(a_revision, services), tasks, (_image(n, "n") for n in range(size)))
+    seen = snapshot_of(services, map(a_revision, services), tasks, (_image(n, "n") for n in range(size)))
     return partial(image_needs, seen, "n", assignments_of(seen, "n").tasks.values())
 
 
-@shape(cluster_images.keep_images, "many former images in use that have lost their keepers, on as many nodes")
+@shape(cluster_images.reconcile_images, "many former images in use that have lost their keepers, on as many nodes")
 def _(size: int) -> Work:
     images, places = [_image(n, "gone", former_since=1.0) for n in range(size)], nodes(size)
-    seen = seen_by(images, places, (a_service(f"s{n}", image=image.id) for n, image in enumerate(images)))
-    return partial(cluster_images.keep_images, seen, [node.id for node in places], now=NOW)
+    seen = snapshot_of(images, places, (a_service(f"s{n}", image=image.id) for n, image in enumerate(images)))
+    return partial(cluster_images.reconcile_images, seen, [node.id for node in places], now=NOW)
 
 
 @shape(cluster_images.push_image, "a name that has meant many images, on as many nodes")
 def _(size: int) -> Work:
     places = nodes(size)
-    seen, serving = seen_by(map(_image, range(size)), places), [node.id for node in places]
+    seen, serving = snapshot_of(map(_image, range(size)), places), [node.id for node in places]
     digest = _image(size).digest
     return partial(
         cluster_images.push_image, seen, "app:1", digest, size_bytes=1, node_id=serving[0], now=NOW, serving=serving
@@ -60,16 +60,16 @@ def _(size: int) -> Work:
 
 @shape(cluster_images.confirm_image, "a keeper of many")
 def _(size: int) -> Work:
-    seen = seen_by(_image(n, "n") for n in range(size))
+    seen = snapshot_of(_image(n, "n") for n in range(size))
     return partial(cluster_images.confirm_image, seen, _image(0).digest, "n", has_it=True)
 
 
 @shape(cluster_images.remove_images, "a name that has meant many images, beside as many services")
 def _(size: int) -> Work:
-    seen = seen_by(map(_image, range(size)), (a_service(f"s{n}") for n in range(size)))
+    seen = snapshot_of(map(_image, range(size)), (a_service(f"s{n}") for n in range(size)))
     return partial(cluster_images.remove_images, seen, "app:1")
 
 
 @shape(cluster_images.check_for_all, "many nodes")
 def _(size: int) -> Work:
-    return partial(cluster_images.check_for_all, seen_by(nodes(size)), "amd64", {f"gone{n}" for n in range(size)})
+    return partial(cluster_images.check_for_all, snapshot_of(nodes(size)), "amd64", {f"gone{n}" for n in range(size)})

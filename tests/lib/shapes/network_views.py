@@ -6,13 +6,13 @@ from ipaddress import IPv4Address
 
 from lib.builders import a_revision
 from lib.network_news import ALL_KINDS, a_peer_node, a_service_on, an_overlay
-from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, seen_by, shape
+from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.data_paths import knows_networks
-from pyswarm.manager.dispatcher.heard import Heard
+from pyswarm.manager.dispatcher.heard import SentNetworks
 from pyswarm.manager.dispatcher.network_table import NetworkTable
-from pyswarm.manager.dispatcher.networks import whole_news
+from pyswarm.manager.dispatcher.networks import full_network_update
 from pyswarm.manager.dispatcher.node_numbers import NodeNumbers
 from pyswarm.manager.dispatcher.release import Releases
 from pyswarm.manager.dispatcher.reports import shut_all
@@ -39,7 +39,7 @@ def _on_network(services: Sequence[Service], each: int, places: Sequence[Node]) 
         Attachment(f"a{n}", 1, network_id=NETWORK.id, node_id=node.id, address=str(FIRST + len(tasks) + n))
         for n, node in enumerate(places)
     ]
-    return seen_by([NETWORK], services, map(a_revision, services), places, placed, attached)
+    return snapshot_of([NETWORK], services, map(a_revision, services), places, placed, attached)
 
 
 def _one_service(size: int) -> Snapshot:
@@ -50,41 +50,41 @@ def _many_services(size: int) -> Snapshot:
     return _on_network([a_service_on(f"s{n}", NETWORK.id, published=1 + n) for n in range(size)], 1, _peers(size))
 
 
-def _followed(seen: Snapshot, changes: Sequence[Change]) -> Work:
+def _followed(snapshot: Snapshot, changes: Sequence[Change]) -> Work:
     """Return the work of filling a table, applying a commit to it, and sending both to all nodes."""
-    later, events = seen.step(changes, version=seen.version + 1)
+    later, events = snapshot.step(changes, version=snapshot.version + 1)
 
     def follow() -> object:
-        table, sessions = NetworkTable(), [Heard(node.id, ALL_KINDS) for node in seen.nodes()]
-        list(table.fill(seen))
-        told = [session.catch_up(table) for session in sessions]
+        table, sessions = NetworkTable(), [SentNetworks(node.id, ALL_KINDS) for node in snapshot.nodes()]
+        list(table.fill(snapshot))
+        updates = [session.catch_up(table) for session in sessions]
         table.follow(events, later)
-        return told, [session.catch_up(table) for session in sessions]
+        return updates, [session.catch_up(table) for session in sessions]
 
     return follow
 
 
-@shape(whole_news, "one service with many tasks")
+@shape(full_network_update, "one service with many tasks")
 def _(size: int) -> Work:
-    return partial(whole_news, _one_service(size), NETWORK)
+    return partial(full_network_update, _one_service(size), NETWORK)
 
 
-@shape(whole_news, "many services")
+@shape(full_network_update, "many services")
 def _(size: int) -> Work:
-    return partial(whole_news, _many_services(size), NETWORK)
+    return partial(full_network_update, _many_services(size), NETWORK)
 
 
 @shape(NetworkTable, "all tasks of a service with a port are told to stop")
 def _(size: int) -> Work:
-    seen = _one_service(size)
-    return _followed(seen, [Update(replace(task, desired_state=TaskState.REMOVE)) for task in seen.tasks()])
+    snapshot = _one_service(size)
+    return _followed(snapshot, [Update(replace(task, desired_state=TaskState.REMOVE)) for task in snapshot.tasks()])
 
 
 @shape(NetworkTable, "half of the nodes of many services with ports go down")
 def _(size: int) -> Work:
-    seen = _many_services(size)
-    lost = [a_peer_node(node.number, state=NodeState.DOWN) for node in seen.nodes() if node.number % 2]
-    return _followed(seen, list(map(Update, lost)))
+    snapshot = _many_services(size)
+    lost = [a_peer_node(node.number, state=NodeState.DOWN) for node in snapshot.nodes() if node.number % 2]
+    return _followed(snapshot, list(map(Update, lost)))
 
 
 @shape(Releases, "many tasks wait for many nodes")
@@ -94,7 +94,7 @@ def _(size: int) -> Work:
         releases.hold([(id, "task") for id in ids], ids, until=2.0)
         for id in ids[::2]:
             releases.opened(id, "session")
-            releases.ask(id, "session", 1)
+            releases.request_receipt(id, "session", 1)
             releases.received(id, "session", 1)
         return releases.expired(now=2.0)
 
@@ -104,11 +104,11 @@ def _(size: int) -> Work:
 @shape(NodeNumbers, "as many nodes join as there are")
 def _(size: int) -> Work:
     size = max(1, size // 20)  # both halves of the largest cluster get a number
-    seen = seen_by(_peers(size * TASKS_OF_A_NODE))
+    snapshot = snapshot_of(_peers(size * TASKS_OF_A_NODE))
 
     def give() -> object:
-        numbers = NodeNumbers(seen)
-        return [numbers.number_for(seen, f"new{number}") for number in range(size) if knows_networks(seen)]
+        numbers = NodeNumbers(snapshot)
+        return [numbers.number_for(snapshot, f"new{number}") for number in range(size) if knows_networks(snapshot)]
 
     return give
 

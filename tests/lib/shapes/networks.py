@@ -14,17 +14,23 @@ from lib.builders import (
     counting_ids,
     with_overlay,
 )
-from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, seen_by, shape
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator import hosts, subnets
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.leader.waiting import Waiting
-from pyswarm.manager.orchestrator.attachments import attachment_id, connect, connect_own, disconnect, disconnect_own
-from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network, tidy
+from pyswarm.manager.leader.waiting import PendingTasks
+from pyswarm.manager.orchestrator.attachments import (
+    attachment_id,
+    connect,
+    connect_standalone,
+    disconnect,
+    disconnect_standalone,
+)
+from pyswarm.manager.orchestrator.network_ends import plan_cleanup, prune_networks, remove_network
 from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.services import update_service
-from pyswarm.manager.orchestrator.stack_networks import check_none_leaves
+from pyswarm.manager.orchestrator.stack_networks import check_keeps_networks
 from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
@@ -46,7 +52,7 @@ OF_SHOP = {STACK_LABEL: "shop"}
 
 def cold(work: Work) -> Work:
     """Parsed subnets are cached: entries left by other shapes would speed up only the small sizes."""
-    subnets._read.cache_clear()
+    subnets._parse_or_none.cache_clear()
     hosts._hosts.cache_clear()
     return work
 
@@ -96,8 +102,8 @@ def connected(tasks: Sequence[Task]) -> list[Attachment]:
 
 @shape(create_network, "among many networks, on many nodes with routes of their own")
 def _(size: int) -> Work:
-    seen = seen_by(many_networks(size), carrying(nodes(size)))
-    return cold(partial(create_network, seen, NetworkSpec("new", ipv6=True), new_id=lambda: "new"))
+    snapshot = snapshot_of(many_networks(size), carrying(nodes(size)))
+    return cold(partial(create_network, snapshot, NetworkSpec("new", ipv6=True), new_id=lambda: "new"))
 
 
 @shape(apply_stack, "a network for each service, half of them with a named subnet")
@@ -108,8 +114,8 @@ def _(size: int) -> Work:
     ]
     specs = [a_service_spec(f"s{n}", labels=OF_SHOP, networks=(f"net{n}",)) for n in range(size)]
     new_id = partial(next, counting_ids())
-    seen = Snapshot.of(replace(a_cluster(spec=ClusterSpec(subnet_size=SMALL)), format=FORMAT), version=1)
-    return cold(partial(apply_stack, seen, "shop", specs, networks=networks, prune=True, new_id=new_id))
+    snapshot = Snapshot.of(replace(a_cluster(spec=ClusterSpec(subnet_size=SMALL)), format=FORMAT), version=1)
+    return cold(partial(apply_stack, snapshot, "shop", specs, networks=networks, prune=True, new_id=new_id))
 
 
 @shape(apply_stack, "all services on one network, of which they fill more than half")
@@ -118,13 +124,13 @@ def _(size: int) -> Work:
     (filled,) = network_for(len(specs)).subnets
     networks = [NetworkSpec("net", subnets=(replace(filled, aux_addresses={}),))]
     new_id = partial(next, counting_ids())
-    return partial(apply_stack, seen_by(), "shop", specs, networks=networks, prune=False, new_id=new_id)
+    return partial(apply_stack, snapshot_of(), "shop", specs, networks=networks, prune=False, new_id=new_id)
 
 
-@shape(check_none_leaves, "a stack of many services that never had a network")
+@shape(check_keeps_networks, "a stack of many services that never had a network")
 def _(size: int) -> Work:
     services = [a_service(f"s{n}", labels=OF_SHOP) for n in range(size)]
-    return partial(check_none_leaves, seen_by(services), "shop", [service.spec for service in services])
+    return partial(check_keeps_networks, snapshot_of(services), "shop", [service.spec for service in services])
 
 
 @shape(remove_stack, "a network for each service")
@@ -133,56 +139,56 @@ def _(size: int) -> Work:
     services = [a_service(f"s{n.id}", labels=OF_SHOP, networks=(n.id,)) for n in networks]
     places = nodes_for(size)
     tasks = [task for service in services for task in replicas(service, 1, places)]
-    return partial(remove_stack, seen_by(networks, services, map(a_revision, services), places, tasks), "shop")
+    return partial(remove_stack, snapshot_of(networks, services, map(a_revision, services), places, tasks), "shop")
 
 
 @shape(update_service, "back to a network that is going")
 def _(size: int) -> Work:
     service = replace(a_service(spec_version=2), previous_spec=WEB.spec)
-    seen = seen_by(
+    snapshot = snapshot_of(
         [a_network("net", WIDE, is_going=True), service, a_revision(WEB), a_revision(service)], *running(size)
     )
-    return partial(update_service, seen, "web", 0, service.spec, rollback=True)
+    return partial(update_service, snapshot, "web", 0, service.spec, rollback=True)
 
 
 @shape(remove_network, "its tasks are stopping")
 def _(size: int) -> Work:
     network = a_network()
-    return partial(remove_network, seen_by([network, a_revision(WEB)], *running(size)), network)
+    return partial(remove_network, snapshot_of([network, a_revision(WEB)], *running(size)), network)
 
 
 @shape(prune_networks, "all are unused")
 def _(size: int) -> Work:
     networks = many_networks(size)
-    return partial(prune_networks, seen_by(networks), [network.id for network in networks])
+    return partial(prune_networks, snapshot_of(networks), [network.id for network in networks])
 
 
-@shape(tidy, "many going networks, and many attachments")
+@shape(plan_cleanup, "many going networks, and many attachments")
 def _(size: int) -> Work:
     places = nodes_for(size)
     tasks = replicas(a_service(), size, places)
-    return partial(tidy, seen_by(many_networks(size, is_going=True), places, tasks, connected(tasks)))
+    return partial(plan_cleanup, snapshot_of(many_networks(size, is_going=True), places, tasks, connected(tasks)))
 
 
 @shape(connect, "to a network with many")
 def _(size: int) -> Work:
     network, service, places = a_network("net", WIDE, attachable=True), a_service(), carrying(nodes_for(size))
     first, *others = tasks = replicas(service, size, places)
-    seen = seen_by([network, service, a_revision(service)], places, tasks, connected(others))
+    snapshot = snapshot_of([network, service, a_revision(service)], places, tasks, connected(others))
     own = Attachment("", container_id="a" * 64, name="own")
     return lambda: (
-        connect(seen, network, first),
-        disconnect(seen, network, others[0]),
-        connect_own(seen, network, places[0], own),
-        disconnect_own(seen, network, others[0].id, node_id=None),
+        connect(snapshot, network, first),
+        disconnect(snapshot, network, others[0]),
+        connect_standalone(snapshot, network, places[0], own),
+        disconnect_standalone(snapshot, network, others[0].id, node_id=None),
     )
 
 
 @shape(schedule, "many tasks on one network")
 def _(size: int) -> Work:
     waiting = replicas(WEB, size)
-    seen = seen_by([a_network("net", WIDE), WEB, a_revision(WEB)], carrying(nodes_for(size)), waiting)
-    return partial(schedule, seen, waiting, now=NOW)
+    snapshot = snapshot_of([a_network("net", WIDE), WEB, a_revision(WEB)], carrying(nodes_for(size)), waiting)
+    return partial(schedule, snapshot, waiting, now=NOW)
 
 
 @shape(schedule, "many services, each on a network of its own")
@@ -190,8 +196,8 @@ def _(size: int) -> Work:
     networks = many_networks(size)
     services = [a_service(f"s{network.id}", networks=(network.id,)) for network in networks]
     waiting = [task for service in services for task in replicas(service, 1)]
-    seen = seen_by(networks, services, map(a_revision, services), carrying(nodes_for(size)), waiting)
-    return cold(partial(schedule, seen, waiting, now=NOW))
+    snapshot = snapshot_of(networks, services, map(a_revision, services), carrying(nodes_for(size)), waiting)
+    return cold(partial(schedule, snapshot, waiting, now=NOW))
 
 
 def full(size: int, services: Sequence[Service]) -> Snapshot:
@@ -200,39 +206,43 @@ def full(size: int, services: Sequence[Service]) -> Snapshot:
     waiting = [task for service in services for task in replicas(service, size // len(services))]
     everybody = [busy, *services]
     places = carrying(nodes(3))
-    holding = with_addresses(replicas(busy, size, places))
-    return seen_by([network_for(size)], everybody, map(a_revision, everybody), places, holding, waiting)
+    addressed = with_addresses(replicas(busy, size, places))
+    return snapshot_of([network_for(size)], everybody, map(a_revision, everybody), places, addressed, waiting)
 
 
-def freed_one_by_one(seen: Snapshot) -> Work:
-    def follow(seen: Snapshot) -> None:
-        work = Waiting(seen)
-        for task in seen.tasks_of_service("busy"):
+def freed_one_by_one(snapshot: Snapshot) -> Work:
+    def follow(snapshot: Snapshot) -> None:
+        work = PendingTasks(snapshot)
+        for task in snapshot.tasks_of_service("busy"):
             changes: Sequence[Change] = [Update(replace(task, status=replace(task.status, state=TaskState.COMPLETE)))]
             while changes:
-                seen, events = seen.step(changes, version=seen.version + 1)
-                work.after(Commit(seen.version, events, seen))
-                tasks = work.take(2_000, seen)
-                changes = schedule(seen, tasks, now=NOW, table=work.table).changes
-                work.decided(tasks, changes, seen)
-        assert all(task.addresses for task in seen.tasks())
+                snapshot, events = snapshot.step(changes, version=snapshot.version + 1)
+                work.apply_commit(Commit(snapshot.version, events, snapshot))
+                tasks = work.take(2_000, snapshot)
+                changes = schedule(snapshot, tasks, now=NOW, table=work.table).changes
+                work.decided(tasks, changes, snapshot)
+        assert all(task.addresses for task in snapshot.tasks())
 
-    return partial(follow, seen)
+    return partial(follow, snapshot)
 
 
-@shape(Waiting, "many tasks of one service wait for an address")
+@shape(PendingTasks, "many tasks of one service wait for an address")
 def _(size: int) -> Work:
     return freed_one_by_one(full(size // 4, [WEB]))
 
 
-@shape(Waiting, "many services of one task wait for an address")
+@shape(PendingTasks, "many services of one task wait for an address")
 def _(size: int) -> Work:
     return freed_one_by_one(full(size // 4, [a_service(f"s{n:06}", networks=("net",)) for n in range(size // 4)]))
 
 
 @shape(explain_service, "its network is full")
 def _(size: int) -> Work:
-    seen = full(size, [WEB])
-    seen = seen.with_changes(schedule(seen, seen.tasks_of_service("web"), now=NOW).changes, version=2)
-    task, node = seen.tasks_of_service("web")[0], next(seen.nodes())
-    return lambda: (explain_service(seen, WEB, []), explain_task(seen, task, []), explain_node(seen, node, []))
+    snapshot = full(size, [WEB])
+    snapshot = snapshot.with_changes(schedule(snapshot, snapshot.tasks_of_service("web"), now=NOW).changes, version=2)
+    task, node = snapshot.tasks_of_service("web")[0], next(snapshot.nodes())
+    return lambda: (
+        explain_service(snapshot, WEB, []),
+        explain_task(snapshot, task, []),
+        explain_node(snapshot, node, []),
+    )

@@ -6,9 +6,9 @@ from ipaddress import IPv4Address, IPv4Network
 from lib.shapes.parts import Work, shape
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.bundle.build import HostFacts
+from pyswarm.agent_runtime.bundle.build import HostInfo
 from pyswarm.agent_runtime.container import in_force
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.agent_runtime.kernel.usage_details import parse_details
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import Network
@@ -19,9 +19,9 @@ from pyswarm.worker.local import config
 from pyswarm.worker.local.links import link_variables
 from pyswarm.worker.local.networks import ports, seating, subnets
 from pyswarm.worker.local.validation import validate
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Sandbox
 
-HOST = HostFacts(frozenset(), 1024, "pyswarm", cgroup_v2=True)
+HOST = HostInfo(frozenset(), 1024, "pyswarm", cgroup_v2=True)
 
 
 def _rich(size: int) -> OwnSpec:
@@ -41,15 +41,15 @@ def _rich(size: int) -> OwnSpec:
     )
 
 
-def _record(id: str, spec: OwnSpec, declared: int = 0) -> Record:
+def _record(id: str, spec: OwnSpec, declared: int = 0) -> ContainerRecord:
     image = {"Volumes": {f"/declared/{n}": {} for n in range(declared)}}
-    return Record(id, config.runtime_config(spec, id), Created(0.0, "sha256:0", (), image))
+    return ContainerRecord(id, config.runtime_config(spec, id), Created(0.0, "sha256:0", (), image))
 
 
-def _settled(record: Record, other: Record) -> Record:
-    made, anonymous = in_force.settled(record, lambda _: other, private="/run")
+def _settled(record: ContainerRecord, other: ContainerRecord) -> ContainerRecord:
+    made, anonymous = in_force.resolve_mounts(record, lambda _: other, private="/run")
     record = replace(record, config=made, created=replace(record.created, anonymous=anonymous))
-    return replace(record, mounts=in_force.described(record, HOST, str))
+    return replace(record, mounts=in_force.describe_mounts(record, HOST, str))
 
 
 @shape(validate, "many of everything")
@@ -66,27 +66,27 @@ def _(size: int) -> Work:
     )
 
 
-@shape(in_force.settled, "many volumes of its own, of its image and of another")
+@shape(in_force.resolve_mounts, "many volumes of its own, of its image and of another")
 def _(size: int) -> Work:
     first = _record("other", _rich(size // 2))
     record = _record("web", replace(_rich(size // 4), volumes_from=("other:ro",)), declared=size // 4)
     return partial(_settled, record, _settled(first, first))
 
 
-@shape(ports.wished, "many published and as many exposed")
+@shape(ports.requested_ports, "many published and as many exposed")
 def _(size: int) -> Work:
-    return partial(ports.wished, _rich(size), ())
+    return partial(ports.requested_ports, _rich(size), ())
 
 
 @shape(link_variables, "many ports and variables")
 def _(size: int) -> Work:
-    told = partial(link_variables, "db", own_name="web", other=_rich(size), address="10.0.0.2")
-    return lambda: list(told(image_env=(), image_ports=()))
+    variables = partial(link_variables, "db", own_name="web", other=_rich(size), address="10.0.0.2")
+    return lambda: list(variables(image_env=(), image_ports=()))
 
 
 @shape(seating.linked_by, "a link to each of many containers")
 def _(size: int) -> Work:
-    present = [Presence(f"{n:064x}", f"web{n}", is_on_bridge=True) for n in range(size)]
+    present = [Sandbox(f"{n:064x}", f"web{n}", is_on_bridge=True) for n in range(size)]
     endpoint = OwnEndpoint("bridge", links=tuple(each.name for each in present))
     return lambda: list(seating.linked_by(endpoint, present))
 
@@ -98,10 +98,10 @@ def _(size: int) -> Work:
     return partial(subnets.address_on, network, OwnEndpoint("own"), used)
 
 
-@shape(subnets.allot, "beside many small networks")
+@shape(subnets.allocate_subnets, "beside many small networks")
 def _(size: int) -> Work:
     taken = {IPv4Network((int(IPv4Address("172.18.0.0")) + 4 * n, 30)): f"n{n}" for n in range(size)}
-    return partial(subnets.allot, NetworkSpec("own"), "a" * 64, taken=taken, routed=())
+    return partial(subnets.allocate_subnets, NetworkSpec("own"), "a" * 64, taken=taken, routed=())
 
 
 @shape(parse_details, "many processors, interfaces and devices")

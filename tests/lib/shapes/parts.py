@@ -73,13 +73,13 @@ def replicas(service: Service, count: int, places: Sequence[Node] = (), **of_tas
     ]
 
 
-def seen_by(*parts: Iterable[Object]) -> Snapshot:
+def snapshot_of(*parts: Iterable[Object]) -> Snapshot:
     cluster = replace(a_cluster(), format=FORMAT)
     return Snapshot.of(cluster, *(each for part in parts for each in part), version=1)
 
 
 def reconciled(service: Service, *parts: Iterable[Object], now: float = NOW) -> Work:
     """Return the decision about a service; its revision is there."""
-    seen = seen_by([service, a_revision(service)], *parts)
+    seen = snapshot_of([service, a_revision(service)], *parts)
     ids = counting_ids("new")
     return partial(reconcile, seen, service, now=now, new_id=lambda: next(ids))

@@ -3,7 +3,7 @@
 from functools import partial
 
 from lib.builders import a_port, a_revision, a_service, a_service_spec
-from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, seen_by, shape
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import assignments_of, difference
@@ -11,11 +11,11 @@ from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.explain.happenings import happenings
-from pyswarm.manager.explain.powers import Places
+from pyswarm.manager.explain.happenings import user_events
+from pyswarm.manager.explain.powers import NodePolicies
 from pyswarm.manager.explain.preview import changed_specs, forecast
 from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.orchestrator.late import Meanwhile, by_slot, first_part, still_valid
+from pyswarm.manager.orchestrator.late import Revalidator, by_slot, first_part, still_valid
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.confinement import Allowance, Confinement
 from pyswarm.proto.model.objects import Secret, TaskStatus, VolumeHome
@@ -37,9 +37,9 @@ from pyswarm.proto.model.states import MountType, NodeState, TaskState
 @shape(assignments_of, "a node with many tasks")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes(1)
-    seen = seen_by([service, a_revision(service)], places, replicas(service, size, places))
-    told = assignments_of(seen, places[0].id)
-    return lambda: difference(told, assignments_of(seen, places[0].id))
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    spec_changes = assignments_of(snapshot, places[0].id)
+    return lambda: difference(spec_changes, assignments_of(snapshot, places[0].id))
 
 
 @shape(assignments_of, "a node where each service has a secret of its own, just replaced in place")
@@ -49,9 +49,9 @@ def _(size: int) -> Work:
     services = [a_service(f"s{n:06}", spec_version=2, container=_replacing(kept[size + n])) for n in range(size)]
     places, revisions = nodes(1), [a_revision(service) for service in earlier]
     tasks = [task for service in earlier for task in replicas(service, 1, places)]
-    told = assignments_of(seen_by(earlier, revisions, kept, places, tasks), places[0].id)
-    seen = seen_by(services, revisions, kept, places, tasks)
-    return lambda: difference(told, assignments_of(seen, places[0].id, told=told))
+    spec_changes = assignments_of(snapshot_of(earlier, revisions, kept, places, tasks), places[0].id)
+    snapshot = snapshot_of(services, revisions, kept, places, tasks)
+    return lambda: difference(spec_changes, assignments_of(snapshot, places[0].id, sent=spec_changes))
 
 
 def _replacing(secret: Secret) -> ContainerSpec:
@@ -64,7 +64,7 @@ def _(size: int) -> Work:
     data = ContainerSpec(mounts=(Mount(MountType.VOLUME, "data-{{.Task.Slot}}", "/data"),))
     service, places = a_service(replicas=size, container=data), nodes(1)
     homes = [VolumeHome(f"web.{n}", node_id=places[0].id, volumes=("data-{{.Task.Slot}}",)) for n in range(size)]
-    return partial(assignments_of, seen_by([service], homes, places), places[0].id)
+    return partial(assignments_of, snapshot_of([service], homes, places), places[0].id)
 
 
 @shape(fold, "all tasks of many nodes begin to run")
@@ -72,7 +72,7 @@ def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
     tasks = replicas(service, size, places, state=TaskState.STARTING)
     reports = [Report(t.node_id, t.id, TaskStatus(TaskState.RUNNING, NOW)) for t in tasks]
-    return partial(fold, seen_by([service], places, tasks), reports, now=NOW)
+    return partial(fold, snapshot_of([service], places, tasks), reports, now=NOW)
 
 
 @shape(Liveness, "many nodes beat, and half of them fall silent")
@@ -82,11 +82,11 @@ def _(size: int) -> Work:
         table.expect([f"n{n}" for n in range(size)], now=0.0)
         for n in range(size):
             table.register(f"n{n}", "s", now=1.0)
-        for moment in range(5, 25, 5):
+        for second in range(5, 25, 5):
             for n in range(size):
-                if n % 2 or moment < 10:
-                    table.beat(f"n{n}", "s", now=moment + n / size)
-            table.expired(now=float(moment))
+                if n % 2 or second < 10:
+                    table.beat(f"n{n}", "s", now=second + n / size)
+            table.expired(now=float(second))
         return table.expired(now=size + 100.0)
 
     return watch
@@ -99,41 +99,41 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
     tasks = replicas(service, size, places, state=TaskState.PREPARING)
-    then = seen_by([service, a_revision(service)], places, tasks)
+    then = snapshot_of([service, a_revision(service)], places, tasks)
     plan = tuple(Update(replace(task, desired_state=TaskState.SHUTDOWN)) for task in tasks)
     now = then.with_changes([Update(replace(t, status=TaskStatus(TaskState.STARTING))) for t in tasks], version=2)
 
-    def judged() -> object:
+    def revalidate() -> object:
         left = still_valid(by_slot(plan, service.id, then), service.id, then=then, now=now)
         return first_part(left, service.id, now)
 
-    return judged
+    return revalidate
 
 
-@shape(Meanwhile, "part after part is written, and in between others write")
+@shape(Revalidator, "part after part is written, and in between others write")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
     tasks = replicas(service, size, places)
-    then = seen_by([service, a_revision(service)], places, tasks)
+    then = snapshot_of([service, a_revision(service)], places, tasks)
     plan = tuple(Update(replace(task, desired_state=TaskState.SHUTDOWN)) for task in tasks)
     failed = [Update(replace(task, status=TaskStatus(TaskState.FAILED))) for task in tasks[::20]]
     views = [then.with_changes(failed[: n + 1], version=n + 2) for n in range(len(failed))]
 
-    def judged() -> object:
-        meanwhile = Meanwhile(service.id, then)
+    def revalidate() -> object:
+        meanwhile = Revalidator(service.id, then)
         for number, now in enumerate(views):
             meanwhile.note([failed[number].object], version=now.version)
             part = plan[20 * number : 20 * (number + 1)]
             assert len(meanwhile.still_valid(part, now)) == len(part) - 1
         return meanwhile
 
-    return judged
+    return revalidate
 
 
 # -- users
 
 
-@shape(Places.fit, "each service asks for what every other node allows")
+@shape(NodePolicies.fit, "each service asks for what every other node allows")
 def _(size: int) -> Work:
     places = [
         replace(node, description=replace(node.description, allowance=Allowance(privileged=at % 2 == 0)))
@@ -143,7 +143,7 @@ def _(size: int) -> Work:
     specs = [a_service_spec(f"s{at}", container=container, is_global=True) for at in range(size)]
 
     def work() -> object:
-        known = Places(places)
+        known = NodePolicies(places)
         return [(known.fit(spec, None), known.warnings_of(spec)) for spec in specs]
 
     return work
@@ -153,8 +153,8 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     service, places = a_service(replicas=size, ports=(a_port(),)), nodes_for(size)
     tasks = [replace(t, status=TaskStatus(TaskState.PENDING, err="no suitable node")) for t in replicas(service, size)]
-    seen = seen_by([service, a_revision(service)], places, tasks)
-    return partial(explain_service, seen, service, [])
+    snapshot = snapshot_of([service, a_revision(service)], places, tasks)
+    return partial(explain_service, snapshot, service, [])
 
 
 @shape(explain_service, "many tasks wait for a node that has their data")
@@ -164,24 +164,24 @@ def _(size: int) -> Work:
     gone = replicas(service, size, places, desired=TaskState.SHUTDOWN)
     gone = [replace(t, id=f"{t.id}-old") for t in gone]
     waiting = replicas(service, size, state=TaskState.PENDING)
-    return partial(explain_service, seen_by([service, a_revision(service)], places, gone, waiting), service, [])
+    return partial(explain_service, snapshot_of([service, a_revision(service)], places, gone, waiting), service, [])
 
 
 @shape(explain_service, "many tasks run, and each has a story")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
     tasks = replicas(service, size, places)
-    before = seen_by([service, a_revision(service)], places)
-    seen, events = before.step([Create(task) for task in tasks], version=2)
-    return partial(explain_service, seen, service, [(2, events)])
+    before = snapshot_of([service, a_revision(service)], places)
+    snapshot, events = before.step([Create(task) for task in tasks], version=2)
+    return partial(explain_service, snapshot, service, [(2, events)])
 
 
 @shape(explain_service, "many tasks run that break its limit and its affinities")
 def _(size: int) -> Work:
     service = a_service(replicas=size, max_replicas=1, affinities=("service!=web", "service==web@node.labels.rack"))
     places = nodes_for(size)
-    seen = seen_by([service, a_revision(service)], places, replicas(service, size, places))
-    return partial(explain_service, seen, service, [])
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    return partial(explain_service, snapshot, service, [])
 
 
 @shape(differences, "hundreds of variables, labels and mounts")
@@ -198,7 +198,7 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
     tasks = replicas(service, size, places)
-    return partial(explain_task, seen_by([service, a_revision(service)], places, tasks), tasks[0], [])
+    return partial(explain_task, snapshot_of([service, a_revision(service)], places, tasks), tasks[0], [])
 
 
 @shape(explain_task, "hundreds of constraints, of which each node meets one")
@@ -206,7 +206,7 @@ def _(size: int) -> Work:
     constraints = tuple(f"node.labels.number=={n}" for n in range(size // 10))
     service = a_service(constraints=constraints)
     (task,) = replicas(service, 1)
-    return partial(explain_task, seen_by([service, a_revision(service)], nodes(30), [task]), task, [])
+    return partial(explain_task, snapshot_of([service, a_revision(service)], nodes(30), [task]), task, [])
 
 
 @shape(explain_task, "each of many nodes refuses it for something else")
@@ -217,7 +217,7 @@ def _(size: int) -> Work:
         for n, node in enumerate(nodes(size))
     ]
     (task,) = replicas(service, 1)
-    return partial(explain_task, seen_by([service, a_revision(service)], places, [task]), task, [])
+    return partial(explain_task, snapshot_of([service, a_revision(service)], places, [task]), task, [])
 
 
 @shape(explain_task, "it could not be prepared, again and again")
@@ -227,7 +227,7 @@ def _(size: int) -> Work:
         replace(t, slot=1, attempt=t.slot, desired_state=TaskState.RUNNING if t.slot == size else TaskState.SHUTDOWN)
         for t in replicas(service, size, places, state=TaskState.REJECTED)
     ]
-    return partial(explain_task, seen_by([service, a_revision(service)], places, tasks), tasks[-1], [])
+    return partial(explain_task, snapshot_of([service, a_revision(service)], places, tasks), tasks[-1], [])
 
 
 @shape(explain_node, "many tasks run, and many wait")
@@ -235,23 +235,23 @@ def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes(1)
     other = a_service("other", replicas=size)
     tasks = [*replicas(service, size, places), *replicas(other, size)]
-    seen = seen_by([service, other], map(a_revision, (service, other)), places, tasks)
-    return partial(explain_node, seen, places[0], [])
+    snapshot = snapshot_of([service, other], map(a_revision, (service, other)), places, tasks)
+    return partial(explain_node, snapshot, places[0], [])
 
 
-@shape(happenings, "an entry with many tasks")
+@shape(user_events, "an entry with many tasks")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
-    before = seen_by([service, a_revision(service)], places)
-    seen, events = before.step([Create(task) for task in replicas(service, size, places)], version=2)
-    return partial(happenings, events, seen)
+    before = snapshot_of([service, a_revision(service)], places)
+    snapshot, events = before.step([Create(task) for task in replicas(service, size, places)], version=2)
+    return partial(user_events, events, snapshot)
 
 
 @shape(forecast, "a new service")
 def _(size: int) -> Work:
     service = a_service(replicas=size)
     changes = [Create(service), Create(a_revision(service))]
-    return partial(forecast, seen_by(nodes_for(size)), changes, [service.id], now=NOW)
+    return partial(forecast, snapshot_of(nodes_for(size)), changes, [service.id], now=NOW)
 
 
 @shape(volume_warnings, "many services that write one volume")
@@ -260,7 +260,7 @@ def _(size: int) -> Work:
     services = [a_service(f"s{n:06}", spec=a_service_spec(f"s{n:06}", container=container)) for n in range(size)]
     places = nodes(3)
     tasks = [task for service in services for task in replicas(service, 1, places)]
-    snapshot = seen_by([*services, *map(a_revision, services)], places, tasks)
+    snapshot = snapshot_of([*services, *map(a_revision, services)], places, tasks)
     return partial(volume_warnings, snapshot, [service.spec for service in services])
 
 
@@ -270,12 +270,12 @@ def _(size: int) -> Work:
     count, config = size // 5, UpdateConfig(parallelism=1, monitor_seconds=1)
     before, places = a_service(replicas=count, update=config), nodes_for(count)
     after = a_service(replicas=count, update=config, image="registry.lab:5000/web:2", spec_version=2)
-    seen = seen_by([before, a_revision(before)], places, replicas(before, count, places))
+    snapshot = snapshot_of([before, a_revision(before)], places, replicas(before, count, places))
     changes = [Update(after), Create(a_revision(after))]
 
     def planned() -> object:
-        told = changed_specs(seen, seen.with_changes(changes, version=2), before.id)
-        return told, forecast(seen, changes, [before.id], now=NOW)
+        spec_changes = changed_specs(snapshot, snapshot.with_changes(changes, version=2), before.id)
+        return spec_changes, forecast(snapshot, changes, [before.id], now=NOW)
 
     return planned
 
@@ -284,4 +284,4 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     services = [a_service(f"s{n:06}") for n in range(size)]
     changes = [change for service in services for change in (Create(service), Create(a_revision(service)))]
-    return partial(forecast, seen_by(nodes_for(size)), changes, [service.id for service in services], now=NOW)
+    return partial(forecast, snapshot_of(nodes_for(size)), changes, [service.id for service in services], now=NOW)

@@ -4,12 +4,12 @@ from functools import partial
 from typing import Any
 
 from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, counting_ids
-from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, seen_by, shape
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.departures import drain_itself, remove_if_dead, tasks_left_on
 from pyswarm.manager.orchestrator.homes import REMOVED_MAX
-from pyswarm.manager.orchestrator.nodes import keep_addresses, keep_only_manager, remove_node
+from pyswarm.manager.orchestrator.nodes import keep_only_manager, remove_node, sync_manager_addresses
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.secrets import apply_payloads, create_payload, remove_payload
 from pyswarm.manager.orchestrator.services import (
@@ -22,9 +22,9 @@ from pyswarm.manager.orchestrator.services import (
 from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack, rollback_stack
 from pyswarm.manager.orchestrator.versions import prune_payloads, rotate_payload
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.docker.cluster.changed_spec import changed_spec
+from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
 from pyswarm.proto.codec.docker.cluster.docker_form import as_sent_of, docker_spec
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
     VERSION_LABEL,
@@ -67,21 +67,21 @@ def with_new_ids(decide: Any, *arguments: Any, **more: Any) -> Work:
 
 @shape(create_service, "beside many that publish ports")
 def _(size: int) -> Work:
-    seen = seen_by(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
-    return with_new_ids(create_service, seen, a_service_spec("new", ports=(a_port(60_000),)))
+    snapshot = snapshot_of(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
+    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=(a_port(60_000),)))
 
 
 @shape(create_service, "with hundreds of ports beside as many services")
 def _(size: int) -> Work:
-    seen = seen_by(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
+    snapshot = snapshot_of(a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size))
     ports = tuple(a_port(20_000 + n, n + 1) for n in range(size))
-    return with_new_ids(create_service, seen, a_service_spec("new", ports=ports))
+    return with_new_ids(create_service, snapshot, a_service_spec("new", ports=ports))
 
 
 @shape(create_service, "with hundreds of ports that are to be chosen")
 def _(size: int) -> Work:
     ports = tuple(a_port(0, n + 1, mode=PublishMode.INGRESS) for n in range(min(size, 2_700)))
-    return with_new_ids(create_service, seen_by([]), a_service_spec("new", ports=ports))
+    return with_new_ids(create_service, snapshot_of([]), a_service_spec("new", ports=ports))
 
 
 @shape(create_service, "with hundreds of secrets and mounts")
@@ -90,7 +90,7 @@ def _(size: int) -> Work:
     container = using(*(secret.id for secret in kept))
     mounts = tuple(Mount(MountType.VOLUME, f"v{n}", f"/data/{n}") for n in range(size))
     spec = a_service_spec("new", container=replace(container, mounts=mounts))
-    return with_new_ids(create_service, seen_by(kept), spec)
+    return with_new_ids(create_service, snapshot_of(kept), spec)
 
 
 @shape(create_service, "with hundreds of files that are replaced in place")
@@ -100,75 +100,79 @@ def _(size: int) -> Work:
     files = tuple(
         replace(r, file=replace(r.file, name=f"/run/{n}/key", in_place=True)) for n, r in enumerate(references)
     )
-    return with_new_ids(create_service, seen_by(kept), a_service_spec("new", container=ContainerSpec(secrets=files)))
+    return with_new_ids(
+        create_service, snapshot_of(kept), a_service_spec("new", container=ContainerSpec(secrets=files))
+    )
 
 
 @shape(update_service, "beside many that publish ports")
 def _(size: int) -> Work:
     many = [a_service(f"s{n:06}", ports=(a_port(n + 1),)) for n in range(size)]
     spec = a_service_spec("s000000", image="registry.lab:5000/web:2", ports=(a_port(1),))
-    return partial(update_service, seen_by(many, map(a_revision, many)), "s000000", 0, spec)
+    return partial(update_service, snapshot_of(many, map(a_revision, many)), "s000000", 0, spec)
 
 
 @shape(hold_update, "of a service with many tasks")
 def _(size: int) -> Work:
     service = replace(a_service(replicas=size), update_status=UpdateStatus(UpdateState.UPDATING, NOW))
-    seen = seen_by([service], replicas(service, size, nodes_for(size)))
-    return partial(hold_update, seen, service.id, 0, resume=False, now=NOW)
+    snapshot = snapshot_of([service], replicas(service, size, nodes_for(size)))
+    return partial(hold_update, snapshot, service.id, 0, resume=False, now=NOW)
 
 
 @shape(remove_service, "with many tasks")
 def _(size: int) -> Work:
     service = a_service(replicas=size)
-    return partial(remove_service, seen_by([service], replicas(service, size)), service.id)
+    return partial(remove_service, snapshot_of([service], replicas(service, size)), service.id)
 
 
 @shape(remove_service, "where the data of many removed ones is remembered")
 def _(size: int) -> Work:
     service = a_service()
     homes = [VolumeHome(f"gone{n}.1", updated_at=NOW - n) for n in range(REMOVED_MAX + size)]
-    return partial(remove_service, seen_by([service], homes), service.id)
+    return partial(remove_service, snapshot_of([service], homes), service.id)
 
 
 @shape(service_counts, "of each of many services, in every mode")
 def _(size: int) -> Work:
     places = nodes(30)
     many = [a_service(f"s{n:06}", is_global=n % 2 == 0) for n in range(size // 30)]
-    seen = seen_by(places, many, (task for service in many for task in replicas(service, 30, places)))
-    return lambda: [service_counts(seen, service) for service in many]
+    snapshot = snapshot_of(places, many, (task for service in many for task in replicas(service, 30, places)))
+    return lambda: [service_counts(snapshot, service) for service in many]
 
 
 @shape(reap, "a removed service with many tasks")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)
-    return partial(reap, seen_by([a_revision(service)], places, replicas(service, size, places)), service.id, now=NOW)
+    return partial(
+        reap, snapshot_of([a_revision(service)], places, replicas(service, size, places)), service.id, now=NOW
+    )
 
 
 @shape(reap, "one slot with a long history")
 def _(size: int) -> Work:
     service, places = a_service(), nodes(1)
     dead = replicas(service, size, places, state=TaskState.FAILED, desired=TaskState.SHUTDOWN)
-    seen = seen_by([service, a_revision(service)], places, (replace(t, slot=1, attempt=t.slot) for t in dead))
-    return partial(reap, seen, service.id, now=NOW)
+    snapshot = snapshot_of([service, a_revision(service)], places, (replace(t, slot=1, attempt=t.slot) for t in dead))
+    return partial(reap, snapshot, service.id, now=NOW)
 
 
 @shape(reap, "a service with many revisions")
 def _(size: int) -> Work:
     service, places = a_service(spec_version=size), nodes_for(size)
-    seen = seen_by(
+    snapshot = snapshot_of(
         [service],
         (a_revision(service, spec_version=n + 1) for n in range(size)),
         places,
         (replace(t, spec_version=t.slot) for t in replicas(service, size // 2, places)),
     )
-    return partial(reap, seen, service.id, now=NOW)
+    return partial(reap, snapshot, service.id, now=NOW)
 
 
 @shape(reap, "tasks on nodes that are gone for good")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size, state=NodeState.DOWN)
     return partial(
-        reap, seen_by([service, a_revision(service)], places, replicas(service, size, places)), service.id, now=NOW
+        reap, snapshot_of([service, a_revision(service)], places, replicas(service, size, places)), service.id, now=NOW
     )
 
 
@@ -177,43 +181,43 @@ def _(size: int) -> Work:
 
 @shape(apply_stack, "new, with many services")
 def _(size: int) -> Work:
-    return with_new_ids(apply_stack, seen_by([]), "shop", specs(size), prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(size), prune=True)
 
 
 @shape(apply_stack, "new, each service with a port")
 def _(size: int) -> Work:
-    wishes = [
+    stack_specs = [
         replace(spec, endpoint_spec=a_service_spec(ports=(a_port(n + 1),)).endpoint_spec)
         for n, spec in enumerate(specs(size))
     ]
-    return with_new_ids(apply_stack, seen_by([]), "shop", wishes, prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", stack_specs, prune=True)
 
 
 @shape(apply_stack, "again, each service with another image")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
-    seen = seen_by(many, map(a_revision, many), [Stack("shop", services=specs(size))])
-    return with_new_ids(apply_stack, seen, "shop", specs(size, image="registry.lab:5000/web:2"), prune=True)
+    snapshot = snapshot_of(many, map(a_revision, many), [Stack("shop", services=specs(size))])
+    return with_new_ids(apply_stack, snapshot, "shop", specs(size, image="registry.lab:5000/web:2"), prune=True)
 
 
 @shape(apply_stack, "with many secrets and configs")
 def _(size: int) -> Work:
     payloads = [SecretSpec(f"k{n}") if n % 2 else ConfigSpec(f"k{n}") for n in range(size)]
-    return with_new_ids(apply_stack, seen_by([]), "shop", specs(1), payloads=payloads, prune=True)
+    return with_new_ids(apply_stack, snapshot_of([]), "shop", specs(1), payloads=payloads, prune=True)
 
 
 @shape(rollback_stack, "with many services")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
     stack = Stack("shop", services=specs(size), previous=specs(size // 2, image="web:0"), deploys=2)
-    return with_new_ids(rollback_stack, seen_by(many, map(a_revision, many), [stack]), "shop")
+    return with_new_ids(rollback_stack, snapshot_of(many, map(a_revision, many), [stack]), "shop")
 
 
 @shape(remove_stack, "with many services, secrets and configs")
 def _(size: int) -> Work:
     kept = secrets(size, labels={STACK_LABEL: "shop"})
     many = services(size, stack="shop")
-    return partial(remove_stack, seen_by(many, kept, [Stack("shop", services=specs(size))]), "shop")
+    return partial(remove_stack, snapshot_of(many, kept, [Stack("shop", services=specs(size))]), "shop")
 
 
 # -- secrets and configs
@@ -221,19 +225,19 @@ def _(size: int) -> Work:
 
 @shape(create_payload, "beside many")
 def _(size: int) -> Work:
-    return with_new_ids(create_payload, seen_by(secrets(size)), SecretSpec("new"))
+    return with_new_ids(create_payload, snapshot_of(secrets(size)), SecretSpec("new"))
 
 
 @shape(apply_payloads, "of which many are there")
 def _(size: int) -> Work:
     payloads = [SecretSpec(f"k{n:06}", {"a": "b"}) for n in range(size)]
-    return with_new_ids(apply_payloads, seen_by(secrets(size)), payloads)
+    return with_new_ids(apply_payloads, snapshot_of(secrets(size)), payloads)
 
 
 @shape(remove_payload, "beside many services")
 def _(size: int) -> Work:
     (secret,) = secrets(1)
-    return partial(remove_payload, seen_by([secret], services(size, container=using("other"))), secret)
+    return partial(remove_payload, snapshot_of([secret], services(size, container=using("other"))), secret)
 
 
 def a_family(size: int) -> list[Secret]:
@@ -251,19 +255,19 @@ def a_family(size: int) -> list[Secret]:
 def _(size: int) -> Work:
     (secret,) = secrets(1)
     many = services(size, container=using(secret.id))
-    return with_new_ids(rotate_payload, seen_by([secret], many, map(a_revision, many)), secret, b"new")
+    return with_new_ids(rotate_payload, snapshot_of([secret], many, map(a_revision, many)), secret, b"new")
 
 
 @shape(rotate_payload, "with many versions")
 def _(size: int) -> Work:
     family = a_family(size)
     many = [a_service(f"s{n:06}", container=using(secret.id)) for n, secret in enumerate(family)]
-    return with_new_ids(rotate_payload, seen_by(family, many, map(a_revision, many)), family[0], b"new")
+    return with_new_ids(rotate_payload, snapshot_of(family, many, map(a_revision, many)), family[0], b"new")
 
 
 @shape(prune_payloads, "many versions")
 def _(size: int) -> Work:
-    return partial(prune_payloads, seen_by(a_family(size)), "secret", everything=False)
+    return partial(prune_payloads, snapshot_of(a_family(size)), "secret", everything=False)
 
 
 @shape(prune_payloads, "many revisions of a service with many tasks")
@@ -272,7 +276,7 @@ def _(size: int) -> Work:
     service = a_service(spec_version=size + 1)
     revisions = [a_revision(a_service(container=using(secret.id)), spec_version=n + 1) for n, secret in enumerate(kept)]
     tasks = [replace(t, spec_version=t.slot) for t in replicas(service, size, places)]
-    return partial(prune_payloads, seen_by([service], kept, revisions, places, tasks), "secret", everything=True)
+    return partial(prune_payloads, snapshot_of([service], kept, revisions, places, tasks), "secret", everything=True)
 
 
 # -- nodes
@@ -280,7 +284,7 @@ def _(size: int) -> Work:
 
 def a_node_with_tasks(size: int, **of_node: Any) -> Snapshot:
     service, places = a_service(replicas=size), nodes(1, **of_node)
-    return seen_by([service, a_revision(service)], places, replicas(service, size, places))
+    return snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
 
 
 @shape(remove_node, "with many tasks")
@@ -300,26 +304,28 @@ def _(size: int) -> Work:
 
 @shape(remove_if_dead, "with many tasks")
 def _(size: int) -> Work:
-    seen = a_node_with_tasks(size, state=NodeState.DOWN)
-    assert seen.cluster is not None
-    cluster = replace(seen.cluster, spec=replace(seen.cluster.spec, remove_down_nodes_after_seconds=10.0))
-    seen = Snapshot.of(cluster, *seen.nodes(), *seen.services(), *seen.tasks_of_node("n000000"), version=1)
-    return partial(remove_if_dead, seen, "n000000", voters=(), heard_since=0.0, now=NOW + 60)
+    snapshot = a_node_with_tasks(size, state=NodeState.DOWN)
+    assert snapshot.cluster is not None
+    cluster = replace(snapshot.cluster, spec=replace(snapshot.cluster.spec, remove_down_nodes_after_seconds=10.0))
+    snapshot = Snapshot.of(
+        cluster, *snapshot.nodes(), *snapshot.services(), *snapshot.tasks_of_node("n000000"), version=1
+    )
+    return partial(remove_if_dead, snapshot, "n000000", voters=(), heard_since=0.0, now=NOW + 60)
 
 
 @shape(keep_only_manager, "of many nodes")
 def _(size: int) -> Work:
     managers = [a_node(f"m{n}", role=Role.MANAGER) for n in range(7)]
-    return partial(keep_only_manager, seen_by(managers, nodes(size)), "m1", ManagerStatus("r1"), now=NOW)
+    return partial(keep_only_manager, snapshot_of(managers, nodes(size)), "m1", ManagerStatus("r1"), now=NOW)
 
 
-@shape(keep_addresses, "of managers beside many workers")
+@shape(sync_manager_addresses, "of managers beside many workers")
 def _(size: int) -> Work:
     managers = [a_node(f"m{n}", role=Role.MANAGER) for n in range(7)]
-    return partial(keep_addresses, seen_by(managers, nodes(size)), {"raft-m1": "10.0.0.9:2377"})
+    return partial(sync_manager_addresses, snapshot_of(managers, nodes(size)), {"raft-m1": "10.0.0.9:2377"})
 
 
-@shape(changed_spec, "a service with many mounts, secrets and variables, sent back in another order")
+@shape(merge_service_update, "a service with many mounts, secrets and variables, sent back in another order")
 def _(size: int) -> Work:
     container = ContainerSpec(
         env=tuple(f"V{n}=x" for n in range(size)),
@@ -330,4 +336,4 @@ def _(size: int) -> Work:
     body = docker_spec(spec)
     for name in ("Env", "Mounts", "Secrets"):
         body["TaskTemplate"]["ContainerSpec"][name].reverse()
-    return lambda: as_sent_of(body, changed_spec(spec, Reading(body), version=(1, 41)))
+    return lambda: as_sent_of(body, merge_service_update(spec, RecordingObject(body), version=(1, 41)))

@@ -5,11 +5,11 @@ from functools import partial
 from typing import Any
 
 from lib.builders import GIB, a_port, a_revision, a_service
-from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, replicas, seen_by, shape
+from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.waiting import Waiting
-from pyswarm.manager.orchestrator.overcommit import relieve
+from pyswarm.manager.leader.waiting import PendingTasks
+from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.rebalance import rebalance
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
@@ -23,9 +23,9 @@ from pyswarm.proto.model.states import MountType, PlacementStrategy, TaskState
 def placed(services: Iterable[Service], tasks: Iterable[Task], places: Iterable[Node]) -> Work:
     """Return the placing of those of `tasks` that wait."""
     services = list(services)
-    seen = seen_by(services, map(a_revision, services), tasks, places)
-    waiting = [task for task in seen.tasks() if task.state is TaskState.PENDING]
-    return partial(schedule, seen, waiting, now=NOW)
+    snapshot = snapshot_of(services, map(a_revision, services), tasks, places)
+    waiting = [task for task in snapshot.tasks() if task.state is TaskState.PENDING]
+    return partial(schedule, snapshot, waiting, now=NOW)
 
 
 def one_service(size: int, places: list[Node], **of_service: Any) -> Work:
@@ -33,8 +33,8 @@ def one_service(size: int, places: list[Node], **of_service: Any) -> Work:
     return placed([service], replicas(service, size), places)
 
 
-def many_services(size: int, places: list[Node], wishes: Callable[[int], dict[str, Any]]) -> Work:
-    services = [a_service(f"s{n:06}", **wishes(n)) for n in range(size)]
+def many_services(size: int, places: list[Node], requirements: Callable[[int], dict[str, Any]]) -> Work:
+    services = [a_service(f"s{n:06}", **requirements(n)) for n in range(size)]
     return placed(services, [task for service in services for task in replicas(service, 1)], places)
 
 
@@ -197,10 +197,10 @@ def _(size: int) -> Work:
 
 @shape(schedule, "many services near those of a label")
 def _(size: int) -> Work:
-    def wishes(n: int) -> dict[str, Any]:
+    def requirements(n: int) -> dict[str, Any]:
         return {"labels": {"tier": f"t{n // 2}"}, "affinities": (f"service.labels.tier==t{n // 2}",)}
 
-    return many_services(size, nodes_for(size), wishes)
+    return many_services(size, nodes_for(size), requirements)
 
 
 @shape(schedule, "many services with priorities of their own")
@@ -224,40 +224,40 @@ def _(size: int) -> Work:
 @shape(rebalance, "one service on half of its nodes")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes(size // 10 + 2)
-    seen = seen_by([service, a_revision(service)], places, replicas(service, size, places[: len(places) // 2]))
-    return partial(rebalance, seen, [service], now=NOW)
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places[: len(places) // 2]))
+    return partial(rebalance, snapshot, [service], now=NOW)
 
 
 @shape(rebalance, "one service over racks")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size, preferences=("node.labels.rack",)), nodes(size // 10 + 2)
-    seen = seen_by([service, a_revision(service)], places, replicas(service, size, places[: len(places) // 2]))
-    return partial(rebalance, seen, [service], now=NOW)
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places[: len(places) // 2]))
+    return partial(rebalance, snapshot, [service], now=NOW)
 
 
 @shape(rebalance, "many services on few nodes")
 def _(size: int) -> Work:
     services, places = [a_service(f"s{n:06}", replicas=2) for n in range(size // 2)], nodes(size // 10 + 2)
     tasks = [task for service in services for task in replicas(service, 2, places[:2])]
-    return partial(rebalance, seen_by(services, map(a_revision, services), places, tasks), services, now=NOW)
+    return partial(rebalance, snapshot_of(services, map(a_revision, services), places, tasks), services, now=NOW)
 
 
-@shape(relieve, "a node that has less than is reserved on it")
+@shape(evict_overcommitted, "a node that has less than is reserved on it")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size, reserve_cpus=1), nodes(1, cpus=size // 2)
-    seen = seen_by([service, a_revision(service)], places, replicas(service, size, places))
-    return partial(relieve, seen, places[0], now=NOW)
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    return partial(evict_overcommitted, snapshot, places[0], now=NOW)
 
 
-@shape(relieve, "a node that has lost pieces")
+@shape(evict_overcommitted, "a node that has lost pieces")
 def _(size: int) -> Work:
     service = a_service(replicas=size, reserve_generic={"gpu": 1})
     has = tuple(f"gpu=GPU-{n}" for n in range(size))
     (before,) = nodes(1, generic=has)
     (after,) = nodes(1, generic=has[: size // 2])
-    pieces = before.description.resources.generic
-    tasks = [replace(t, assigned_generic=(pieces[t.slot - 1],)) for t in replicas(service, size, [before])]
-    return partial(relieve, seen_by([service, a_revision(service)], [after], tasks), after, now=NOW)
+    generic_resources = before.description.resources.generic
+    tasks = [replace(t, assigned_generic=(generic_resources[t.slot - 1],)) for t in replicas(service, size, [before])]
+    return partial(evict_overcommitted, snapshot_of([service, a_revision(service)], [after], tasks), after, now=NOW)
 
 
 # -- tasks that wait while others end
@@ -267,7 +267,7 @@ def freed_one_by_one(size: int, services: list[Service]) -> Work:
     """Return the leader's scheduling work while another service's tasks end and no pending task fits."""
     places = nodes_for(size)
     busy = a_service("busy", replicas=size)
-    seen = seen_by(
+    snapshot = snapshot_of(
         [busy, a_revision(busy)],
         services,
         map(a_revision, services),
@@ -275,32 +275,32 @@ def freed_one_by_one(size: int, services: list[Service]) -> Work:
         replicas(busy, size, places),
         (task for service in services for task in replicas(service, size // len(services))),
     )
-    work = Waiting(seen)
+    work = PendingTasks(snapshot)
     commits = []
-    for task in seen.tasks_of_service(busy.id):
+    for task in snapshot.tasks_of_service(busy.id):
         ended = Update(replace(task, status=replace(task.status, state=TaskState.COMPLETE)))
-        seen, events = seen.step([ended], version=seen.version + 1)
-        commits.append(Commit(seen.version, events, seen))
+        snapshot, events = snapshot.step([ended], version=snapshot.version + 1)
+        commits.append(Commit(snapshot.version, events, snapshot))
 
-    def decide(seen: Snapshot) -> None:
+    def decide(snapshot: Snapshot) -> None:
         while not work.is_done:
-            tasks = work.take(2_000, seen)
-            work.decided(tasks, schedule(seen, tasks, now=NOW, table=work.table).changes, seen)
+            tasks = work.take(2_000, snapshot)
+            work.decided(tasks, schedule(snapshot, tasks, now=NOW, table=work.table).changes, snapshot)
 
     def follow() -> None:
         decide(commits[0].snapshot)
         for commit in commits:
-            work.after(commit)
+            work.apply_commit(commit)
             decide(commit.snapshot)
 
     return follow
 
 
-@shape(Waiting, "many tasks of one service")
+@shape(PendingTasks, "many tasks of one service")
 def _(size: int) -> Work:
     return freed_one_by_one(size, [a_service(replicas=size, reserve_cpus=64)])
 
 
-@shape(Waiting, "many services of one task")
+@shape(PendingTasks, "many services of one task")
 def _(size: int) -> Work:
     return freed_one_by_one(size, [a_service(f"s{n:06}", reserve_cpus=64) for n in range(size)])

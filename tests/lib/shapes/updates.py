@@ -49,15 +49,15 @@ def _(size: int) -> Work:
 
 @shape(reconcile, "start-first: the new tasks have room nowhere")
 def _(size: int) -> Work:
-    return without_room(size, nodes_for(size))
+    return without_capacity(size, nodes_for(size))
 
 
 @shape(reconcile, "start-first: the new tasks have no room on the only node")
 def _(size: int) -> Work:
-    return without_room(size, nodes(1))
+    return without_capacity(size, nodes(1))
 
 
-def without_room(size: int, places: list[Node]) -> Work:
+def without_capacity(size: int, places: list[Node]) -> Work:
     config = UpdateConfig(parallelism=0, order=UpdateOrder.START_FIRST)
     before, after = updated(size // 2, config, state=UpdateState.UPDATING)
     new = [

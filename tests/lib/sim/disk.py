@@ -115,7 +115,7 @@ class SimDisk:
             content[offset] ^= 1 << self._rng.randrange(8)
 
     @property
-    def is_treacherous(self) -> bool:
+    def is_about_to_fail(self) -> bool:
         """Whether it is about to fail an operation."""
         return self.fuse is not None or self.syncs_fail or self.capacity < UNLIMITED
 

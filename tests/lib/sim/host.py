@@ -19,7 +19,7 @@ from lib.sim.oracle import InvariantBroken, Oracle
 from lib.sim.virtual_time import HOST, VirtualDiskThread
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.disk.pace import Pace
+from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX, open_state
 from pyswarm.manager.raft.engine import RaftEngine
@@ -61,7 +61,7 @@ class SimEngine(RaftEngine):
         super()._fail(error)
 
 
-class Overheard:
+class ObservedMachine:
     """A state machine wrapper that reports each applied entry to the oracle."""
 
     def __init__(self, machine: StateMachine, process: "Process") -> None:
@@ -81,8 +81,8 @@ class Overheard:
     def snapshot(self) -> Iterable[bytes]:
         return self.machine.snapshot()
 
-    def restore(self, index: int, pieces: Iterable[bytes]) -> None:
-        self.machine.restore(index, pieces)
+    def restore(self, index: int, chunks: Iterable[bytes]) -> None:
+        self.machine.restore(index, chunks)
         self._at = (index, 1 << 30)
 
 
@@ -92,7 +92,7 @@ class Process:
     def __init__(self, host: "SimHost", disk: MountedDisk) -> None:
         self.host = host
         self.disk = disk
-        self.machine: Overheard
+        self.machine: ObservedMachine
         self.engine: SimEngine
         self.transport: SimTransport
         self.is_alive = True
@@ -103,12 +103,12 @@ class Process:
     def elected(self, term: int) -> None:
         if self.is_alive:
             self.host.world.trace("elected", self.host.name, term)
-            self._judge(lambda: self.host.world.oracle.elected(term, self.host.member.raft_id))
+            self._check(lambda: self.host.world.oracle.elected(term, self.host.member.raft_id))
 
     def applied(self, index: int, place: int, payload: bytes) -> None:
         if self.is_alive:
             self.host.world.trace("apply", self.host.name, index, payload)
-            self._judge(lambda: self.host.world.oracle.apply(self.host.name, index, place, payload))
+            self._check(lambda: self.host.world.oracle.apply(self.host.name, index, place, payload))
 
     def failed(self, error: BaseException) -> None:
         """The engine stopped itself, which is allowed only after a disk fault."""
@@ -129,11 +129,11 @@ class Process:
         while start > 0 and entries[start - 1][1:] not in seen:
             start -= 1
         self._observed = list(entries[-64:])
-        self._judge(lambda: self.host.world.oracle.observed(entries[max(0, start - 1) :]))
+        self._check(lambda: self.host.world.oracle.observed(entries[max(0, start - 1) :]))
 
-    def _judge(self, judge: Callable[[], None]) -> None:
+    def _check(self, check: Callable[[], None]) -> None:
         try:
-            judge()
+            check()
         except InvariantBroken as broken:
             self.host.world.broken(broken)
 
@@ -185,10 +185,10 @@ class SimHost:
     def now(self) -> float:
         return 1.7e9 + self.monotonic()
 
-    def job_seconds(self, *, is_aside: bool) -> tuple[float, float]:
+    def job_seconds(self, *, is_snapshot_thread: bool) -> tuple[float, float]:
         rng = self.world.rng
         stall = max(0.0, self.stall_until - asyncio.get_running_loop().time())
-        longest = max(0.002, self.snapshot_seconds) if is_aside else 0.002
+        longest = max(0.002, self.snapshot_seconds) if is_snapshot_thread else 0.002
         return rng.uniform(0.0, 0.001) + stall, rng.uniform(0.0001, longest)
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any) -> asyncio.TimerHandle:
@@ -226,10 +226,10 @@ class SimHost:
 
     async def _start(self, process: Process) -> None:
         world = self.world
-        self.may_fail = self.disk.is_treacherous
+        self.may_fail = self.disk.is_about_to_fail
         directory = self._directory / self._births_name()
         (directory / "snapshots").mkdir(parents=True, exist_ok=True)
-        process.machine = Overheard(world.new_machine(), process)
+        process.machine = ObservedMachine(world.new_machine(), process)
         threads = VirtualDiskThread()
         entropy = SeededEntropy(world.rng.getrandbits(32))
         try:
@@ -251,7 +251,7 @@ class SimHost:
             engine.process = process
             process.transport = SimTransport(world.network, self, self.member, engine)
             engine._assemble(process.transport)  # type: ignore[arg-type]
-            engine._snapshots.job._new_pace = without_rests
+            engine._snapshots.job._new_throttle = without_pauses
             process.engine = engine
             world.trace("start", self.name, engine.applied_index)
             running = self.spawn(engine.run())
@@ -332,9 +332,9 @@ class SimHost:
         return f"{self.name}-{self._births}"
 
 
-def without_rests() -> Pace:
+def without_pauses() -> Throttle:
     """Disable pacing, because a pacing thread sleeps in real time."""
-    pace = Pace()
+    pace = Throttle()
     pace.hurry()
     return pace
 

@@ -3,14 +3,14 @@
 A seed's mix is `MIXES[seed % len(MIXES)]`, so any range of seeds contains them all.
 """
 
-from lib.sim.network import Weather
+from lib.sim.network import LinkFaults
 from msgspec import Struct
 
 
 class Mix(Struct, frozen=True, kw_only=True):
     name: str
     members: int = 3
-    weather: Weather = Weather(slow_chance=0.01)
+    weather: LinkFaults = LinkFaults(slow_chance=0.01)
     faults: tuple[str, ...] = ("part", "one way", "pause", "break links")
     """Names of methods of nemesis.py, drawn with equal chances."""
     fault_seconds: tuple[float, float] = (0.1, 0.7)
@@ -25,7 +25,7 @@ _LINKS = ("part", "isolate leader", "one way", "pause", "break links")
 _CRASHES = (*_LINKS, "kill", "power cut", "power cut", "fuse", "rotate key", "slow snapshots")
 _DISKS = (*_CRASHES, "stall", "full", "sync error", "flip")
 _MEMBERS = (*_CRASHES, "replace", "replace", "hand over", "move")
-_WILD = Weather(is_wild=True, lost_chance=0.03, twice_chance=0.03, overtakes_chance=0.1, slow_chance=0.02)
+_WILD = LinkFaults(is_wild=True, lost_chance=0.03, twice_chance=0.03, overtakes_chance=0.1, slow_chance=0.02)
 _SMALL = 4096
 
 MIXES = (

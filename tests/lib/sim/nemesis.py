@@ -41,7 +41,7 @@ class Nemesis:
         self._leaving: SimHost | None = None
         self.counts: dict[str, int] = {}
 
-    async def rage(self, seconds: float) -> None:
+    async def inject_faults(self, seconds: float) -> None:
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while loop.time() < end:
@@ -54,7 +54,7 @@ class Nemesis:
                 self._group.trace("fault", name)
                 self.counts[name] = self.counts.get(name, 0) + 1
 
-    def make_peace(self) -> None:
+    def heal(self) -> None:
         """Undo everything except crashes and disk damage, which `restore_all` handles."""
         self._group.network.heal()
         self._group.network.calm_down()
@@ -66,13 +66,13 @@ class Nemesis:
             host.stall_until = 0.0
             host.snapshot_seconds = 0.0
 
-    def restore_everybody(self) -> bool:
+    def restore_all(self) -> bool:
         """Start hosts that are down and replace damaged ones; return whether none is left to restore."""
         for host in self._group.hosts:
             if host.process is not None or host is self._leaving:
                 continue
             if not host.is_damaged:
-                self.mend(host)
+                self.repair_disk(host)
                 host.start()
             elif not self.is_replacing():
                 self.begin_to_replace(host)
@@ -183,7 +183,7 @@ class Nemesis:
         host = self._some_up()
         if host is None or host.engine is None:
             return False
-        host.may_fail = host.may_fail or host.disk.is_treacherous
+        host.may_fail = host.may_fail or host.disk.is_about_to_fail
         host.serve(_in_peace(host.engine.rotate_key))
         return True
 
@@ -262,10 +262,10 @@ class Nemesis:
             self.begin_to_replace(damaged[0])
         elif down:
             host = self._rng.choice(down)
-            self.mend(host)
+            self.repair_disk(host)
             host.start()
 
-    def mend(self, host: SimHost) -> None:
+    def repair_disk(self, host: SimHost) -> None:
         """Give a stopped host a good disk again. What it could not sync is there to read, until the power goes."""
         if host.disk.syncs_fail:
             loop = asyncio.get_running_loop()

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import BadMessage, Hello, Message, decode, encode_frame
-from pyswarm.manager.raft.transport import SILENT_SECONDS, LinkHandler
+from pyswarm.manager.raft.transport import UNACKED_TIMEOUT_SECONDS, LinkHandler
 
 FRAME_LENGTH_BYTES = 4
 
@@ -29,7 +29,7 @@ class Place(Protocol):
         """Call in this host's own context."""
 
 
-class Weather(Struct, frozen=True, kw_only=True):
+class LinkFaults(Struct, frozen=True, kw_only=True):
     """What happens to messages on links that are not cut."""
 
     delay_seconds: tuple[float, float] = (0.0002, 0.005)
@@ -42,11 +42,11 @@ class Weather(Struct, frozen=True, kw_only=True):
     """A message that does not wait for those sent before it."""
 
 
-CALM = Weather()
+CALM = LinkFaults()
 
 
 class SimNetwork:
-    def __init__(self, rng: random.Random, weather: Weather, trace: Callable[..., None]) -> None:
+    def __init__(self, rng: random.Random, weather: LinkFaults, trace: Callable[..., None]) -> None:
         self.rng = rng
         self.weather = weather
         self.trace = trace
@@ -58,7 +58,7 @@ class SimNetwork:
     def listen(self, address: str, transport: "SimTransport") -> None:
         self._listening[address] = transport
 
-    def silence(self, address: str, transport: "SimTransport") -> None:
+    def unlisten(self, address: str, transport: "SimTransport") -> None:
         if self._listening.get(address) is transport:
             del self._listening[address]
 
@@ -111,7 +111,7 @@ class SimTransport:
         if self.is_closed:
             return
         self.is_closed = True
-        self.network.silence(self.member.raft_addr, self)
+        self.network.unlisten(self.member.raft_addr, self)
         for session in list(self.incoming):
             session.reset()
         for raft_id in list(self._peers):
@@ -144,7 +144,7 @@ class SimTransport:
 
     # -- what sessions call
 
-    def greeted(self, sender: Member, receiver_raft_id: str) -> bool:
+    def handle_hello(self, sender: Member, receiver_raft_id: str) -> bool:
         if self.is_closed or not self._is_running or receiver_raft_id != self.member.raft_id:
             return False
         if self.handler.admit(sender):
@@ -277,7 +277,7 @@ class _Session:
         message = decode(frame[FRAME_LENGTH_BYTES:])
         network.delivered += 1
         if isinstance(message, Hello):
-            self._is_greeted = target.greeted(message.sender, message.receiver_raft_id)
+            self._is_greeted = target.handle_hello(message.sender, message.receiver_raft_id)
             if self._is_greeted:
                 target.incoming.append(self)
             else:
@@ -293,7 +293,7 @@ class _Session:
     def _doom(self) -> None:
         """Nothing more arrives on it; the sender notices later, as its kernel would."""
         self._is_doomed = True
-        delay = self._network.rng.uniform(0.1, SILENT_SECONDS)
+        delay = self._network.rng.uniform(0.1, UNACKED_TIMEOUT_SECONDS)
         self._source.call_at(asyncio.get_running_loop().time() + delay, self.reset)
 
     def reset(self) -> None:

@@ -40,8 +40,8 @@ class Registers:
         # Taken now, written later: what is applied meanwhile must not be in it.
         return iter([msgspec.msgpack.encode(item) for item in sorted(self.values.items())])
 
-    def restore(self, _index: int, pieces: Iterable[bytes]) -> None:
-        self.values = dict(msgspec.msgpack.decode(piece) for piece in pieces)
+    def restore(self, _index: int, chunks: Iterable[bytes]) -> None:
+        self.values = dict(msgspec.msgpack.decode(chunk) for chunk in chunks)
 
     def value(self, key: str) -> Value:
         return self.values.get(key)

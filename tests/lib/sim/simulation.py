@@ -158,7 +158,7 @@ class Simulation:
         watcher = Watcher(self.hosts, random.Random(self.rng.random())) if self.mix.is_store else None
         watching = asyncio.ensure_future(watcher.run()) if watcher is not None else None
         await asyncio.sleep(self.rng.uniform(0.0, 1.5))
-        await self.nemesis.rage(FAULT_SECONDS)
+        await self.nemesis.inject_faults(FAULT_SECONDS)
         self._is_over = True
         self.trace("peace")
         await asyncio.gather(*clients)
@@ -169,15 +169,15 @@ class Simulation:
             await asyncio.wait({watching})
             for host in self.hosts:
                 await watcher.catch_up(host)
-        self._judge()
+        self._check_results()
 
     async def _recover(self) -> None:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(PEACE_SECONDS):
-                self.nemesis.make_peace()
+                self.nemesis.heal()
                 index = 0
-                while not (self.nemesis.restore_everybody() and index and self._is_everybody_at(index)):
+                while not (self.nemesis.restore_all() and index and self._are_all_at(index)):
                     index = index or await self._last_write()
                     await asyncio.sleep(0.1)
         except TimeoutError:
@@ -198,14 +198,14 @@ class Simulation:
         is_done = len(self.history) >= 2 * len(KEYS) and all(o.end is not None for o in self.history[-2 * len(KEYS) :])
         return engine.applied_index if engine is not None and is_done else 0
 
-    def _is_everybody_at(self, index: int) -> bool:
+    def _are_all_at(self, index: int) -> bool:
         places = {host.member for host in self.hosts}
         return all(
             h.engine is not None and h.engine.applied_index >= index and set(h.engine.members()) == places
             for h in self.hosts
         )
 
-    def _judge(self) -> None:
+    def _check_results(self) -> None:
         views: dict[int, str] = {}
         for host in self.hosts:
             process = host.process

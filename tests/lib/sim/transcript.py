@@ -26,7 +26,7 @@ from lib.sim.simulation import Simulation, play
 from pyswarm.manager.raft.guard.progress import FollowerProgress
 from pyswarm.proto.errors import SwarmError
 
-PATIENCE_SECONDS = 0.6
+RESPONSE_SECONDS = 0.6
 """How long the group has to answer a command; elections on calm links take a tenth of it."""
 
 
@@ -93,18 +93,18 @@ class Stage:
         self._group.found()
         await asyncio.sleep(0.2)
         for host in self._group.hosts:
-            _be_patient(host)
+            _suppress_elections(host)
 
     # -- what is done
 
     async def do_stand(self, name: str) -> list[str]:
         """`name` has waited long enough for a leader; the others have not."""
         before = {host.name: self._role(host) for host in self._group.hosts}
-        elections = self._engine(name)._guard._electing._elections
+        elections = self._engine(name)._guard._election_handler._elections
         elections._deadline = self._hosts[name].monotonic()
-        await asyncio.sleep(PATIENCE_SECONDS)
-        told = [self._role(host) for host in self._group.hosts if self._role(host) != before[host.name]]
-        return told or ["nothing changes"]
+        await asyncio.sleep(RESPONSE_SECONDS)
+        changed_roles = [self._role(host) for host in self._group.hosts if self._role(host) != before[host.name]]
+        return changed_roles or ["nothing changes"]
 
     async def do_write(self, name: str, value: str) -> list[str]:
         self._number += 1
@@ -141,7 +141,7 @@ class Stage:
 
     async def do_hand(self, _over: str, name: str) -> list[str]:
         answer = await _answer(self._hosts[name], self._engine(name).transfer_leadership, "handed over")
-        await asyncio.sleep(PATIENCE_SECONDS)
+        await asyncio.sleep(RESPONSE_SECONDS)
         return [answer, *(self._role(host) for host in self._group.hosts if "leads" in self._role(host))]
 
     async def do_isolate(self, name: str) -> list[str]:
@@ -163,7 +163,7 @@ class Stage:
 
     async def do_start(self, name: str) -> list[str]:
         await self._hosts[name].start()
-        _be_patient(self._hosts[name])
+        _suppress_elections(self._hosts[name])
         return []
 
     async def do_renew(self, name: str) -> list[str]:
@@ -181,7 +181,7 @@ class Stage:
 
     async def do_followers(self, name: str) -> list[str]:
         """What `name`, which leads, knows of the others."""
-        progress = self._engine(name)._guard._exchange.progress
+        progress = self._engine(name)._guard._context.progress
         members = {host.member.raft_id: host.name for host in self._group.hosts}
         return [_progress(members[raft_id], progress[raft_id]) for raft_id in sorted(progress, key=members.__getitem__)]
 
@@ -212,24 +212,24 @@ def _progress(name: str, progress: FollowerProgress) -> str:
     return f"{name} holds up to {progress.match}, {sent} that was sent; {window}"
 
 
-def _be_patient(host: SimHost) -> None:
+def _suppress_elections(host: SimHost) -> None:
     """Let `host` stand for election only on a transcript's command."""
-    elections = process_of(host).engine._guard._electing._elections
+    elections = process_of(host).engine._guard._election_handler._elections
 
     def put_off(_: float) -> None:
         elections._deadline = inf
 
-    elections.put_off = elections.hasten = put_off  # type: ignore[method-assign]
+    elections.reset_timer = elections.shorten_timer = put_off  # type: ignore[method-assign]
     elections._deadline = inf
 
 
-async def _answer(host: SimHost, work: Callable[[], Awaitable[Any]], told: str) -> str:
+async def _answer(host: SimHost, work: Callable[[], Awaitable[Any]], success_text: str) -> str:
     async def ask() -> str:
         try:
             result = await work()
         except SwarmError as refusal:
             return f"{type(refusal).__name__}: {refusal.message}"
-        return told.format(result[0]) if isinstance(result, tuple) else told
+        return success_text.format(result[0]) if isinstance(result, tuple) else success_text
 
     task = host.serve(ask())
     await asyncio.wait({task})

@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Protocol
 
-from pyswarm.manager.raft.disk.thread import CallSoon, DiskThread, Told
+from pyswarm.manager.raft.disk.thread import CallSoon, DiskThread, DoneCallback
 from pyswarm.proto.timeouts import repair_timeouts
 
 BEGINNING = 1000.0
@@ -27,7 +27,7 @@ class Machine(Protocol):
     is_paused: bool
     backlog: deque[asyncio.Handle]
 
-    def job_seconds(self, *, is_aside: bool) -> tuple[float, float]:
+    def job_seconds(self, *, is_snapshot_thread: bool) -> tuple[float, float]:
         """Return how long a thread's job waits, and how long its result takes to be delivered.
 
         `is_snapshot_thread`: the job runs in the snapshot thread, not the journal's.
@@ -86,8 +86,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self, executor: Executor | None, func: Callable[..., Any], *args: Any
     ) -> "asyncio.Future[Any]":
         host = HOST.get()
-        is_aside = not isinstance(executor, DiskThread)
-        before, after = host.job_seconds(is_aside=is_aside) if host is not None else (0.0, 0.0)
+        is_snapshot_thread = not isinstance(executor, DiskThread)
+        before, after = host.job_seconds(is_snapshot_thread=is_snapshot_thread) if host is not None else (0.0, 0.0)
         start = max(self._time, self._lanes.get(id(executor), 0.0)) + before
         self._lanes[id(executor)] = start + after
         outcome: asyncio.Future[Any] = self.create_future()
@@ -134,9 +134,9 @@ class VirtualDiskThread(DiskThread):
     def __init__(self) -> None:
         """Nothing to start."""
 
-    def post(self, job: Callable[[], None], told: Told, call_soon: CallSoon) -> None:
+    def post(self, job: Callable[[], None], on_done: DoneCallback, call_soon: CallSoon) -> None:
         done = asyncio.get_running_loop().run_in_executor(self, job)
-        done.add_done_callback(lambda outcome: told(outcome.exception()))
+        done.add_done_callback(lambda outcome: on_done(outcome.exception()))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Nothing to end."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.allocator import addresses
 from pyswarm.manager.allocator.hosts import address_for
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.conflict import Conflict
@@ -47,7 +47,7 @@ class Leader:
         self.elect()
 
     def elect(self) -> None:
-        self.work = Waiting(self.seen)
+        self.work = PendingTasks(self.seen)
         self.unheard: list[Commit] = []
         self.unwritten: list[Change] = []
 
@@ -57,7 +57,7 @@ class Leader:
 
     def hear(self) -> None:
         for commit in self.unheard:
-            self.work.after(commit)
+            self.work.apply_commit(commit)
         self.unheard.clear()
 
     def decide(self) -> None:
@@ -71,7 +71,7 @@ class Leader:
             try:
                 self.write(change)
             except Conflict:
-                self.work.again([change])
+                self.work.requeue([change])
         self.unwritten.clear()
 
     def settle(self) -> None:
@@ -108,7 +108,7 @@ def hosts(*tasks: Task) -> list[int]:
     return [int(task.addresses[-1].rpartition(".")[2]) for task in tasks]
 
 
-def test_a_freed_address_rests_until_all_others_have_had_their_turn():
+def test_a_freed_address_is_reused_only_after_all_others():
     leader = Leader()
     given = []
     for _ in range(7):
@@ -117,7 +117,7 @@ def test_a_freed_address_rests_until_all_others_have_had_their_turn():
     assert hosts(*given) == [2, 3, 4, 5, 6, 2, 3]
 
 
-def test_a_new_leader_goes_on_where_the_last_one_was_and_lets_rest_what_rested():
+def test_a_new_leader_continues_the_allocation_order_and_the_quarantine():
     leader = Leader()
     first, second, third = (leader.start() for _ in range(3))
     for task in (third, first):
@@ -127,8 +127,8 @@ def test_a_new_leader_goes_on_where_the_last_one_was_and_lets_rest_what_rested()
     assert hosts(second) == [3]
 
 
-def test_of_a_huge_network_only_so_many_resting_addresses_are_remembered(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(addresses, "RESTING_MAX", 2)
+def test_the_quarantine_of_a_huge_network_is_bounded(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(addresses, "QUARANTINED_MAX", 2)
     leader = Leader(a_network("small", "10.128.0.0/9"))
     given = []
     for _ in range(5):
@@ -242,7 +242,7 @@ def test_no_address_has_two_holders_in_any_order_of_writes_and_leaders_and_none_
         assert max(held.values(), default=1) == 1
         if what == "settle":
             for task in (task for task in seen.tasks() if task.state is TaskState.PENDING):
-                (told,) = schedule(seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
-                assert isinstance(told, Update)
-                assert isinstance(told.object, Task)
-                assert not told.object.addresses, f"{task.id} waits, and could be placed"
+                (change,) = schedule(seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
+                assert isinstance(change, Update)
+                assert isinstance(change.object, Task)
+                assert not change.object.addresses, f"{task.id} waits, and could be placed"

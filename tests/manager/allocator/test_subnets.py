@@ -41,7 +41,7 @@ class Cluster:
         return self.create(*named).subnets[0].subnet
 
 
-def test_networks_get_the_lowest_free_subnets_with_room_for_thousands_of_tasks():
+def test_networks_get_the_lowest_free_subnets_large_enough_for_thousands_of_tasks():
     cluster = Cluster(a_network("old", "10.0.17.0/24"))
     first = cluster.create()
     assert (first.subnets, first.vni) == ((Subnet("10.0.0.0/20", gateway="10.0.0.1"),), 4097)
@@ -53,7 +53,7 @@ def test_subnets_that_a_node_has_a_route_to_or_an_address_in_are_passed_over():
     assert (cluster.subnet(), cluster.warnings) == ("10.1.32.0/20", ())
 
 
-def test_under_a_route_to_the_whole_pool_a_nodes_neighbours_are_still_spared_and_people_are_warned():
+def test_under_a_route_to_the_whole_pool_a_nodes_neighbours_are_still_spared_and_the_user_is_warned():
     cluster = Cluster(routed=("10.0.0.0/8", "10.0.0.0/24"))
     assert cluster.subnet() == "10.0.16.0/20"
     assert "overlaps 10.0.0.0/8, which node n1 has a route to" in cluster.warnings[0]
@@ -125,15 +125,15 @@ SUBNETS = st.builds(
 @given(st.lists(SUBNETS, max_size=4), st.lists(st.none() | SUBNETS, max_size=8))
 def test_no_subnet_overlaps_another_and_none_that_is_chosen_a_route(routed: list[str], wishes: list[str | None]):
     cluster = Cluster(routed=tuple(routed))
-    for wish in wishes:
+    for requested in wishes:
         taken = [ip_network(network.subnets[0].subnet) for network in cluster.seen.all(Network)]
-        if wish is None:
+        if requested is None:
             chosen = IPv4Network(cluster.subnet())
             assert not any(chosen.overlaps(IPv4Network(route)) for route in routed)
-        elif any(ip_network(wish).overlaps(other) for other in taken):
+        elif any(ip_network(requested).overlaps(other) for other in taken):
             with pytest.raises(AlreadyExists):
-                cluster.create(wish)
+                cluster.create(requested)
         else:
-            cluster.create(wish)
+            cluster.create(requested)
     subnets = [IPv4Network(network.subnets[0].subnet) for network in cluster.seen.all(Network)]
     assert not any(one.overlaps(other) for one, other in combinations(subnets, 2))

@@ -112,7 +112,7 @@ async def test_updates_of_services_and_nodes_are_answered_so_too(
         {"role": types_pb2.WORKER, "availability": types_pb2.ACTIVE, "labels": {"a b": ""}},
     ],
 )
-async def test_a_nodes_spec_is_judged_before_it_is_stored(
+async def test_a_node_spec_is_validated_before_it_is_stored(
     consensus_and_control: tuple[Overtaken, ControlServicer], wrong: dict[str, Any]
 ):
     _, control = consensus_and_control

@@ -49,7 +49,7 @@ def with_site(name: str) -> pb.CreateServiceRequest:
     return pb.CreateServiceRequest(spec=to_message(a_service_spec(name, container=container), types_pb2.ServiceSpec))
 
 
-async def test_each_service_gets_ports_of_its_own(control: ControlServicer):
+async def test_each_service_gets_distinct_ports(control: ControlServicer):
     made = await asyncio.gather(*(control.CreateService(publishing(f"web{n}"), None) for n in range(5)))
     assert len({service.ports[0].published_port for service in made}) == 5
 
@@ -80,10 +80,10 @@ async def test_a_config_is_not_removed_under_a_service_that_begins_to_use_it(con
             await control.RemoveConfig(pb.RemoveConfigRequest(id="site"), None)
 
 
-async def test_who_waits_too_long_for_the_others_is_told(writer: Writer):
-    async with writer.one_by_one():
+async def test_waiting_too_long_for_earlier_writes_times_out(writer: Writer):
+    async with writer.serialized():
         with pytest.raises(Unavailable, match="timed out waiting for earlier writes that this one depends on"):
-            async with writer.one_by_one(timeout_seconds=0.01):
+            async with writer.serialized(timeout_seconds=0.01):
                 pass
-    async with writer.one_by_one(timeout_seconds=0.01):
+    async with writer.serialized(timeout_seconds=0.01):
         pass

@@ -7,7 +7,7 @@ import pytest
 from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
-from pyswarm.manager.api.discovery import CALLS_OF_A_NODE_MAX, DiscoveryServicer
+from pyswarm.manager.api.discovery import CALLS_PER_NODE_MAX, DiscoveryServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
@@ -58,10 +58,10 @@ async def discovery(*, format: int = FORMAT, is_hidden: bool = False) -> Discove
 
 
 async def test_a_worker_learns_where_a_service_is() -> None:
-    told = pb.ListTasksResponse.FromString(await (await discovery()).ListTasks(pb.ListTasksRequest(), None))
-    assert told.services[0].spec.labels == {"route": "web.example"}
-    assert (told.tasks[0].addresses, told.tasks[0].status.state) == (["10.0.0.3"], TaskState.RUNNING)
-    assert told.networks[0].subnets[0].subnet == "10.0.0.0/20"
+    response = pb.ListTasksResponse.FromString(await (await discovery()).ListTasks(pb.ListTasksRequest(), None))
+    assert response.services[0].spec.labels == {"route": "web.example"}
+    assert (response.tasks[0].addresses, response.tasks[0].status.state) == (["10.0.0.3"], TaskState.RUNNING)
+    assert response.networks[0].subnets[0].subnet == "10.0.0.0/20"
 
 
 @pytest.mark.parametrize("method", LISTS)
@@ -73,7 +73,7 @@ async def test_a_worker_learns_nothing_of_what_others_run_with(method: str) -> N
 
 @pytest.mark.parametrize("method", LISTS)
 @pytest.mark.parametrize("cluster", [{"is_hidden": True}, {"format": 1}])
-async def test_nothing_is_told_when_it_is_turned_off_or_cannot_be_yet(method: str, cluster: dict[str, Any]) -> None:
+async def test_listing_is_denied_when_disabled_or_before_the_upgrade(method: str, cluster: dict[str, Any]) -> None:
     with pytest.raises(PermissionDenied, match="workers (cannot|are not allowed to) list services"):
         await getattr(await discovery(**cluster), method)(LISTS[method](), None)
 
@@ -86,9 +86,9 @@ def test_control_and_logs_stay_closed_to_workers() -> None:
     assert not any(rule.admits(WORKER) for rule in closed)
 
 
-async def test_one_node_cannot_keep_the_leader_to_itself() -> None:
+async def test_one_node_cannot_monopolize_the_leader() -> None:
     servicer = await discovery()
-    many = (servicer.ListNodes(pb.ListNodesRequest(), None) for _ in range(CALLS_OF_A_NODE_MAX + 3))
+    many = (servicer.ListNodes(pb.ListNodesRequest(), None) for _ in range(CALLS_PER_NODE_MAX + 3))
     answers = await asyncio.gather(*many, return_exceptions=True)
     assert sum(isinstance(each, ResourceExhausted) for each in answers) == 3
     assert await servicer.ListNodes(pb.ListNodesRequest(), None)

@@ -5,23 +5,23 @@ from lib.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.api import encoded
-from pyswarm.manager.api.encoded import EncodedNodes
+from pyswarm.manager.api.encoded import NodeMessageCache
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import types_pb2
 
 
 def test_a_node_is_put_into_a_message_once_until_it_changes():
-    kept, node = EncodedNodes(), a_node("n1")
+    kept, node = NodeMessageCache(), a_node("n1")
     assert kept.of(node) is kept.of(node)
     down = replace(node, status=replace(node.status, state=NodeState.DOWN))
     assert kept.of(down) == to_message(down, types_pb2.Node)
     assert kept.of(node) == to_message(node, types_pb2.Node)
 
 
-def test_no_more_are_kept_than_there_is_room_for(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(encoded, "NODES_KEPT", 2)
-    kept, nodes = EncodedNodes(), [a_node(f"n{n}") for n in range(3)]
+def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(encoded, "CACHED_NODES_MAX", 2)
+    kept, nodes = NodeMessageCache(), [a_node(f"n{n}") for n in range(3)]
     first = kept.of(nodes[0])
     for node in nodes[1:]:
         kept.of(node)

@@ -4,7 +4,7 @@ import asyncio
 
 from lib.builders import FakeClock, a_node
 
-from pyswarm.manager.api.events import tell_events
+from pyswarm.manager.api.events import stream_events
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.store import Store
@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 COMMITS = 50
 
 
-async def test_others_get_their_turn_between_remembered_commits():
+async def test_replaying_history_yields_between_commits():
     store, clock = Store(), FakeClock()
     for index in range(1, COMMITS + 1):
         store.apply(index, encode_entry(Entry("c", index, index, (Create(a_node(f"n{index}", version=0)),))))
@@ -26,18 +26,20 @@ async def test_others_get_their_turn_between_remembered_commits():
             await asyncio.sleep(0)
 
     waiting = asyncio.create_task(others())
-    told = [event async for event in tell_events(store, pb.EventsRequest(until=clock.now(), kinds=["secret"]), clock)]
+    events = [
+        event async for event in stream_events(store, pb.EventsRequest(until=clock.now(), kinds=["secret"]), clock)
+    ]
     waiting.cancel()
-    assert len(told) == 1
+    assert len(events) == 1
     assert turns >= COMMITS
 
 
-async def test_a_removal_is_told_with_its_own_moment_and_not_with_that_of_the_event_before():
+async def test_a_removal_has_its_apply_time_and_not_the_previous_events_timestamp():
     clock = FakeClock()
     store = Store(clock=clock)
     store.apply(1, encode_entry(Entry("c", 1, 1, (Create(a_node("n1", version=0)),))))
     clock.advance(90)
     store.apply(2, encode_entry(Entry("c", 2, 2, (Delete("node", "n1"),))))
     request = pb.EventsRequest(since=clock.now() - 1, until=clock.now())
-    _, *told = [event async for event in tell_events(store, request, clock)]
-    assert [(event.action, event.at) for event in told] == [("remove", clock.now())]
+    _, *events = [event async for event in stream_events(store, request, clock)]
+    assert [(event.action, event.at) for event in events] == [("remove", clock.now())]

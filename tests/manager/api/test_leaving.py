@@ -72,7 +72,7 @@ async def test_what_a_leader_left_half_done_is_finished_by_the_next(leader: Lead
     assert (leader.leaving.role, leader.leaving.manager_status) == (Role.WORKER, None)
 
 
-async def test_who_asks_again_is_told_that_it_is_done(leader: Leader):
+async def test_a_repeated_leave_request_succeeds(leader: Leader):
     with pytest.raises(Unavailable):
         await leader.membership.Leave(LEAVE, None)
     leader.consensus.regain_quorum()
@@ -82,9 +82,7 @@ async def test_who_asks_again_is_told_that_it_is_done(leader: Leader):
     assert leader.consensus.members() == (FAKE_MEMBER,)
 
 
-async def test_who_cannot_wait_until_a_newcomer_is_added_is_removed_all_the_same(
-    leader: Leader, monkeypatch: pytest.MonkeyPatch
-):
+async def test_a_leave_that_times_out_behind_a_join_is_still_completed(leader: Leader, monkeypatch: pytest.MonkeyPatch):
     """A node that leaves asks for some seconds only; a newcomer may have to be given the state once more."""
     await leader.writer.write([Create(replace(a_node("m3", role=Role.MANAGER, version=0), manager_status=None))])
     is_adding = asyncio.Event()
@@ -108,7 +106,7 @@ async def test_who_cannot_wait_until_a_newcomer_is_added_is_removed_all_the_same
         await asyncio.wait({joining, leaving})
 
 
-async def test_a_manager_takes_nobody_else_out_of_the_group(leader: Leader):
+async def test_a_manager_cannot_remove_another_from_the_group(leader: Leader):
     set_caller(Caller(node_id="m3", role=Role.MANAGER))
     with pytest.raises(PermissionDenied):
         await leader.membership.Leave(LEAVE, None)

@@ -70,7 +70,7 @@ def test_whole_ids_are_looked_up_also_those_of_tasks_that_are_gone():
     assert find_tasks(seen, [id_of("c"), id_of("reaped")]) == [TASKS[2]]
 
 
-async def test_all_tasks_are_put_in_order_beside_the_event_loop(monkeypatch: pytest.MonkeyPatch):
+async def test_all_tasks_are_sorted_off_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     store = Store()
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.api import logs
 from pyswarm.manager.api.logs import LogBroker
@@ -52,7 +52,7 @@ async def broker(store: Store, writer: Writer) -> LogBroker:
     return LogBroker(store=store, entropy=SYSTEM_ENTROPY)
 
 
-def wish(*tasks: str, follow: bool = False) -> pb.SubscribeLogsRequest:
+def logs_request(*tasks: str, follow: bool = False) -> pb.SubscribeLogsRequest:
     return pb.SubscribeLogsRequest(task_ids=tasks, options=pb.LogOptions(follow=follow, tail=-1))
 
 
@@ -63,13 +63,13 @@ async def read(broker: LogBroker, request: pb.SubscribeLogsRequest) -> list[str]
 async def serve(broker: LogBroker, node: str, *lines: str) -> None:
     """Answer one subscription as a node would."""
     orders = broker.listen(node)
-    order = await anext(orders)
+    instruction = await anext(orders)
 
     async def messages() -> AsyncIterator[pb.PublishLogsMessage]:
         for line in lines:
-            message = pb.LogMessage(task_id=order.task_ids[0], data=line.encode())
-            yield pb.PublishLogsMessage(subscription_id=order.id, messages=[message])
-        yield pb.PublishLogsMessage(subscription_id=order.id, done=True)
+            message = pb.LogMessage(task_id=instruction.task_ids[0], data=line.encode())
+            yield pb.PublishLogsMessage(subscription_id=instruction.id, messages=[message])
+        yield pb.PublishLogsMessage(subscription_id=instruction.id, done=True)
 
     await broker.publish(node, messages())
     await orders.aclose()
@@ -77,12 +77,12 @@ async def serve(broker: LogBroker, node: str, *lines: str) -> None:
 
 async def test_every_node_that_holds_a_task_is_asked(broker: LogBroker):
     serving = [asyncio.create_task(serve(broker, f"n{n}", f"of n{n}")) for n in (1, 2)]
-    assert sorted(await read(broker, wish("t1", "t2"))) == ["of n1", "of n2"]
+    assert sorted(await read(broker, logs_request("t1", "t2"))) == ["of n1", "of n2"]
     await asyncio.gather(*serving)
 
 
 async def test_a_node_that_is_up_and_comes_to_listen_a_little_later_is_waited_for(broker: LogBroker):
-    reading = asyncio.create_task(read(broker, wish("t1", "t2")))
+    reading = asyncio.create_task(read(broker, logs_request("t1", "t2")))
     await serve(broker, "n1", "of n1")
     assert not reading.done()
     await serve(broker, "n2", "of n2")
@@ -92,21 +92,21 @@ async def test_a_node_that_is_up_and_comes_to_listen_a_little_later_is_waited_fo
 async def test_a_node_that_never_listens_is_noted_in_the_end(broker: LogBroker, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(logs, "LISTENING_SECONDS_MAX", 0.5)
     serving = asyncio.create_task(serve(broker, "n1", "of n1"))
-    assert await read(broker, wish("t1", "t2")) == ["of n1", "node n2 is not connected: its logs are missing"]
+    assert await read(broker, logs_request("t1", "t2")) == ["of n1", "node n2 is not connected: its logs are missing"]
     await serving
 
 
 async def test_a_node_that_is_down_is_not_waited_for(broker: LogBroker):
     async with asyncio.timeout(logs.LISTENING_SECONDS_MAX / 2):
-        assert await read(broker, wish("t3")) == ["node n3 is not connected: its logs are missing"]
+        assert await read(broker, logs_request("t3")) == ["node n3 is not connected: its logs are missing"]
 
 
-async def test_logs_that_went_with_a_removed_node_are_missed_by_who_asks_for_them_alone(broker: LogBroker):
+async def test_logs_of_a_removed_node_are_reported_missing_only_when_requested_by_task(broker: LogBroker):
     serving = asyncio.create_task(serve(broker, "n1", "of n1"))
     of_service = pb.SubscribeLogsRequest(service_ids=["db"], options=pb.LogOptions(tail=-1))
     assert await read(broker, of_service) == ["of n1"]
     await serving
-    assert await read(broker, wish("t5")) == ["node removed is not connected: its logs are missing"]
+    assert await read(broker, logs_request("t5")) == ["node removed is not connected: its logs are missing"]
 
 
 @pytest.mark.parametrize("state", [TaskState.REJECTED, TaskState.PREPARING])
@@ -119,17 +119,17 @@ async def test_a_task_without_a_container_has_no_logs_to_miss(broker: LogBroker,
 
 
 async def test_a_node_that_goes_while_it_publishes_is_noted_and_not_waited_for(broker: LogBroker):
-    reading = asyncio.create_task(read(broker, wish("t1")))
+    reading = asyncio.create_task(read(broker, logs_request("t1")))
     orders = broker.listen("n1")
     assert (await anext(orders)).task_ids == ["t1"]
     await orders.aclose()
     assert await reading == ["node n1 has lost its connection: logs may be missing"]
 
 
-async def test_who_follows_gets_what_a_node_that_comes_back_has_written_meanwhile(
+async def test_a_follow_stream_gets_what_a_reconnected_node_wrote_meanwhile(
     broker: LogBroker,
 ):
-    stream = broker.subscribe(wish("t1", follow=True))
+    stream = broker.subscribe(logs_request("t1", follow=True))
     line = asyncio.ensure_future(anext(stream))
     orders = broker.listen("n1")
     first = await anext(orders)
@@ -157,15 +157,15 @@ async def publish(broker: LogBroker, order: pb.LogSubscription, *written: tuple[
     await broker.publish("n1", messages())
 
 
-async def test_publishers_are_held_back_by_who_reads_slowly(broker: LogBroker):
-    stream = broker.subscribe(wish("t1"))
+async def test_a_slow_reader_applies_backpressure_to_publishers(broker: LogBroker):
+    stream = broker.subscribe(logs_request("t1"))
     first = asyncio.ensure_future(anext(stream))
-    order = await anext(orders := broker.listen("n1"))
+    instruction = await anext(orders := broker.listen("n1"))
     megabyte = 1.0, b"x" * logs.QUEUED_BYTES_MAX
-    await publish(broker, order, megabyte)
+    await publish(broker, instruction, megabyte)
     await first
-    await publish(broker, order, megabyte)
-    held_back = asyncio.create_task(publish(broker, order, megabyte))
+    await publish(broker, instruction, megabyte)
+    held_back = asyncio.create_task(publish(broker, instruction, megabyte))
     for _ in range(10):
         await asyncio.sleep(0)
     assert not held_back.done()
@@ -175,7 +175,7 @@ async def test_publishers_are_held_back_by_who_reads_slowly(broker: LogBroker):
     await orders.aclose()
 
 
-async def test_who_follows_a_service_hears_of_its_later_tasks_until_it_is_removed(broker: LogBroker, writer: Writer):
+async def test_following_a_service_includes_later_tasks_until_it_is_removed(broker: LogBroker, writer: Writer):
     stream = broker.subscribe(pb.SubscribeLogsRequest(service_ids=["web"], options=pb.LogOptions(follow=True)))
     orders = broker.listen("n1")
     line = asyncio.ensure_future(anext(stream))
@@ -189,7 +189,7 @@ async def test_who_follows_a_service_hears_of_its_later_tasks_until_it_is_remove
     assert (await anext(orders)).task_ids == ["t9"]
     await writer.write([Delete("service", "web")])
     await writer.write([Delete("task", "t9")])
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await reading
     await orders.aclose()
 
@@ -211,18 +211,18 @@ async def _to_the_end(stream: AsyncIterator[pb.LogMessage]) -> None:
         pass
 
 
-async def test_who_reads_what_there_is_follows_nothing(broker: LogBroker, store: Store):
+async def test_a_read_without_follow_does_not_watch_the_store(broker: LogBroker, store: Store):
     """Otherwise a slow reader would make the store queue thousands of unused commits."""
-    line = asyncio.ensure_future(anext(stream := broker.subscribe(wish("t1", "t3"))))
+    line = asyncio.ensure_future(anext(stream := broker.subscribe(logs_request("t1", "t3"))))
     await line
-    assert store.followers == 0
+    assert store.watcher_count == 0
     await stream.aclose()
 
 
 @pytest.mark.parametrize("follow", [True, False])
-async def test_who_reads_while_the_leader_changes_is_told_that_there_is_more(broker: LogBroker, follow: bool):
+async def test_a_reader_gets_an_error_when_the_leader_changes(broker: LogBroker, follow: bool):
     orders = broker.listen("n1")
-    stream = broker.subscribe(wish("t1", follow=follow))
+    stream = broker.subscribe(logs_request("t1", follow=follow))
     line = asyncio.ensure_future(anext(stream))
     await anext(orders)
     broker.end_all()

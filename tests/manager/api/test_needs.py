@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api import needs
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.needs import NeedsServicer, PathQuestions
-from pyswarm.manager.explain.needs import NODES_ASKED_MAX, inquiries, needs_of, paths_by_node, warnings_of
+from pyswarm.manager.explain.needs import NODES_ASKED_MAX, path_checks, paths_by_node, required_paths, warnings_of
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
@@ -64,11 +64,11 @@ def logging_to(driver: str, options: Mapping[str, str]) -> ServiceSpec:
     ],
 )
 def test_what_a_service_needs_of_its_node(spec: ServiceSpec, paths: list[str]) -> None:
-    assert [need.paths[0] for need in needs_of(spec)] == paths
+    assert [need.paths[0] for need in required_paths(spec)] == paths
 
 
 def warned(spec: ServiceSpec, **missing: Collection[str]) -> list[str]:
-    return [text for each in inquiries([spec], map(a_node, ("n1", "n2"))) for text in warnings_of(each, missing)]
+    return [text for each in path_checks([spec], map(a_node, ("n1", "n2"))) for text in warnings_of(each, missing)]
 
 
 def test_a_path_that_every_node_lacks_is_named_with_what_helps() -> None:
@@ -88,7 +88,7 @@ def test_any_of_the_places_of_a_syslog_will_do() -> None:
     assert warned(logging_to("syslog", {}), n1={"/dev/log", "/var/run/log"}) == []
 
 
-def test_a_node_that_has_not_answered_is_not_said_to_lack_anything() -> None:
+def test_a_node_that_has_not_answered_is_not_reported_as_lacking_a_path() -> None:
     assert warned(binding("/a")) == []
     (text,) = warned(binding("/a"), n1={"/a"})
     assert "may fail to start" in text
@@ -98,7 +98,7 @@ def test_a_node_that_has_not_answered_is_not_said_to_lack_anything() -> None:
 def test_only_nodes_count_that_the_service_may_run_on() -> None:
     others = [a_node("down", state=NodeState.DOWN), a_node("drained", availability=Availability.DRAIN), a_node("n2")]
     spec = binding("/a", constraints=("node.hostname!=n2",))
-    (inquiry,) = inquiries([spec, binding("/b", replicas=0)], [a_node("n1"), *others])
+    (inquiry,) = path_checks([spec, binding("/b", replicas=0)], [a_node("n1"), *others])
     assert paths_by_node([inquiry]) == {"n1": {"/a"}}
     assert "missing on n1, the only node that it may run on" in warnings_of(inquiry, {"n1": {"/a"}})[0]
 
@@ -108,7 +108,7 @@ def test_ten_times_the_services_and_nodes_take_ten_times_the_steps(constraint: s
     def work(size: int) -> Callable[[], object]:
         specs = [binding(f"/{n}", constraints=(constraint.format(n),)) for n in range(size // 20)]
         nodes = [a_node(f"n{n}") for n in range(size)]
-        return lambda: paths_by_node(inquiries(specs, nodes))
+        return lambda: paths_by_node(path_checks(specs, nodes))
 
     assert growth(work, (120, 1200)) <= GROWTH_MAX
 
@@ -120,11 +120,11 @@ async def asked_of_5000(lacks: Callable[[str], bool]) -> tuple[list[str], list[s
     def put(node_id: str, question: pb.PathQuestion) -> bool:
         asked.append(node_id)
         answer = pb.PathAnswer(question_id=question.id, missing=question.paths if lacks(node_id) else ())
-        asyncio.get_running_loop().call_soon(questions.take, node_id, answer)
+        asyncio.get_running_loop().call_soon(questions.record_answer, node_id, answer)
         return True
 
     questions = PathQuestions(put, SYSTEM_ENTROPY)
-    (inquiry,) = inquiries([binding("/a")], [a_node(f"n{n:04}") for n in range(5000)])
+    (inquiry,) = path_checks([binding("/a")], [a_node(f"n{n:04}") for n in range(5000)])
     return asked, warnings_of(inquiry, await questions.ask([inquiry]))
 
 
@@ -152,7 +152,7 @@ async def cluster_of(**nodes: str) -> AsyncIterator[Callable[[], Any]]:
             missing = () if kind == "having" else order.question.paths
             if kind != "silent":
                 by = "stranger" if kind == "forging" else node_id
-                broker.questions.take(by, pb.PathAnswer(question_id=order.question.id, missing=missing))
+                broker.questions.record_answer(by, pb.PathAnswer(question_id=order.question.id, missing=missing))
 
     async def ask(servicer: NeedsServicer) -> Sequence[str]:
         request = pb.ListUnmetNeedsRequest(services=[to_message(binding("/a"), types_pb2.ServiceSpec)])

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
-from pyswarm.manager.explain.happenings import happenings
+from pyswarm.manager.explain.happenings import user_events
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Delete, Update
@@ -75,13 +75,13 @@ class Manager:
     async def until(self, holds: Callable[[], object]) -> None:
         _, commits = self.store.view_and_watch()
         with commits:
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 while not holds():
                     await commits.next_batch()
 
     def events(self) -> list[tuple[str, str]]:
-        told = [h for commit in self.store.history() for h in happenings(commit.events, commit.snapshot)]
-        return [(h.action, h.attributes["name"]) for h in told if h.type == "network"]
+        events = [h for commit in self.store.history() for h in user_events(commit.events, commit.snapshot)]
+        return [(h.action, h.attributes["name"]) for h in events if h.type == "network"]
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ async def test_the_leader_deletes_a_going_network_when_its_last_task_has_ended(m
     assert manager.events() == [("create", "net"), ("remove", "net")]
 
 
-async def test_a_task_on_a_full_network_starts_by_itself_when_a_virtual_address_is_given_up(manager: Manager):
+async def test_a_task_on_a_full_network_starts_when_a_virtual_ip_is_released(manager: Manager):
     await manager.create("net", subnets=(Subnet("10.9.0.0/29"),))
     await manager.run("idle", 0, networks=("net",))
     *_, last = await manager.run("web", 4, networks=("net",))
@@ -156,7 +156,7 @@ async def test_a_worker_finds_an_attachable_network_that_it_has_no_task_on(manag
     assert allowed == ["ListNetworks", "ConnectContainer", "DisconnectContainer"]
 
 
-async def test_a_worker_is_told_why_it_may_not_find_a_network_but_not_whether_it_is_there(manager: Manager):
+async def test_a_worker_gets_the_same_error_for_hidden_and_missing_networks(manager: Manager):
     await manager.create("closed")
     (task,) = await manager.run("web", constraints=("node.id==n1",))
     for name in ("closed", "missing"):
@@ -232,7 +232,7 @@ async def test_a_deploy_by_a_client_that_knows_no_networks_takes_none_away(manag
     assert [change.action for change in (await manager.control.ApplyStack(bare, None)).changes] == ["updated"]
 
 
-async def test_who_watches_a_stack_hears_of_its_networks_alone(manager: Manager):
+async def test_a_stack_watch_reports_only_that_stacks_networks(manager: Manager):
     watch = manager.control.Watch(control_pb2.WatchRequest(kinds=["network"], stack="shop"), None)
     await anext(watch)
     await manager.create("other")
@@ -241,7 +241,7 @@ async def test_who_watches_a_stack_hears_of_its_networks_alone(manager: Manager)
     await watch.aclose()  # type: ignore[attr-defined]
 
 
-async def test_services_that_are_written_together_get_a_virtual_address_each(manager: Manager):
+async def test_services_written_in_one_batch_get_distinct_virtual_ips(manager: Manager):
     await manager.create("net", subnets=(Subnet("10.9.0.0/29"),))
     specs = [
         to_message(a_service_spec(f"s{n}", replicas=0, networks=("net",)), types_pb2.ServiceSpec) for n in range(6)
@@ -281,7 +281,7 @@ async def test_a_backup_keeps_networks_and_who_holds_which_address(manager: Mana
     assert restored.view.holder_of("10.0.0.2") == task.id
 
 
-async def test_a_container_of_ones_own_keeps_its_place_until_its_node_gives_it_back_or_is_removed(manager: Manager):
+async def test_a_standalone_container_keeps_its_attachment_until_its_node_releases_it_or_is_removed(manager: Manager):
     await manager.create("open", attachable=True)
     first, second = "a" * 64, "b" * 64
 

@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -38,7 +38,7 @@ def secret(name: str = "key", data: bytes = b"hunter2") -> pb.CreateSecretReques
     return pb.CreateSecretRequest(spec=types_pb2.SecretSpec(name=name), data=data)
 
 
-async def test_a_secret_is_kept_and_what_it_holds_does_not_come_back(control: ControlServicer):
+async def test_a_secret_is_stored_and_its_data_is_never_returned(control: ControlServicer):
     made = await control.CreateSecret(secret(), None)
     (listed,) = (await control.ListSecrets(pb.ListSecretsRequest(), None)).secrets
     assert (listed.id, listed.spec.name) == (made.id, "key")
@@ -89,7 +89,7 @@ async def test_a_backup_is_the_whole_store_at_one_version(control: ControlServic
     assert (found.spec.data, restored.view.version) == (b"hunter2", facts.version)
 
 
-async def test_the_view_of_a_backup_that_is_given_up_is_freed_beside_the_event_loop(
+async def test_an_abandoned_backups_snapshot_is_freed_off_the_event_loop(
     control: ControlServicer, monkeypatch: pytest.MonkeyPatch
 ):
     freed_by: Future[int] = Future()
@@ -98,7 +98,7 @@ async def test_the_view_of_a_backup_that_is_given_up_is_freed_beside_the_event_l
     await anext(backup)
     await anext(backup)
     await backup.aclose()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert await asyncio.wrap_future(freed_by) != threading.get_ident()
 
 

@@ -31,16 +31,16 @@ class Others:
     """The other managers, by address: a report, or what asking fails with."""
 
     def __init__(self, **answers: MemberReport | Exception) -> None:
-        self.answers = {f"10.0.0.{name.removeprefix('n')}:2377": answer for name, answer in answers.items()}
+        self.answers = {f"10.0.0.{name.removeprefix('n')}:2377": response for name, response in answers.items()}
 
     async def ask(self, address: str) -> pb.RaftMemberReport:
-        answer = self.answers[address]
-        if isinstance(answer, Exception):
-            raise answer
-        return to_message(answer, pb.RaftMemberReport)
+        response = self.answers[address]
+        if isinstance(response, Exception):
+            raise response
+        return to_message(response, pb.RaftMemberReport)
 
 
-async def told(others: Others, own: MemberReport | None = None, *, agrees: bool = True) -> pb.RaftStatusResponse:
+async def get_status(others: Others, own: MemberReport | None = None, *, agrees: bool = True) -> pb.RaftStatusResponse:
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_node("node-1", hostname="m1", version=0)),))
@@ -65,23 +65,23 @@ async def told(others: Others, own: MemberReport | None = None, *, agrees: bool 
 
 
 async def test_it_answers_without_a_quorum_and_names_who_was_silent() -> None:
-    answer = await told(Others(n2=a_report(B), n3=Unreachable("cannot reach 10.0.0.3:2377: no route to host")))
-    assert answer.node_id == "node-1"
-    assert answer.hostnames["node-1"] == "m1"
-    assert dict(answer.failures) == {"node-3": "cannot reach 10.0.0.3:2377: no route to host"}
-    assert [s.HasField("report") for s in answer.group.standings] == [True, True, False]
-    assert (answer.group.quorum, answer.group.reached) == (pb.ELECTING, 2)
+    response = await get_status(Others(n2=a_report(B), n3=Unreachable("cannot reach 10.0.0.3:2377: no route to host")))
+    assert response.node_id == "node-1"
+    assert response.hostnames["node-1"] == "m1"
+    assert dict(response.failures) == {"node-3": "cannot reach 10.0.0.3:2377: no route to host"}
+    assert [s.HasField("report") for s in response.group.standings] == [True, True, False]
+    assert (response.group.quorum, response.group.reached) == (pb.ELECTING, 2)
 
 
 async def test_another_manager_at_a_members_address_is_not_taken_for_it() -> None:
     stranger = replace(a_report(C), member=replace(C, raft_id="raft-9", node_id="node-9"))
-    answer = await told(Others(n2=Unreachable("cannot reach"), n3=stranger))
-    assert "node-9" in answer.failures["node-3"]
-    assert answer.group.quorum == pb.LOST
+    response = await get_status(Others(n2=Unreachable("cannot reach"), n3=stranger))
+    assert "node-9" in response.failures["node-3"]
+    assert response.group.quorum == pb.LOST
 
 
 async def test_a_leader_claims_a_quorum_only_when_a_majority_agrees_now() -> None:
     silent = Others(n2=Unreachable("cannot reach"), n3=Unreachable("cannot reach"))
     leader = replace(a_report(A), role=RaftRole.LEADER, has_quorum=True, in_reach=("raft-1", "raft-2"))
-    assert (await told(silent, leader)).group.quorum == pb.HELD
-    assert (await told(silent, leader, agrees=False)).group.quorum == pb.LOST
+    assert (await get_status(silent, leader)).group.quorum == pb.HELD
+    assert (await get_status(silent, leader, agrees=False)).group.quorum == pb.LOST

@@ -6,19 +6,19 @@ from collections.abc import Iterator
 import pytest
 
 from pyswarm.manager.api import turns
-from pyswarm.manager.api.turns import OBJECTS_IN_A_TURN, TURN_SECONDS, encode_in_turns
+from pyswarm.manager.api.turns import BATCH_SIZE, TIME_SLICE_SECONDS, encode_in_batches
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
-TASKS = 10 * OBJECTS_IN_A_TURN + 1
+TASKS = 10 * BATCH_SIZE + 1
 
 
 @pytest.mark.parametrize(("done_in_time", "at_once"), [(1, 100), (250, 300)], ids=["dear objects", "cheap ones"])
-async def test_a_long_answer_is_encoded_in_turns_and_is_the_same_as_in_one_go(
+async def test_batched_encoding_yields_and_matches_encoding_in_one_call(
     done_in_time: int, at_once: int, monkeypatch: pytest.MonkeyPatch
 ):
     made, in_a_turn = 0, [0]
-    monkeypatch.setattr(turns, "thread_time", lambda: made / done_in_time * TURN_SECONDS)
+    monkeypatch.setattr(turns, "thread_time", lambda: made / done_in_time * TIME_SLICE_SECONDS)
 
     def tasks() -> Iterator[types_pb2.Task]:
         nonlocal made
@@ -33,7 +33,7 @@ async def test_a_long_answer_is_encoded_in_turns_and_is_the_same_as_in_one_go(
 
     waiting = asyncio.create_task(others())
     nodes = [types_pb2.Node(id="n1")]
-    encoded = await encode_in_turns(pb.ListTasksResponse(version=7), tasks=tasks(), nodes=nodes)
+    encoded = await encode_in_batches(pb.ListTasksResponse(version=7), tasks=tasks(), nodes=nodes)
     waiting.cancel()
     assert pb.ListTasksResponse.FromString(encoded) == pb.ListTasksResponse(version=7, tasks=tasks(), nodes=nodes)
     assert max(in_a_turn) == at_once

@@ -25,19 +25,19 @@ def watch(store: Store, **request: object) -> AsyncGenerator[pb.WatchEvents, Non
     return cast("AsyncGenerator[pb.WatchEvents, None]", watch_events(store, pb.WatchRequest(**request)))  # type: ignore[arg-type]
 
 
-def seen(message: pb.WatchEvents) -> tuple[int, list[str]]:
+def summary(message: pb.WatchEvents) -> tuple[int, list[str]]:
     return message.version, [event.id for event in message.events]
 
 
-async def test_the_first_message_says_that_the_watch_is_in_place() -> None:
+async def test_the_first_message_confirms_that_the_watch_is_established() -> None:
     store = Store()
     feed(store, Create(a_node("n1")))
     messages = watch(store)
-    assert seen(await anext(messages)) == (1, [])
+    assert summary(await anext(messages)) == (1, [])
     feed(store, Create(a_task("t1")), Create(a_node("n2")))
-    assert seen(await anext(messages)) == (2, ["t1", "n2"])
+    assert summary(await anext(messages)) == (2, ["t1", "n2"])
     await messages.aclose()
-    assert store.followers == 0
+    assert store.watcher_count == 0
 
 
 async def test_a_watch_resumes_from_a_version() -> None:
@@ -45,21 +45,21 @@ async def test_a_watch_resumes_from_a_version() -> None:
     for n in range(4):
         feed(store, Create(a_node(f"n{n}")))
     messages = watch(store, after_version=2)
-    assert [seen(await anext(messages)) for _ in range(3)] == [(2, []), (3, ["n2"]), (4, ["n3"])]
+    assert [summary(await anext(messages)) for _ in range(3)] == [(2, []), (3, ["n2"]), (4, ["n3"])]
     await messages.aclose()
 
 
-async def test_writes_of_one_entry_are_told_together_so_that_no_part_of_them_is_missed_by_who_resumes() -> None:
+async def test_writes_of_one_entry_are_sent_together_so_that_resuming_misses_none() -> None:
     store = Store()
     messages = watch(store)
     await anext(messages)
     for number in (1, 2, 3):
         store.apply(7, encode_entry(Entry("c", number, 1, (Create(a_node(f"n{number}")),))))
-    assert seen(await anext(messages)) == (7, ["n1", "n2", "n3"])
+    assert summary(await anext(messages)) == (7, ["n1", "n2", "n3"])
     await messages.aclose()
 
 
-async def test_a_version_too_old_is_refused_before_anything_is_told() -> None:
+async def test_a_compacted_version_is_rejected_before_any_message() -> None:
     store = Store(history_events=1)
     for n in range(4):
         feed(store, Create(a_node(f"n{n}")))
@@ -73,7 +73,7 @@ async def test_what_cannot_be_watched_is_refused(request_fields: dict[str, objec
         await anext(watch(Store(), **request_fields))
 
 
-async def test_a_caller_who_does_not_read_is_cut_off() -> None:
+async def test_a_caller_that_does_not_read_is_disconnected() -> None:
     store = Store()
     messages = watch(store, kinds=["node"])
     await anext(messages)
@@ -82,7 +82,7 @@ async def test_a_caller_who_does_not_read_is_cut_off() -> None:
         version = feed(store, Update(a_node("n1", version=version)))
     with pytest.raises(Overrun):
         await anext(messages)
-    assert store.followers == 0
+    assert store.watcher_count == 0
 
 
 async def test_conditions_add_up() -> None:
@@ -92,7 +92,7 @@ async def test_conditions_add_up() -> None:
     web = a_service("web")
     feed(store, Create(web), Create(a_node("n1")), Create(a_task("t1", service=web, node="n2")))
     version = feed(store, Create(a_task("t2", service=web, node="n1")))
-    assert seen(await anext(messages)) == (version, ["t2"])
+    assert summary(await anext(messages)) == (version, ["t2"])
     await messages.aclose()
 
 

@@ -120,7 +120,7 @@ async def test_writes_too_large_for_one_entry_are_committed_one_by_one(control: 
     assert len(list(store.view.configs())) == 5
 
 
-async def test_a_write_overtaken_by_another_is_decided_again_by_itself(
+async def test_a_conflicting_write_is_decided_again_alone(
     control: ControlServicer, store: Store, monkeypatch: pytest.MonkeyPatch
 ):
     """Somebody else takes a name between the decision and the commit."""
@@ -147,7 +147,7 @@ async def test_a_manager_that_cannot_write_ends_the_stream(control: ControlServi
         await ask(control, [config("a"), config("b")])
 
 
-async def test_who_was_removed_writes_no_more_on_a_stream_it_has_open(control: ControlServicer, store: Store):
+async def test_a_removed_node_cannot_write_on_an_open_stream(control: ControlServicer, store: Store):
     is_removed = False
 
     def check() -> None:

@@ -102,6 +102,6 @@ def test_a_token_gives_its_role_until_it_is_rotated(ca: ClusterCA):
     assert role_of_token(rotated, tokens.manager) is Role.MANAGER
 
 
-def test_a_token_of_another_cluster_is_told_from_a_rotated_one(ca: ClusterCA):
+def test_a_token_of_another_cluster_is_distinguished_from_a_rotated_one(ca: ClusterCA):
     with pytest.raises(JoinTokenInvalid, match="another cluster"):
         role_of_token(ca.root, ClusterCA(now=NOW).root.join_tokens.worker)

@@ -79,7 +79,7 @@ async def test_a_manager_that_was_demoted_meanwhile_is_none_any_more(cluster: Cl
     assert (await cluster.renew(cluster.certificates("m2"))).role is Role.WORKER
 
 
-async def test_who_has_a_certificate_but_not_its_key_gets_nothing(cluster: Cluster):
+async def test_a_certificate_without_its_key_is_not_renewed(cluster: Cluster):
     shown = cluster.certificates("w1")
     key, _ = make_csr()
     with pytest.raises(PermissionDenied, match="not signed with the key"):
@@ -112,7 +112,7 @@ async def test_an_administrators_certificate_ends_with_its_day(cluster: Cluster)
         await cluster.renew(shown)
 
 
-async def test_a_certificate_that_was_copied_long_ago_does_not_begin_again(cluster: Cluster):
+async def test_a_superseded_certificate_is_not_renewed(cluster: Cluster):
     """The node has renewed its certificate since, and the next one after that: so it holds the next one."""
     view = cluster.manager.store.view
     assert view.cluster is not None

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.ca.renewal import renewal
 from pyswarm.manager.ca.root import BACKDATE_SECONDS
-from pyswarm.manager.leader.aside import at_once
+from pyswarm.manager.leader.aside import run_inline
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
 from pyswarm.manager.leader.loop import LeaderLoop
 from pyswarm.manager.raft.guard.elections import Elections
@@ -26,7 +26,7 @@ async def test_a_schedule_goes_on_after_the_time_was_set_back():
     async with leader_of([a_cluster(), job, a_revision(job)]) as leader:
         clock = SettableClock(100 * DAY)
         parts = {"store": leader.store, "writer": leader.writer, "entropy": leader.entropy}
-        leader.start(LeaderLoop(clock=clock, aside=at_once, **parts).run())
+        leader.start(LeaderLoop(clock=clock, offload=run_inline, **parts).run())
         await time_passes(1.0)
         clock.offset = 0.0
         await time_passes(10.0)
@@ -59,7 +59,7 @@ async def test_a_certificate_from_the_future_does_not_supersede_the_one_that_rep
         assert leader.store.view.node("w1").agent_certificate_since == now - BACKDATE_SECONDS
 
 
-def test_a_member_that_yields_stands_after_every_other_one_would_have():
+def test_a_yielding_member_campaigns_after_all_others():
     elections = Elections(own_id="a", election_seconds=(0.4, 0.8), heartbeat_seconds=0.1, now=0.0, uniform=min)
     elections.should_yield = True
     assert (elections.is_due(1.6), elections.is_due(2.1)) == (False, True)

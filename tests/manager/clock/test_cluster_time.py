@@ -21,7 +21,7 @@ from pyswarm.manager.dispatcher.clock_skew import CLEAR_AFTER_SECONDS
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import OUTAGE_RETURN_SECONDS
+from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS
 
 DAY = 24 * 3600.0
 FAR = pytest.mark.parametrize("seconds", [100 * DAY, -100 * DAY], ids=["ahead", "back"])
@@ -208,7 +208,7 @@ async def test_a_silent_worker_gets_more_time_only_if_its_clock_can_break_tls(se
         world.agents["w1"].disconnect()
         await time_passes(5.0)
         assert world.down() == (set() if is_excused else {"w1"})
-        await time_passes(OUTAGE_RETURN_SECONDS + 10.0)
+        await time_passes(OUTAGE_RECONNECT_SECONDS + 10.0)
         assert world.down() == {"w1"}
 
 
@@ -218,10 +218,10 @@ async def test_a_node_that_a_managers_clock_keeps_out_is_not_declared_down(manag
     async with a_world(*[0] * managers, workers=2) as world:
         world.managers[wrong].system.offset = 100 * DAY
         world.agents[silent].disconnect()
-        await time_passes(3 * OUTAGE_RETURN_SECONDS)
+        await time_passes(3 * OUTAGE_RECONNECT_SECONDS)
         assert world.down() == set()
         world.managers[wrong].system.offset = 0.0
-        await time_passes(OUTAGE_RETURN_SECONDS)
+        await time_passes(OUTAGE_RECONNECT_SECONDS)
         assert world.down() == {silent}
 
 
@@ -232,5 +232,5 @@ async def test_a_node_that_is_refused_for_its_expired_certificate_has_time_to_re
         world.agents["m1"].disconnect()
         await asyncio.sleep(0)
         refused = FakeMachine(world.leader, "10.0.0.1", "m1", node_id="m1", expires_at=expires_at)
-        await time_passes(OUTAGE_RETURN_SECONDS)
+        await time_passes(OUTAGE_RECONNECT_SECONDS)
         assert ("expired" in str(refused.error), world.down()) == (True, set())

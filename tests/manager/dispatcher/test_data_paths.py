@@ -5,7 +5,7 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.data_paths import ROUTED_MAX, TEXT_MAX, checked_path, checked_troubles
+from pyswarm.manager.dispatcher.data_paths import ROUTED_MAX, TEXT_MAX, sanitize_data_path, sanitize_problems
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 
 SOUND = DataPath("192.168.0.2", 1500, ("10.1.0.0/16",), b64encode(bytes(32)).decode(), has_overlay=True, has_mesh=True)
@@ -13,36 +13,38 @@ SOUND = DataPath("192.168.0.2", 1500, ("10.1.0.0/16",), b64encode(bytes(32)).dec
 
 @pytest.mark.parametrize("address", ["192.168.0.2", "127.0.0.1", "fd00::2"])
 def test_a_sound_data_path_is_kept_as_it_is(address: str):
-    assert checked_path(replace(SOUND, address=address)) == replace(SOUND, address=address)
+    assert sanitize_data_path(replace(SOUND, address=address)) == replace(SOUND, address=address)
 
 
 @pytest.mark.parametrize(
     "address", ["", "w1", "10.0.0.1 }", "0.0.0.0", "224.0.0.1", "240.0.0.2", "fd00::2%}", "fe80::1", "::ffff:10.0.0.1"]
 )
-def test_a_node_without_an_address_of_its_own_gets_no_networks_and_it_is_said_why(address: str):
-    path = checked_path(replace(SOUND, address=address))
+def test_a_node_without_a_usable_address_gets_no_networks_and_the_reason_is_stored(address: str):
+    path = sanitize_data_path(replace(SOUND, address=address))
     assert (path.address, path.has_overlay, path.has_mesh) == ("", False, False)
     assert repr(address) in path.lacks
 
 
 @pytest.mark.parametrize(("said", "kept"), [(-1, 576), (100, 576), (9_000, 9_000), (1 << 40, 65_535)])
 def test_an_mtu_is_one_that_a_kernel_takes(said: int, kept: int):
-    path = checked_path(replace(SOUND, mtu=said))
+    path = sanitize_data_path(replace(SOUND, mtu=said))
     assert (path.mtu, path.has_overlay) == (kept, said >= 576)
 
 
 @pytest.mark.parametrize("key", ["no key", "é", b64encode(bytes(31)).decode(), SOUND.public_key + "\n"])
 def test_a_node_whose_key_is_none_cannot_encrypt(key: str):
-    assert checked_path(replace(SOUND, public_key=key)) == replace(SOUND, public_key="")
+    assert sanitize_data_path(replace(SOUND, public_key=key)) == replace(SOUND, public_key="")
 
 
 def test_routes_are_few_and_neither_nonsense_nor_the_default():
-    said = ("0.0.0.0/1", "fd00::/64", "x", "10.1.2.3/16", "10.1.0.0/16")
-    assert checked_path(replace(SOUND, routed=said)).routed == ("10.1.0.0/16",)
-    assert len(checked_path(replace(SOUND, routed=tuple(f"10.{n}.0.0/16" for n in range(200)))).routed) == ROUTED_MAX
+    reported = ("0.0.0.0/1", "fd00::/64", "x", "10.1.2.3/16", "10.1.0.0/16")
+    assert sanitize_data_path(replace(SOUND, routed=reported)).routed == ("10.1.0.0/16",)
+    assert (
+        len(sanitize_data_path(replace(SOUND, routed=tuple(f"10.{n}.0.0/16" for n in range(200)))).routed) == ROUTED_MAX
+    )
 
 
-def test_troubles_are_short_and_steer_no_terminal():
-    assert checked_troubles([NetworkTrouble("a\x1b[2J\nb", "x" * 9_999)]) == (
+def test_network_problems_are_truncated_and_free_of_control_characters():
+    assert sanitize_problems([NetworkTrouble("a\x1b[2J\nb", "x" * 9_999)]) == (
         NetworkTrouble("a [2J b", "x" * TEXT_MAX),
     )

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.ca.root import key_to_pem
 from pyswarm.manager.dispatcher.assignments import assignments_of
 from pyswarm.manager.dispatcher.image_sources import SourceTree
-from pyswarm.manager.dispatcher.serving.image_watch import ImageWatch, Listener
+from pyswarm.manager.dispatcher.serving.image_watch import ImageSession, ImageWatch
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import ClusterImage, Object, RootCA
 from pyswarm.proto.model.states import TaskState
@@ -26,7 +26,7 @@ CLUSTER = replace(a_cluster(), root_ca=RootCA(key_pem=key_to_pem(ec.generate_pri
 
 def test_the_first_asks_the_registry_and_nobody_serves_more_than_two() -> None:
     tree, depth = SourceTree(), {"": 0}
-    dealt = {f"n{n}": tree.deal(f"n{n}", serves=True) for n in range(1000)}
+    dealt = {f"n{n}": tree.assign_sources(f"n{n}", serves=True) for n in range(1000)}
     assert [node for node, sources in dealt.items() if not sources] == ["n0"]
     assert max(Counter(sources[0] for sources in dealt.values() if sources).values()) == 2
     for node, sources in dealt.items():
@@ -35,26 +35,26 @@ def test_the_first_asks_the_registry_and_nobody_serves_more_than_two() -> None:
     assert dealt["n2"] == ("n0", "n1"), "should the first die, one more pull is enough"
 
 
-def test_nodes_that_have_the_image_come_first_and_those_without_a_door_never() -> None:
+def test_nodes_that_have_the_image_come_first_and_those_that_do_not_serve_never() -> None:
     tree = SourceTree()
-    tree.deal("fetching", serves=True)
-    tree.hold("shut", serves=False)
-    tree.hold("has", serves=True)
-    assert tree.deal("new", serves=False) == ("has", "fetching")
-    assert tree.deal("fetching", serves=True) == ("has",)
+    tree.assign_sources("fetching", serves=True)
+    tree.add_holder("shut", serves=False)
+    tree.add_holder("has", serves=True)
+    assert tree.assign_sources("new", serves=False) == ("has", "fetching")
+    assert tree.assign_sources("fetching", serves=True) == ("has",)
     tree.leave("has")
-    assert tree.deal("last", serves=True) == ("fetching",)
+    assert tree.assign_sources("last", serves=True) == ("fetching",)
 
 
 @given(st.lists(st.tuples(st.sampled_from(["deal", "deal", "hold", "leave"]), st.sampled_from("abcdef")), max_size=40))
-def test_a_source_has_the_image_or_was_told_earlier(steps: list[tuple[str, str]]) -> None:
+def test_a_source_has_the_image_or_joined_earlier(steps: list[tuple[str, str]]) -> None:
     tree, since = SourceTree(), dict[str, int]()
-    for moment, (step, node) in enumerate(steps):
+    for position, (step, node) in enumerate(steps):
         if step == "deal":
-            since[node] = since[node] if since.get(node, -1) >= 0 else moment
-            assert all(since[source] < since[node] for source in tree.deal(node, serves=True))
+            since[node] = since[node] if since.get(node, -1) >= 0 else position
+            assert all(since[source] < since[node] for source in tree.assign_sources(node, serves=True))
         elif step == "hold":
-            tree.hold(node, serves=True)
+            tree.add_holder(node, serves=True)
             since[node] = -1
         else:
             tree.leave(node)
@@ -67,45 +67,53 @@ class Leader:
         self._always = [CLUSTER, WEB, a_revision(WEB), *(a_node(id, addr=f"{id}.lab") for id in nodes)]
         self._store: Any = SimpleNamespace(view=Snapshot.of(*self._always))
         self.watch = ImageWatch(store=self._store, writer=self._store, clock=FakeClock(), wake=lambda _: None)
-        self.listeners: dict[str, Listener] = {id: self.watch.opened(id, 7947) for id in nodes}
+        self.listeners: dict[str, ImageSession] = {id: self.watch.opened(id, 7947) for id in nodes}
 
-    def tells(self, node: str, *objects: Object) -> list[pb.AssignedImage]:
+    def sent_to(self, node: str, *objects: Object) -> list[pb.AssignedImage]:
         seen = Snapshot.of(*self._always, *objects)
-        needs, _ = self.watch.look(self.listeners[node], seen, assignments_of(seen, node).tasks.values())
+        needs, _ = self.watch.next_update(self.listeners[node], seen, assignments_of(seen, node).tasks.values())
         return [pb.AssignedImage.FromString(need.held) for need in needs if isinstance(need.held, bytes)]
 
 
 def test_many_tasks_cost_one_ticket_and_those_that_run_none() -> None:
     leader = Leader("a", "b")
-    (runs,) = leader.tells("a", a_task(service=WEB, node="a"))
+    (runs,) = leader.sent_to("a", a_task(service=WEB, node="a"))
     assert (runs.may_be_asked_for, runs.HasField("ticket")) == (True, False)
     new = [a_task(f"t{n}", service=WEB, slot=n, node="b", state=TaskState.ASSIGNED) for n in range(9)]
-    (told,) = leader.tells("b", *new)
-    assert (told.ticket.node_id, told.ticket.digest, [each.host for each in told.sources]) == ("b", DIGEST, ["a.lab"])
-    assert leader.tells("b", *new[1:]) == []
-    assert leader.tells("b", a_task(service=WEB, node="b")) == []
+    (assignment,) = leader.sent_to("b", *new)
+    assert (assignment.ticket.node_id, assignment.ticket.digest, [each.host for each in assignment.sources]) == (
+        "b",
+        DIGEST,
+        ["a.lab"],
+    )
+    assert leader.sent_to("b", *new[1:]) == []
+    assert leader.sent_to("b", a_task(service=WEB, node="b")) == []
 
 
-def test_a_node_that_waits_is_dealt_anew_without_the_sources_that_are_gone() -> None:
+def test_a_waiting_node_is_reassigned_without_the_sources_that_are_gone() -> None:
     leader, waits = Leader("a", "b", "c"), a_task(service=WEB, node="b", state=TaskState.PREPARING)
-    leader.tells("a", a_task(service=WEB, node="a"))
-    leader.tells("b", waits)
+    leader.sent_to("a", a_task(service=WEB, node="a"))
+    leader.sent_to("b", waits)
     leader.watch.closed(leader.listeners["a"])
-    leader.tells("c", a_task(service=WEB, node="c"))
+    leader.sent_to("c", a_task(service=WEB, node="c"))
     leader.listeners["b"].is_due = True
-    assert [each.name for each in leader.tells("b", waits)[0].sources] == ["c"]
+    assert [each.name for each in leader.sent_to("b", waits)[0].sources] == ["c"]
 
 
-def test_a_node_that_is_alone_opens_no_door() -> None:
-    (told,) = Leader("a").tells("a", a_task(service=WEB, node="a", state=TaskState.ASSIGNED))
-    assert (told.why, told.may_be_asked_for, told.HasField("ticket")) == ("task", False, False)
+def test_a_single_node_does_not_serve_images() -> None:
+    (assignment,) = Leader("a").sent_to("a", a_task(service=WEB, node="a", state=TaskState.ASSIGNED))
+    assert (assignment.why, assignment.may_be_asked_for, assignment.HasField("ticket")) == ("task", False, False)
 
 
-def test_a_keeper_is_told_whom_to_ask_and_a_rollback_is_kept() -> None:
+def test_a_holder_is_sent_its_sources_and_a_rollback_image_is_retained() -> None:
     leader = Leader("a", "b")
     kept = ClusterImage(f"web:1@{DIGEST}", name="web:1", digest=DIGEST, keepers=("a", "b"), holders=("a",))
-    (told,) = leader.tells("b", kept)
-    assert (told.why, told.is_of_cluster, [each.name for each in told.sources]) == ("cluster", True, ["a"])
+    (assignment,) = leader.sent_to("b", kept)
+    assert (assignment.why, assignment.is_of_cluster, [each.name for each in assignment.sources]) == (
+        "cluster",
+        True,
+        ["a"],
+    )
     updated = replace(WEB, previous_spec=a_service_spec(image=f"web:0@{FORMER}"))
-    told_a = leader.tells("a", updated, a_task(service=WEB, node="a"))
-    assert {each.id: each.why for each in told_a} == {DIGEST: "task", FORMER: "rollback"}
+    sent_to_a = leader.sent_to("a", updated, a_task(service=WEB, node="a"))
+    assert {each.id: each.why for each in sent_to_a} == {DIGEST: "task", FORMER: "rollback"}

@@ -9,9 +9,9 @@ from pyswarm.proto.silence import (
     BEATS_PER_SECOND_MAX,
     LATENESS_SECONDS_MAX,
     NEW_LEADER_SECONDS,
-    OUTAGE_RETURN_SECONDS,
+    OUTAGE_RECONNECT_SECONDS,
+    RECONNECTS_PER_SECOND,
     RESTART_SECONDS,
-    RETURNS_PER_SECOND,
     grace_seconds,
 )
 
@@ -26,7 +26,7 @@ def even(table: Liveness, node_id: str = "n1", *, beats: int = 10) -> float:
     return now
 
 
-def test_a_node_that_falls_silent_is_down_after_the_grace_and_told_once():
+def test_a_node_without_heartbeats_expires_once_after_the_grace_period():
     table = Liveness(0.5)
     last = even(table)
     assert table.next_deadline() == last + grace_seconds(0.5)
@@ -49,7 +49,7 @@ def test_blip_after_blip_takes_no_node_down(blips: int):
         table.beat("n1", "s1", now=now)
 
 
-def test_a_node_whose_heartbeats_come_late_is_given_more_time_and_there_is_an_end_to_patience():
+def test_a_node_with_late_heartbeats_gets_more_time_up_to_a_limit():
     table = Liveness(1.0)
     now = even(table)
     for number in range(20):
@@ -68,7 +68,7 @@ def test_the_period_grows_with_the_cluster_so_that_heartbeats_never_overrun_the_
     assert table.period_seconds == 5_000 / BEATS_PER_SECOND_MAX
 
 
-def test_a_node_is_held_to_the_period_it_was_told_not_to_a_shorter_one_of_later():
+def test_a_node_is_held_to_the_period_it_was_sent_not_to_a_later_shorter_one():
     table = Liveness(0.5)
     for number in range(2_000):
         table.register(f"n{number}", "s", now=0.0)
@@ -92,26 +92,26 @@ def test_a_new_session_voids_the_one_before():
 def test_a_new_leader_gives_every_node_time_to_come():
     table = Liveness(1.0)
     table.expect(["n1"], now=0.0)
-    patience = grace_seconds(1.0) + NEW_LEADER_SECONDS + 1 / RETURNS_PER_SECOND
-    assert table.expired(now=patience - 0.1) == []
-    assert table.expired(now=patience + 0.001) == ["n1"]
+    timeout = grace_seconds(1.0) + NEW_LEADER_SECONDS + 1 / RECONNECTS_PER_SECOND
+    assert table.expired(now=timeout - 0.1) == []
+    assert table.expired(now=timeout + 0.001) == ["n1"]
 
 
 def test_nodes_that_had_no_manager_to_hear_are_given_as_long_as_it_takes_them_to_try():
     table = Liveness(0.5)
     table.expect(["back", "lost", "led"], now=0.0, after_outage=["back", "lost"])
-    patience = OUTAGE_RETURN_SECONDS + 3 / RETURNS_PER_SECOND
-    assert table.expired(now=patience - 0.01) == ["led"]
-    table.register("back", "s1", now=patience - 0.01)
-    assert table.expired(now=patience) == ["lost"]
-    assert table.expired(now=patience + grace_seconds(0.5)) == ["back"], "what it was excused for is over"
+    timeout = OUTAGE_RECONNECT_SECONDS + 3 / RECONNECTS_PER_SECOND
+    assert table.expired(now=timeout - 0.01) == ["led"]
+    table.register("back", "s1", now=timeout - 0.01)
+    assert table.expired(now=timeout) == ["lost"]
+    assert table.expired(now=timeout + grace_seconds(0.5)) == ["back"], "what it was excused for is over"
 
 
 def test_a_new_leader_of_many_nodes_waits_for_as_long_as_it_needs_to_open_their_sessions():
     table, nodes = Liveness(0.5), [f"n{number:04}" for number in range(5000)]
     table.expect(nodes, now=0.0)
     for at, node in enumerate(nodes):
-        now = at / RETURNS_PER_SECOND
+        now = at / RECONNECTS_PER_SECOND
         # Those that came back and fell silent are found all the same.
         assert set(table.expired(now=now)) <= set(nodes[:at])
         table.register(node, "s", now=now)
@@ -133,7 +133,7 @@ def test_what_an_agent_was_excused_for_ends_with_its_next_session():
     assert table.expired(now=last + grace_seconds(0.5)) == ["n1"]
 
 
-def test_a_node_that_said_goodbye_is_not_missed():
+def test_a_node_that_disconnected_gracefully_does_not_expire():
     table = Liveness(1.0)
     table.register("n1", "s1", now=0.0)
     table.forget("n1")
@@ -166,9 +166,9 @@ def test_whatever_happened_a_node_expires_exactly_at_its_own_deadline(steps: lis
             table.expect([node_id], now=now)
         else:
             # Each node is checked individually, without the heap that avoids checking all of them.
-            late = sorted(id for id, heard in table._heard.items() if table._deadline(heard) <= now)
+            late = sorted(id for id, heard in table._nodes.items() if table._deadline(heard) <= now)
             assert table.expired(now=now) == late
-        earliest = min((table._deadline(heard) for heard in table._heard.values()), default=None)
+        earliest = min((table._deadline(heard) for heard in table._nodes.values()), default=None)
         assert table.next_deadline() == earliest
 
 

@@ -11,15 +11,15 @@ from lib.network_news import (
     a_peer_node,
     a_service_on,
     an_overlay,
-    news_of,
+    expected_views,
     same_views,
-    views_due,
+    update_from,
 )
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher import topic
-from pyswarm.manager.dispatcher.heard import Heard, Untold
-from pyswarm.manager.dispatcher.network_table import NetworkTable, Stop
+from pyswarm.manager.dispatcher.heard import PendingUpdate, SentNetworks
+from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
@@ -27,7 +27,7 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkServ
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Object, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ContainerSpec
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
-from pyswarm.worker.network.views import Views, after
+from pyswarm.worker.network.views import Views, apply_updates
 
 NODES = [a_peer_node(number) for number in (1, 2, 3)]
 WEB = a_service_on("web", "net", aliases=("www",), virtual="10.0.255.254", labels={STACK_LABEL: "shop"})
@@ -45,18 +45,18 @@ class Cluster:
         revisions = [a_revision(each) for each in objects if isinstance(each, Service)]
         self.seen = Snapshot.of(a_cluster(), an_overlay(), *NODES, *objects, *revisions, version=1)
         self.views: dict[str, Views] = {}
-        self.sessions: dict[str, Heard] = {}
+        self.sessions: dict[str, SentNetworks] = {}
         self.woken: set[str] = set()
         self.refill()
 
-    def refill(self) -> list[Stop]:
+    def refill(self) -> list[StoppingTask]:
         self.table = NetworkTable()
         self.woken |= self.sessions.keys()
         stops = list(filter(None, self.table.fill(self.seen)))
         self.table.topics.take_woken()
         return stops
 
-    def write(self, *objects: Object, gone: Collection[Object] = ()) -> list[Stop]:
+    def write(self, *objects: Object, gone: Collection[Object] = ()) -> list[StoppingTask]:
         changes: list[Change] = [Delete(KIND_OF[type(each)].name, each.id) for each in gone]
         for each in objects:
             stored = self.seen.find(type(each), each.id)
@@ -66,15 +66,17 @@ class Cluster:
         self.woken |= self.table.topics.take_woken()
         return stops
 
-    def tell(self, node_id: str, kinds: Collection[str] = ALL_KINDS) -> Untold:
+    def send(self, node_id: str, kinds: Collection[str] = ALL_KINDS) -> PendingUpdate:
         is_new = node_id not in self.sessions
-        untold = self.sessions.setdefault(node_id, Heard(node_id, kinds)).catch_up(self.table)
-        self.views[node_id] = after(self.views.get(node_id, Views()), [news_of(untold, is_complete=is_new)])[0]
+        update = self.sessions.setdefault(node_id, SentNetworks(node_id, kinds)).catch_up(self.table)
+        self.views[node_id] = apply_updates(
+            self.views.get(node_id, Views()), [update_from(update, is_complete=is_new)]
+        )[0]
         self.woken.discard(node_id)
-        return untold
+        return update
 
     def known_to(self, node_id: str) -> Views:
-        self.tell(node_id)
+        self.send(node_id)
         return self.views[node_id]
 
 
@@ -87,13 +89,13 @@ def in_state(task: Task, state: TaskState = TaskState.RUNNING, *, is_shut: bool 
 
 def test_a_node_hears_of_a_network_while_it_has_a_task_on_it_that_has_not_ended():
     cluster = Cluster(WEB, T1, T2)
-    assert cluster.tell("n3") == Untold(OwnPlace(3, 4789, is_entry=True))
+    assert cluster.send("n3") == PendingUpdate(OwnPlace(3, 4789, is_entry=True))
     view = cluster.known_to("n1").networks["net"]
     assert view.endpoints["10.0.0.3"] == Endpoint("10.0.0.3", 2, "t2", "web.2.t2", (), "web", is_serving=True)
     assert view.services["web"] == NetworkService("web", "web", "shop", ("www",), "10.0.255.254")
     assert set(view.peers) == {1, 2}
     cluster.write(in_state(T1, TaskState.FAILED))
-    assert cluster.tell("n1") == Untold(gone=(("network", "net"),))
+    assert cluster.send("n1") == PendingUpdate(withdrawn=(("network", "net"),))
 
 
 @pytest.mark.parametrize(
@@ -105,19 +107,19 @@ def test_a_task_that_is_to_get_no_connections_keeps_its_address_and_does_not_ser
     assert not Cluster(WEB, T1, task).known_to("n1").networks["net"].endpoints["10.0.0.3"].is_serving
 
 
-def test_of_a_task_that_begins_or_ceases_to_serve_the_address_alone_is_told():
+def test_only_the_address_is_sent_when_a_task_starts_or_stops_serving():
     cluster = Cluster(WEB, T1, in_state(T2, TaskState.STARTING))
-    cluster.tell("n1")
+    cluster.send("n1")
     for task, member in ((T2, "serving"), (in_state(T2, is_shut=True), "leaving")):
         cluster.write(task)
-        (piece,) = cluster.tell("n1").pieces
-        assert piece.news() == replace(NetworkNews("net"), **{member: ("10.0.0.3",)})
+        (chunk,) = cluster.send("n1").chunks
+        assert chunk.news() == replace(NetworkNews("net"), **{member: ("10.0.0.3",)})
         assert cluster.known_to("n1").networks["net"].endpoints["10.0.0.3"].is_serving == (task is T2)
 
 
 def test_no_name_is_left_of_a_task_that_ended_however_many_changes_a_node_has_missed():
     cluster = Cluster(WEB, T1, T2)
-    cluster.tell("n1")
+    cluster.send("n1")
     cluster.write(in_state(T2, TaskState.FAILED))
     for number in range(topic.CHANGES_KEPT_MIN):
         brief = placed(f"b{number}", WEB, "n3", f"10.0.1.{number}")
@@ -128,7 +130,7 @@ def test_no_name_is_left_of_a_task_that_ended_however_many_changes_a_node_has_mi
 
 def test_the_old_alias_and_virtual_address_go_with_the_change_of_their_service():
     cluster = Cluster(WEB, T1)
-    cluster.tell("n1")
+    cluster.send("n1")
     cluster.write(a_service_on("web", "net", aliases=("shop",)))
     assert dict(cluster.known_to("n1").networks["net"].services) == {"web": NetworkService("web", "web", "", ("shop",))}
 
@@ -142,10 +144,10 @@ def test_tasks_of_a_removed_service_are_endpoints_until_they_end():
 
 def test_who_is_a_peer_follows_from_what_the_managers_store_of_nodes_and_from_nothing_else():
     cluster = Cluster(WEB, T1, T2)
-    cluster.tell("n1")
+    cluster.send("n1")
     cluster.write(a_peer_node(2, state=NodeState.DOWN))
-    (piece,) = cluster.tell("n1").pieces
-    assert (piece.news().gone_peers, piece.news().gone_endpoints) == ((2,), ("10.0.0.3",))
+    (chunk,) = cluster.send("n1").chunks
+    assert (chunk.news().gone_peers, chunk.news().gone_endpoints) == ((2,), ("10.0.0.3",))
     cluster.write(a_peer_node(2))
     assert set(cluster.known_to("n1").peers) == {2}
 
@@ -163,71 +165,71 @@ def test_a_container_that_was_connected_by_hand_is_an_endpoint_and_its_node_hear
     assert "10.0.0.2" in endpoints
 
 
-def test_nodes_that_are_equally_far_behind_are_told_the_same_pieces():
+def test_nodes_that_are_equally_far_behind_are_sent_the_same_chunks():
     cluster = Cluster(WEB, T1, T2)
-    assert cluster.tell("n1").pieces == cluster.tell("n2").pieces
+    assert cluster.send("n1").chunks == cluster.send("n2").chunks
     cluster.write(placed("t3", WEB, "n1", "10.0.0.4"))
-    (one,), (other,) = cluster.tell("n1").pieces, cluster.tell("n2").pieces
+    (one,), (other,) = cluster.send("n1").chunks, cluster.send("n2").chunks
     assert one is other
     assert (one.encoded(lambda _: b"once"), other.encoded(lambda _: b"twice")) == (b"once", b"once")
 
 
-def test_a_change_is_one_piece_for_all_nodes_whenever_they_ask():
+def test_a_change_is_one_chunk_for_all_nodes_whenever_they_read():
     cluster = Cluster(WEB, T1, T2)
-    cluster.tell("n1"), cluster.tell("n2")
+    cluster.send("n1"), cluster.send("n2")
     one_by_one = ()
     for number in (3, 4, 5):
         cluster.write(placed(f"t{number}", WEB, "n1", f"10.0.0.{number + 1}"))
-        one_by_one += cluster.tell("n1").pieces
-    assert cluster.tell("n2").pieces == one_by_one
+        one_by_one += cluster.send("n1").chunks
+    assert cluster.send("n2").chunks == one_by_one
 
 
-def test_a_node_that_has_not_asked_for_long_is_told_the_whole():
+def test_a_node_that_is_far_behind_is_sent_the_full_state():
     cluster = Cluster(WEB, T1, T2)
-    cluster.tell("n1"), cluster.tell("n2")
+    cluster.send("n1"), cluster.send("n2")
     cluster.write(placed("t3", WEB, "n1", "10.0.0.4"))
-    cluster.tell("n1")
+    cluster.send("n1")
     for _ in range(2):
-        cluster.table.topics.forget_unasked()
-    assert cluster.tell("n2").pieces[0].news().settings is not None
+        cluster.table.topics.evict_unused()
+    assert cluster.send("n2").chunks[0].news().settings is not None
     assert cluster.views["n2"].networks["net"].endpoints == cluster.views["n1"].networks["net"].endpoints
 
 
-def test_a_whole_is_kept_for_as_long_as_nodes_ask_for_it():
+def test_the_full_state_is_cached_for_as_long_as_nodes_read_it():
     cluster = Cluster(WEB, T1)
-    (network,) = cluster.table.topics.heard_by("n1")
-    first = network.whole()
+    (network,) = cluster.table.topics.subscribed_by("n1")
+    first = network.full_state()
     for _ in range(2):
-        cluster.table.topics.forget_unasked()
-        assert network.whole() == first
+        cluster.table.topics.evict_unused()
+        assert network.full_state() == first
     for _ in range(2):
-        cluster.table.topics.forget_unasked()
-    assert network.whole() != first
+        cluster.table.topics.evict_unused()
+    assert network.full_state() != first
 
 
-def test_steps_of_a_start_and_tasks_without_networks_wake_nobody():
+def test_startup_steps_and_tasks_without_networks_wake_no_session():
     plain = a_service_on("plain", ports=(a_port(),))
     cluster = Cluster(WEB, plain, T1, in_state(T2, TaskState.ASSIGNED))
-    cluster.tell("n1")
+    cluster.send("n1")
     cluster.write(in_state(T2, TaskState.STARTING), placed("p", plain, "n1"))
     assert cluster.write(placed("p", plain, "n1", desired=TaskState.SHUTDOWN)) == []
     assert not cluster.woken
 
 
-def test_an_agent_is_told_only_of_kinds_that_it_names():
+def test_an_agent_is_sent_only_the_kinds_that_it_names():
     cluster = Cluster(WEB, FRONT, T1, T2)
-    assert not cluster.tell("n1", ("task", "payload"))
-    assert [piece.news().id for piece in cluster.tell("n2", ("place", "network")).pieces] == ["net"]
+    assert not cluster.send("n1", ("task", "payload"))
+    assert [chunk.news().id for chunk in cluster.send("n2", ("place", "network")).chunks] == ["net"]
 
 
-def test_nothing_is_told_of_the_mesh_while_no_port_is_published():
+def test_the_mesh_is_not_sent_while_no_port_is_published():
     cluster = Cluster()
-    assert not cluster.tell("n1").pieces
+    assert not cluster.send("n1").chunks
     cluster.write(FRONT, a_revision(FRONT))
     assert cluster.woken >= {"n1"}
     assert set(cluster.known_to("n1").mesh.peers) == {1, 2, 3}
     cluster.write(gone=[FRONT])
-    assert cluster.tell("n1").gone == (("mesh", ""),)
+    assert cluster.send("n1").withdrawn == (("mesh", ""),)
 
 
 def test_shares_count_the_tasks_that_serve_by_the_ports_of_their_own_revisions():
@@ -245,12 +247,12 @@ def test_shares_count_the_tasks_that_serve_by_the_ports_of_their_own_revisions()
 @pytest.mark.parametrize("network", ["host", "none"])
 def test_tasks_without_a_network_of_their_own_have_no_share(network: str):
     service = a_service_on("front", network, published=8080)
-    assert not Cluster(service, placed("f", service, "n2")).tell("n1").pieces
+    assert not Cluster(service, placed("f", service, "n2")).send("n1").chunks
 
 
 def test_a_node_without_the_mesh_neither_hears_of_it_nor_has_a_share():
     cluster = Cluster(FRONT, a_peer_node(2, has_mesh=False), placed("f", FRONT, "n2"))
-    assert not cluster.tell("n2").pieces
+    assert not cluster.send("n2").chunks
     mesh = cluster.known_to("n1").mesh
     assert (set(mesh.peers), len(mesh.shares)) == ({1, 3}, 0)
 
@@ -258,13 +260,13 @@ def test_a_node_without_the_mesh_neither_hears_of_it_nor_has_a_share():
 def test_a_node_that_is_no_entry_hears_of_the_mesh_from_the_placing_of_its_task_until_its_end():
     edge = a_peer_node(1, labels={"edge": "yes"}, availability=Availability.DRAIN)
     cluster = Cluster(FRONT, edge, a_cluster(spec=ClusterSpec(mesh_nodes=("node.labels.edge==yes",))))
-    assert cluster.tell("n2") == Untold(OwnPlace(2, 4789))
+    assert cluster.send("n2") == PendingUpdate(OwnPlace(2, 4789))
     task = placed("f", FRONT, "n2", state=TaskState.ASSIGNED)
     for step in (task, replace(in_state(task), desired_state=TaskState.SHUTDOWN)):
         cluster.write(step)
         assert set(cluster.known_to("n2").mesh.peers) == set(cluster.known_to("n1").mesh.peers) == {1, 2}
     cluster.write(in_state(task, TaskState.SHUTDOWN))
-    assert cluster.tell("n2").gone == (("mesh", ""),)
+    assert cluster.send("n2").withdrawn == (("mesh", ""),)
 
 
 def test_an_entry_that_is_down_stays_a_peer_and_loses_its_shares():
@@ -287,46 +289,46 @@ def test_only_the_stop_of_a_task_that_has_served_is_found():
 NETWORKS = {"net": 0, "six": 6}
 
 
-def any_service(rng: random.Random, seen: Snapshot) -> list[Object]:
+def any_service(rng: random.Random, snapshot: Snapshot) -> list[Object]:
     id = rng.choice("ab")
     service = a_service_on(
         id,
         *sorted(rng.sample(list(NETWORKS), rng.randint(0, 2))),
         aliases=rng.choice([(), ("x",)]),
         published=rng.choice([0, 80, 81]),
-        spec_version=seen.version,
+        spec_version=snapshot.version,
         container=ContainerSpec(hostname=rng.choice(["", "{{.Node.Hostname}}"])),
     )
     return [service, a_revision(service)]
 
 
-def any_node(rng: random.Random, seen: Snapshot) -> list[Object]:
+def any_node(rng: random.Random, snapshot: Snapshot) -> list[Object]:
     state = rng.choice([NodeState.READY] * 3 + [NodeState.DOWN])
     node = a_peer_node(rng.randint(1, 4), state=state, hostname=rng.choice("hi"), labels={"edge": rng.choice("yn")})
     path = a_data_path(rng.randint(1, 9), has_mesh=rng.random() < 0.8)
     return [replace(node, description=replace(node.description, data_path=path))]
 
 
-def any_new_task(rng: random.Random, seen: Snapshot) -> list[Object]:
-    revisions = list(seen.revisions())
+def any_new_task(rng: random.Random, snapshot: Snapshot) -> list[Object]:
+    revisions = list(snapshot.revisions())
     if not revisions:
         return []
-    revision, id = rng.choice(revisions), f"t{seen.version}"
-    addresses = [f"10.{NETWORKS[on.network_id]}.0.{seen.version}" for on in revision.task_template.networks]
+    revision, id = rng.choice(revisions), f"t{snapshot.version}"
+    addresses = [f"10.{NETWORKS[on.network_id]}.0.{snapshot.version}" for on in revision.task_template.networks]
     task = a_task(id, service=revision.service_id, node=f"n{rng.randint(1, 4)}", spec_version=revision.spec_version)
     return [replace(task, addresses=tuple(addresses))]
 
 
-def any_step(rng: random.Random, seen: Snapshot) -> list[Object]:
+def any_step(rng: random.Random, snapshot: Snapshot) -> list[Object]:
     states = [TaskState.STARTING, TaskState.RUNNING, TaskState.RUNNING, TaskState.FAILED]
     desired = rng.choice([TaskState.RUNNING, TaskState.RUNNING, TaskState.SHUTDOWN])
-    tasks = [task for task in seen.tasks() if rng.random() < 0.3]
+    tasks = [task for task in snapshot.tasks() if rng.random() < 0.3]
     return [replace(in_state(t, rng.choice(states), is_shut=rng.random() < 0.2), desired_state=desired) for t in tasks]
 
 
-def any_other(rng: random.Random, seen: Snapshot) -> list[Object]:
+def any_other(rng: random.Random, snapshot: Snapshot) -> list[Object]:
     name, node = rng.choice(list(NETWORKS)), f"n{rng.randint(1, 4)}"
-    address = f"10.{NETWORKS[name]}.1.{seen.version}"
+    address = f"10.{NETWORKS[name]}.1.{snapshot.version}"
     others: list[Object] = [
         an_overlay(name, number=NETWORKS[name], ipv6=rng.random() < 0.5),
         Attachment(rng.choice("pq"), network_id=name, node_id=node, container_id="c", address=address),
@@ -341,22 +343,30 @@ def test_a_view_and_its_differences_in_any_split_are_the_whole_view(seed: int, m
     sent updates.
     """
     rng = random.Random(seed)
-    monkeypatch.setattr(topic, "ENTRIES_IN_A_PIECE", rng.choice([1, 3, 200]))
+    monkeypatch.setattr(topic, "ENTRIES_PER_CHUNK", rng.choice([1, 3, 200]))
     monkeypatch.setattr(topic, "CHANGES_KEPT_MIN", rng.choice([0, 64]))
-    monkeypatch.setattr(topic, "WHOLE_KEPT_SHARE", rng.choice([1, 4]))
+    monkeypatch.setattr(topic, "FULL_STATE_REUSE_RATIO", rng.choice([1, 4]))
     cluster = Cluster()
     for _ in range(120):
-        seen = cluster.seen
+        snapshot = cluster.seen
         makers = rng.sample([any_service, any_node, any_new_task, any_step, any_other], rng.randint(1, 3))
-        written = [each for make in makers for each in make(rng, seen)]
-        there = [*seen.tasks(), *seen.services(), *seen.revisions(), *seen.nodes(), *seen.all(Network)]
+        written = [each for make in makers for each in make(rng, snapshot)]
+        there = [
+            *snapshot.tasks(),
+            *snapshot.services(),
+            *snapshot.revisions(),
+            *snapshot.nodes(),
+            *snapshot.all(Network),
+        ]
         gone = [
-            o for o in [*there, *seen.all(Attachment)] if rng.random() < 0.02 and o.id not in {w.id for w in written}
+            o
+            for o in [*there, *snapshot.all(Attachment)]
+            if rng.random() < 0.02 and o.id not in {w.id for w in written}
         ]
         cluster.write(*written, gone=gone)
         # The hub wakes a node for its own place.
-        is_for_all = seen.cluster != cluster.seen.cluster
-        cluster.woken |= {node.id for node in cluster.seen.nodes() if is_for_all or node != seen.node(node.id)}
+        is_for_all = snapshot.cluster != cluster.seen.cluster
+        cluster.woken |= {node.id for node in cluster.seen.nodes() if is_for_all or node != snapshot.node(node.id)}
         if rng.random() < 0.03:
             cluster.refill()
         for node in cluster.seen.nodes():
@@ -364,5 +374,5 @@ def test_a_view_and_its_differences_in_any_split_are_the_whole_view(seed: int, m
                 cluster.sessions.pop(node.id, None)
             if rng.random() < 0.4:
                 if node.id in cluster.woken or node.id not in cluster.sessions:
-                    cluster.tell(node.id)
-                assert same_views(cluster.views[node.id], views_due(cluster.seen, node.id))
+                    cluster.send(node.id)
+                assert same_views(cluster.views[node.id], expected_views(cluster.seen, node.id))

@@ -17,11 +17,11 @@ def with_sessions() -> Releases:
 
 
 @given(st.lists(st.tuples(st.sampled_from(NODES), st.integers(0, 6))))
-def test_a_task_is_released_with_the_last_receipt_for_what_told_of_its_leaving(receipts: list[tuple[str, int]]):
+def test_a_task_is_released_with_the_last_receipt_for_the_update_that_removed_it(receipts: list[tuple[str, int]]):
     releases = with_sessions()
     hold = releases.hold([TASK], NODES, until=2.0)
-    assert all(releases.ask(node, "s1", 4) for node in NODES)
-    assert not releases.ask("a", "s1", 5)
+    assert all(releases.request_receipt(node, "s1", 4) for node in NODES)
+    assert not releases.request_receipt("a", "s1", 5)
     heard: set[str] = set()
     for node, sequence in receipts:
         was_held = heard != set(NODES)
@@ -38,10 +38,10 @@ def test_a_receipt_counts_only_for_a_message_that_its_session_has_sent():
     releases = with_sessions()
     hold = releases.hold([TASK], ["b"], until=2.0)
     assert releases.received("b", "s1", 99) == []
-    releases.ask("b", "s1", 7)
+    releases.request_receipt("b", "s1", 7)
     releases.opened("b", "s2")
     assert releases.received("b", "s1", 7) == releases.closed("b", "s1") == releases.received("b", "s2", 7) == []
-    assert releases.ask("b", "s2", 1)
+    assert releases.request_receipt("b", "s2", 1)
     assert releases.received("b", "s2", 1) == [hold]
 
 
@@ -53,7 +53,7 @@ def test_a_task_that_waits_already_keeps_its_deadline():
     assert not releases.held_on("a")
 
 
-def test_nobody_waits_for_a_node_without_a_session_or_for_one_that_was_removed():
+def test_no_task_waits_for_a_node_without_a_session_or_for_one_that_was_removed():
     releases = with_sessions()
     releases.closed("b", "s1")
     assert releases.hold([TASK], ["b"], until=2.0) is None

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.explain.happenings import happenings
-from pyswarm.manager.leader.dirty import Dirty
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.explain.happenings import user_events
+from pyswarm.manager.leader.dirty import DirtySet
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -35,13 +35,13 @@ def test_why_names_the_condition_and_its_remedy_for_the_node_its_tasks_and_those
     world.set_conditions("n1", DISK_FULL)
     service = world.create(a_service_spec("web", replicas=2, max_replicas=1))
     world.settle()
-    node = world.seen.node("n1")
+    node = world.snapshot.node("n1")
     assert node is not None
     for explanation in (
-        explain_node(world.seen, node, ()),
-        explain_task(world.seen, world.tasks("old")[0], ()),
-        explain_task(world.seen, world.tasks("web")[1], ()),
-        explain_service(world.seen, service, ()),
+        explain_node(world.snapshot, node, ()),
+        explain_task(world.snapshot, world.tasks("old")[0], ()),
+        explain_task(world.snapshot, world.tasks("web")[1], ()),
+        explain_service(world.snapshot, service, ()),
     ):
         assert DISK_FULL in "".join((explanation.state, *explanation.facts))
         assert sum(remedy.endswith(REMEDY) for remedy in explanation.remedies) == 1
@@ -50,7 +50,9 @@ def test_why_names_the_condition_and_its_remedy_for_the_node_its_tasks_and_those
 def test_raising_and_clearing_a_condition_are_events() -> None:
     raised = set_conditions(Snapshot.of(a_node("n1", hostname="w1"), version=1), "n1", DISK_FULL)
     cleared = set_conditions(raised.snapshot, "n1")
-    assert [each.attributes for commit in (raised, cleared) for each in happenings(commit.events, commit.snapshot)] == [
+    assert [
+        each.attributes for commit in (raised, cleared) for each in user_events(commit.events, commit.snapshot)
+    ] == [
         {
             "name": "w1",
             "condition.raised": DISK_FULL,
@@ -67,7 +69,7 @@ def test_the_leader_retries_a_waiting_task_when_conditions_change(node_id: str, 
     task = a_task("t1", service=service, node="n1", state=TaskState.PENDING)
     nodes = (with_conditions(a_node("n1"), DISK_FULL), a_node("n2"))
     snapshot = Snapshot.of(service, a_revision(service), task, *nodes, version=1)
-    waiting = Waiting(snapshot)
+    waiting = PendingTasks(snapshot)
 
     def decide(snapshot: Snapshot) -> list[TaskState]:
         tasks = waiting.take(10, snapshot)
@@ -78,15 +80,15 @@ def test_the_leader_retries_a_waiting_task_when_conditions_change(node_id: str, 
     assert decide(snapshot) == [TaskState.PENDING]
     assert decide(snapshot) == []
     commit = set_conditions(snapshot, node_id, *types)
-    waiting.after(commit)
+    waiting.apply_commit(commit)
     assert decide(commit.snapshot) == [TaskState.ASSIGNED]
 
 
 def test_the_leader_reconciles_the_services_on_a_node_that_gets_a_condition() -> None:
     service = a_service("web")
     snapshot = Snapshot.of(service, a_task(service=service, node="n1"), a_node("n1"), version=1)
-    dirty = Dirty()
-    dirty.after(set_conditions(snapshot, "n1", DISK_FULL))
+    dirty = DirtySet()
+    dirty.mark_commit(set_conditions(snapshot, "n1", DISK_FULL))
     assert dirty.services == {service.id}
 
 
@@ -105,6 +107,6 @@ def test_every_group_of_nodes_has_the_same_filters_because_clients_show_them_as_
     world = GrayWorld(2)
     world.set_conditions("n1", DISK_FULL)
     service = world.create(a_service_spec("web"))
-    healthy, full = explain_service(world.seen, service, ()).groups
+    healthy, full = explain_service(world.snapshot, service, ()).groups
     assert [verdict.filter for verdict in healthy.verdicts] == [verdict.filter for verdict in full.verdicts]
     assert [verdict.refusal for verdict in full.verdicts if verdict.refusal] == [DISK_FULL]

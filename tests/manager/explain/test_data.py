@@ -26,35 +26,35 @@ def a_world() -> tuple[World, str]:
 
 
 def why(world: World, name: str) -> Explanation:
-    return explain(world.seen, name, [])
+    return explain(world.snapshot, name, [])
 
 
-def test_the_node_is_told_with_the_way_back_to_the_data_and_the_way_without():
-    world, home = a_world()
-    world.kill(home)
+def test_the_node_is_named_with_remedies_with_and_without_the_data():
+    world, data_node = a_world()
+    world.kill(data_node)
     world.settle()
-    told = why(world, "db")
-    assert told.facts[-1].startswith(f"1 waiting: waits for node {home}, which has its volumes and is down")
-    assert [group.nodes for group in told.groups] == [(home,)]
-    assert told.remedies == (f"Bring node {home} back, or replace it.", WITHOUT)
+    explanation = why(world, "db")
+    assert explanation.facts[-1].startswith(f"1 waiting: waits for node {data_node}, which has its volumes and is down")
+    assert [group.nodes for group in explanation.groups] == [(data_node,)]
+    assert explanation.remedies == (f"Bring node {data_node} back, or replace it.", WITHOUT)
     (waiting,) = [task for task in world.tasks("db") if task.is_live]
-    assert why(world, waiting.id).remedies == told.remedies
+    assert why(world, waiting.id).remedies == explanation.remedies
 
 
 def test_a_drained_node_can_be_had_back():
-    world, home = a_world()
-    world.drain(home, Availability.DRAIN)
+    world, data_node = a_world()
+    world.drain(data_node, Availability.DRAIN)
     world.settle()
     assert why(world, "db").remedies == (
-        f"Let node {home} take tasks: `pyswarm node update --availability active {home}`.",
+        f"Let node {data_node} take tasks: `pyswarm node update --availability active {data_node}`.",
         WITHOUT,
     )
 
 
-def test_of_a_node_that_was_removed_somebody_may_know_more():
-    world, home = a_world()
-    world.kill(home)
-    world.apply(remove_node(world.seen, home, force=True, now=world.clock.now()).changes)
+def test_a_removed_node_gets_the_remedy_to_reattach_its_volumes():
+    world, data_node = a_world()
+    world.kill(data_node)
+    world.apply(remove_node(world.snapshot, data_node, force=True, now=world.clock.now()).changes)
     world.settle()
     first, last = why(world, "db").remedies
     assert "`pyswarm node update --label-add pyswarm.volumes-of.n1=true NODE`" in first

@@ -29,10 +29,10 @@ def cluster() -> Snapshot:
 
 
 def test_nodes_with_the_same_verdicts_are_one_group_and_the_nearest_come_first():
-    seen = cluster()
-    groups = node_groups(seen, seen.revision("web.1"))  # type: ignore[arg-type]
-    told = {g.nodes: {v.filter: v.refusal for v in g.verdicts if v.refusal} for g in groups}
-    assert told == {
+    snapshot = cluster()
+    groups = node_groups(snapshot, snapshot.revision("web.1"))  # type: ignore[arg-type]
+    refusals = {g.nodes: {v.filter: v.refusal for v in g.verdicts if v.refusal} for g in groups}
+    assert refusals == {
         ("n1", "n2"): {"constraints": "node.labels.zone==a"},
         ("down",): {"ready": "down"},
         ("paused",): {"ready": "pause"},
@@ -42,23 +42,23 @@ def test_nodes_with_the_same_verdicts_are_one_group_and_the_nearest_come_first()
 
 
 def test_remedies_are_commands_that_help():
-    seen = cluster()
-    revision = seen.revision("web.1")
+    snapshot = cluster()
+    revision = snapshot.revision("web.1")
     assert revision is not None
-    told = " ".join(remedies(seen, revision, node_groups(seen, revision)))
-    assert "`pyswarm node update --label-add zone=a n1`" in told
-    assert "`pyswarm node update --availability active paused`" in told
-    assert "Bring node down back" in told
-    assert "Free what is missing on small" in told
+    advice = " ".join(remedies(snapshot, revision, node_groups(snapshot, revision)))
+    assert "`pyswarm node update --label-add zone=a n1`" in advice
+    assert "`pyswarm node update --availability active paused`" in advice
+    assert "Bring node down back" in advice
+    assert "Free what is missing on small" in advice
 
 
 def test_the_groups_agree_with_what_the_scheduler_decides():
-    seen = cluster()
-    assert all(group.refusals for group in node_groups(seen, seen.revision("web.1")))  # type: ignore[arg-type]
-    assert all(c.object.state is TaskState.PENDING for c in schedule(seen, seen.tasks(), now=1.0).changes)  # type: ignore[union-attr]
+    snapshot = cluster()
+    assert all(group.refusals for group in node_groups(snapshot, snapshot.revision("web.1")))  # type: ignore[arg-type]
+    assert all(c.object.state is TaskState.PENDING for c in schedule(snapshot, snapshot.tasks(), now=1.0).changes)  # type: ignore[union-attr]
 
 
-def test_a_task_whose_image_is_missing_says_when_the_next_attempt_is_made():
+def test_a_task_whose_image_is_missing_shows_when_the_next_attempt_is_made():
     world = World(nodes=1)
     spec = a_service_spec("web", image="missing:1")
     world.missing.add("missing:1")
@@ -67,7 +67,7 @@ def test_a_task_whose_image_is_missing_says_when_the_next_attempt_is_made():
         world.round()
     world.round()
     (task,) = world.tasks("web")
-    facts = explain(world.seen, task.id, []).facts
+    facts = explain(world.snapshot, task.id, []).facts
     due = datetime.fromtimestamp(task.status.timestamp + 5, UTC)
     assert f"the next attempt is made at {due:%Y-%m-%dT%H:%M:%SZ}" in facts
 
@@ -75,30 +75,30 @@ def test_a_task_whose_image_is_missing_says_when_the_next_attempt_is_made():
 def test_a_nodes_name_is_not_taken_for_the_beginning_of_tasks_ids():
     web = a_service("web")
     tasks = [a_task(f"w1{n}", service=web, slot=n) for n in (1, 2)]
-    seen = Snapshot.of(web, a_revision(web), *tasks, a_node("n1", hostname="w1"), version=1)
-    assert explain(seen, "w1", []).kind == "node"
-    assert explain(seen, "w11", []).kind == "task"
+    snapshot = Snapshot.of(web, a_revision(web), *tasks, a_node("n1", hostname="w1"), version=1)
+    assert explain(snapshot, "w1", []).kind == "node"
+    assert explain(snapshot, "w11", []).kind == "task"
     with pytest.raises(InvalidArgument, match=r"prefix: w\nGive one of: web\.1\.w11, web\.2\.w12"):
-        explain(seen, "w", [])
+        explain(snapshot, "w", [])
 
 
 def test_a_cluster_without_nodes_asks_for_one():
     web = a_service("web")
-    seen = Snapshot.of(web, a_revision(web), version=1)
-    assert "Join a node" in remedies(seen, a_revision(web), node_groups(seen, a_revision(web)))[0]
+    snapshot = Snapshot.of(web, a_revision(web), version=1)
+    assert "Join a node" in remedies(snapshot, a_revision(web), node_groups(snapshot, a_revision(web)))[0]
 
 
-def test_a_port_and_a_full_node_are_told():
+def test_a_port_conflict_and_a_full_node_are_reported():
     web = a_service("web", ports=(a_port(8080),), max_replicas=1)
-    seen = Snapshot.of(web, a_revision(web), a_task("t1", service=web, node="n1"), a_node("n1"), version=1)
-    (group,) = node_groups(seen, a_revision(web))
+    snapshot = Snapshot.of(web, a_revision(web), a_task("t1", service=web, node="n1"), a_node("n1"), version=1)
+    (group,) = node_groups(snapshot, a_revision(web))
     assert {v.filter: v.refusal for v in group.verdicts if v.refusal} == {
         "host port": "8080/tcp is taken",
         "max replicas": "has 1 already",
     }
 
 
-class Told(World):
+class RecordingWorld(World):
     """A world whose commits are remembered, as a manager's store does."""
 
     def __init__(self, nodes: int = 3) -> None:
@@ -106,39 +106,39 @@ class Told(World):
         super().__init__(nodes)
 
     def apply(self, changes):  # type: ignore[no-untyped-def]
-        before = self.seen
+        before = self.snapshot
         changed = super().apply(changes)
         if changed:
-            _, events = before.step(list(changes), version=self.seen.version)
-            self.commits.append((self.seen.version, events))
+            _, events = before.step(list(changes), version=self.snapshot.version)
+            self.commits.append((self.snapshot.version, events))
         return changed
 
     def why(self, name: str) -> Explanation:
-        return explain(self.seen, name, self.commits)
+        return explain(self.snapshot, name, self.commits)
 
 
 def test_a_moved_task_names_the_node_that_was_lost_and_the_index_where():
-    world = Told()
+    world = RecordingWorld()
     world.create(a_service_spec(replicas=3))
     world.settle()
     victim = next(t for t in world.tasks("web") if t.node_id == "n2")
     world.kill("n2")
-    lost_at = world.seen.version
+    lost_at = world.snapshot.version
     world.settle()
     replacement = next(t for t in world.running("web") if t.slot == victim.slot)
-    told = world.why(replacement.id)
-    assert f"created because: node n2 is down (index {lost_at})" in told.facts
+    explanation = world.why(replacement.id)
+    assert f"created because: node n2 is down (index {lost_at})" in explanation.facts
     old = world.why(victim.id)
     assert any(f"node n2 is down (index {lost_at})" in step.cause for step in old.steps)
-    states = [step.what for step in told.steps]
+    states = [step.what for step in explanation.steps]
     assert states[0].startswith("created")
     assert any(what.startswith("assigned to node") for what in states)
     assert states[-1] == "running"
-    assert [step.index for step in told.steps] == sorted(step.index for step in told.steps)
+    assert [step.index for step in explanation.steps] == sorted(step.index for step in explanation.steps)
 
 
-def test_steps_name_nodes_as_people_do():
-    world = Told(nodes=0)
+def test_steps_use_the_display_names_of_nodes():
+    world = RecordingWorld(nodes=0)
     world.join(a_node("5psz7q", hostname="m7"))
     world.create(a_service_spec())
     world.settle()
@@ -146,20 +146,20 @@ def test_steps_name_nodes_as_people_do():
     assert "web.1 assigned to node m7" in [step.what for step in world.why("web").steps]
 
 
-def test_what_is_not_remembered_any_more_is_told_from_the_task():
-    world = Told()
+def test_history_that_is_no_longer_in_memory_comes_from_the_task():
+    world = RecordingWorld()
     world.create(a_service_spec(replicas=2))
     world.settle()
     world.scale("web", 1)
     world.settle()
     world.commits.clear()
-    told = world.why("web.1")
-    assert [step.what for step in told.steps] == ["created", "running"]
-    assert "2 replicas are wanted" in told.steps[0].cause
+    explanation = world.why("web.1")
+    assert [step.what for step in explanation.steps] == ["created", "running"]
+    assert "2 replicas are wanted" in explanation.steps[0].cause
 
 
-def test_a_task_that_ended_says_how_and_where_to_read_more():
-    world = Told()
+def test_a_task_that_ended_shows_how_and_where_to_read_more():
+    world = RecordingWorld()
     world.create(a_service_spec(image="r/bad:1"))
     world.broken.add("r/bad:1")
     world.round()
@@ -167,39 +167,39 @@ def test_a_task_that_ended_says_how_and_where_to_read_more():
     world.round()
     world.round()
     failed = next(t for t in world.tasks("web") if t.state is TaskState.FAILED)
-    told = world.why(failed.id)
-    assert "non-zero exit (1)" in told.state
-    assert told.remedies == ("Read its output: `pyswarm service logs web`.",)
+    explanation = world.why(failed.id)
+    assert "non-zero exit (1)" in explanation.state
+    assert explanation.remedies == ("Read its output: `pyswarm service logs web`.",)
 
 
 def test_a_service_counts_what_waits_and_what_failed_by_reason():
-    seen = cluster()
-    told = explain(seen, "web", [])
-    assert told.state == "0 of 1 tasks run"
-    assert told.facts == ("1 waiting: no reason yet",)
-    assert told.remedies
-    web = seen.service("web")
+    snapshot = cluster()
+    explanation = explain(snapshot, "web", [])
+    assert explanation.state == "0 of 1 tasks run"
+    assert explanation.facts == ("1 waiting: no reason yet",)
+    assert explanation.remedies
+    web = snapshot.service("web")
     assert web is not None
     paused = replace(web, update_status=replace(web.update_status, state=UpdateState.PAUSED, message="two failed"))
-    told = explain(Snapshot.of(paused, a_revision(paused), version=1), "web", [])
-    assert "update paused: two failed" in told.facts
-    assert "pyswarm service rollback web" in told.remedies[0]
+    explanation = explain(Snapshot.of(paused, a_revision(paused), version=1), "web", [])
+    assert "update paused: two failed" in explanation.facts
+    assert "pyswarm service rollback web" in explanation.remedies[0]
 
 
-def test_a_node_tells_which_waiting_tasks_it_refuses():
-    told = explain(cluster(), "small", [])
-    assert told.kind == "node"
-    assert told.state == "ready, availability active"
-    assert "web.1 waits for a node; refused here by resources (too little memory)" in told.facts
+def test_a_node_lists_the_waiting_tasks_that_it_refuses():
+    explanation = explain(cluster(), "small", [])
+    assert explanation.kind == "node"
+    assert explanation.state == "ready, availability active"
+    assert "web.1 waits for a node; refused here by resources (too little memory)" in explanation.facts
 
 
 def test_names_that_mean_nothing_or_too_much_are_refused():
     web = a_service("web")
     tasks = [a_task(f"task{n}", service=web, slot=n) for n in (1, 2)]
-    seen = Snapshot.of(web, a_revision(web), *tasks, version=1)
+    snapshot = Snapshot.of(web, a_revision(web), *tasks, version=1)
     for name, error in (("nothing", NotFound), ("", InvalidArgument), ("task", InvalidArgument)):
         with pytest.raises(error) as raised:
-            explain(seen, name, [])
+            explain(snapshot, name, [])
         assert raised.value.remedy  # type: ignore[attr-defined]
 
 
@@ -212,32 +212,34 @@ def test_the_text_has_the_filters_that_refuse_and_what_would_help():
     assert "What would help:" in text
 
 
-def test_what_is_to_be_moved_and_the_budget_for_it_are_told():
+def test_pending_moves_and_their_budget_are_reported():
     world = World(nodes=2)
     world.create(a_service_spec(replicas=4, max_replicas=2))
     world.settle()
     world.drain("n1", timeout_seconds=300)
     world.round()
-    service = explain(world.seen, "web", [])
-    (told,) = [fact for fact in service.facts if "to be moved" in fact]
-    assert told.startswith("2 tasks are to be moved, the new one first; at most 1 slots may be disturbed at once")
-    assert any(fact.startswith("drained: tasks may stay until 1970-") for fact in explain(world.seen, "n1", []).facts)
+    service = explain(world.snapshot, "web", [])
+    (move_fact,) = [fact for fact in service.facts if "to be moved" in fact]
+    assert move_fact.startswith("2 tasks are to be moved, the new one first; at most 1 slots may be disturbed at once")
+    assert any(
+        fact.startswith("drained: tasks may stay until 1970-") for fact in explain(world.snapshot, "n1", []).facts
+    )
 
 
-def test_a_schedule_tells_when_it_runs_and_why_it_did_not():
+def test_a_schedule_shows_when_it_runs_and_why_it_did_not():
     schedule = CronSchedule("0 3 * * *", "Europe/Berlin")
     job = a_service("backup", job=ReplicatedJob(1, 1), schedule=schedule)
     job = replace(job, cron=CronStatus(since=1.0, last_at=3600.0, message="run 1 was still active"))
-    told = explain(Snapshot.of(job, a_revision(job), version=1), "backup", [])
-    assert told.facts[:3] == (
+    explanation = explain(Snapshot.of(job, a_revision(job), version=1), "backup", [])
+    assert explanation.facts[:3] == (
         "has not run yet",
         "runs at 0 3 * * * (Europe/Berlin)",
         "next at 1970-01-01T02:00:00Z",
     )
-    assert "no run at 1970-01-01T01:00:00Z: run 1 was still active" in told.facts
+    assert "no run at 1970-01-01T01:00:00Z: run 1 was still active" in explanation.facts
     suspended = replace(job, spec=replace(job.spec, schedule=replace(schedule, suspended=True)))
-    told = explain(Snapshot.of(suspended, a_revision(suspended), version=1), "backup", [])
-    assert "its schedule is suspended" in told.facts
+    explanation = explain(Snapshot.of(suspended, a_revision(suspended), version=1), "backup", [])
+    assert "its schedule is suspended" in explanation.facts
 
 
 def test_what_was_just_corrected_is_no_advice():
@@ -245,32 +247,34 @@ def test_what_was_just_corrected_is_no_advice():
     before = a_service("web", constraints=("node.labels.disk==ssd",))
     now = a_service("web", reserve_memory_bytes=64 * GIB, spec_version=2)
     task = a_task("t1", service=before, state=TaskState.PENDING, err="no suitable node (constraints)")
-    seen = Snapshot.of(now, a_revision(before), a_revision(now), task, a_node("n1"), version=7)
-    told = explain(seen, "t1", [])
-    advice = " ".join(told.remedies)
+    snapshot = Snapshot.of(now, a_revision(before), a_revision(now), task, a_node("n1"), version=7)
+    explanation = explain(snapshot, "t1", [])
+    advice = " ".join(explanation.remedies)
     assert "disk==ssd" not in advice
     assert "Free what is missing on n1" in advice
 
 
-def test_a_slot_that_was_given_up_says_so_and_how_to_begin_anew():
+def test_a_slot_that_was_given_up_is_reported_with_how_to_start_again():
     world = World(nodes=1)
     world.broken.add("bad")
     world.create(a_service_spec("web", replicas=2, image="bad", restart=RestartPolicy(max_attempts=2)))
     world.settle()
-    told = explain(world.seen, "web", [])
-    assert any("2 given up: " in fact and "2 restarts were tried, which is the limit" in fact for fact in told.facts)
-    assert "`pyswarm service update --force web`" in " ".join(told.remedies)
-    of_one = explain(world.seen, "web.1", [])
+    explanation = explain(world.snapshot, "web", [])
+    assert any(
+        "2 given up: " in fact and "2 restarts were tried, which is the limit" in fact for fact in explanation.facts
+    )
+    assert "`pyswarm service update --force web`" in " ".join(explanation.remedies)
+    of_one = explain(world.snapshot, "web.1", [])
     assert any("its slot was given up" in fact and "which is the limit" in fact for fact in of_one.facts)
     assert "`pyswarm service update --force web`" in " ".join(of_one.remedies)
 
 
-def test_running_tasks_that_break_a_limit_are_told_with_the_way_to_enforce_it():
+def test_running_tasks_that_break_a_limit_are_reported_with_the_way_to_enforce_it():
     world = World(nodes=1)
     world.create(a_service_spec("web", replicas=2))
     world.settle()
     world.update(a_service_spec("web", replicas=2, max_replicas=1))
     world.settle()
-    told = explain(world.seen, "web", [])
-    assert "1 task runs more than the limit of 1 per node allows" in told.facts
-    assert "`pyswarm service update --force web`" in " ".join(told.remedies)
+    explanation = explain(world.snapshot, "web", [])
+    assert "1 task runs more than the limit of 1 per node allows" in explanation.facts
+    assert "`pyswarm service update --force web`" in " ".join(explanation.remedies)

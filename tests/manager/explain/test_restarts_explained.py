@@ -44,9 +44,9 @@ def test_the_setting_that_gave_a_slot_up_is_named(policy: RestartPolicy, ending:
     for _ in range(times):
         getattr(world, ending)(*world.running("web"))
         world.settle()
-    assert f"1 given up: {cause}" in facts(world.seen, "web")
-    assert f"its slot was given up: {cause}" in facts(world.seen, "web.1")
-    assert "`pyswarm service update --force web`" in " ".join(explain(world.seen, "web", []).remedies)
+    assert f"1 given up: {cause}" in facts(world.snapshot, "web")
+    assert f"its slot was given up: {cause}" in facts(world.snapshot, "web.1")
+    assert "`pyswarm service update --force web`" in " ".join(explain(world.snapshot, "web", []).remedies)
 
 
 def test_a_task_that_was_lost_with_its_node_and_is_not_restarted_is_explained():
@@ -55,8 +55,8 @@ def test_a_task_that_was_lost_with_its_node_and_is_not_restarted_is_explained():
     world.settle()
     world.kill(world.running("web")[0].node_id)
     world.settle()
-    assert "1 given up: --restart-condition none: task " in facts(world.seen, "web")
-    assert " is down" in facts(world.seen, "web")
+    assert "1 given up: --restart-condition none: task " in facts(world.snapshot, "web")
+    assert " is down" in facts(world.snapshot, "web")
 
 
 def dead(id: str = "t1", **of_task: Any) -> Task:

@@ -59,7 +59,7 @@ def test_safe_specs_get_no_warning_when_created_or_deployed_again(spec: ServiceS
 
 
 @pytest.mark.parametrize(("mount", "limit"), [(LOCAL, "on each node"), (NFS, "in the whole cluster")])
-def test_replicas_of_an_exclusive_mount_are_told_that_they_wait(mount: Mount, limit: str):
+def test_replicas_of_an_exclusive_mount_get_a_warning_that_they_wait(mount: Mount, limit: str):
     (warning,) = VolumeWorld().warnings(mounting(exclusive(mount), replicas=2))
     assert f"only one task runs {limit}" in warning
 

@@ -5,28 +5,28 @@ import threading
 
 import pytest
 
-from pyswarm.manager.leader.aside import SHORT_TASKS, DecisionThread
+from pyswarm.manager.leader.aside import INLINE_TASKS_MAX, DecisionThread
 
 
 async def test_the_event_loop_goes_on_while_a_long_decision_is_taken():
-    aside = DecisionThread("decisions")
+    offload = DecisionThread("decisions")
     may_end = threading.Event()
-    deciding = asyncio.create_task(aside(lambda: may_end.wait(5), tasks=SHORT_TASKS + 1))
+    deciding = asyncio.create_task(offload(lambda: may_end.wait(5), tasks=INLINE_TASKS_MAX + 1))
     await asyncio.sleep(0)
     may_end.set()  # by the loop, which is not held
     assert await deciding
-    aside.close()
+    offload.close()
 
 
 async def test_a_short_decision_is_taken_where_it_is_asked_for():
-    aside = DecisionThread("decisions")
-    assert await aside(threading.get_ident, tasks=SHORT_TASKS) == threading.get_ident()
-    assert await aside(threading.get_ident, tasks=SHORT_TASKS + 1) != threading.get_ident()
-    aside.close()
+    offload = DecisionThread("decisions")
+    assert await offload(threading.get_ident, tasks=INLINE_TASKS_MAX) == threading.get_ident()
+    assert await offload(threading.get_ident, tasks=INLINE_TASKS_MAX + 1) != threading.get_ident()
+    offload.close()
 
 
 async def test_what_a_decision_raises_comes_back_from_the_thread():
-    aside = DecisionThread("decisions")
+    offload = DecisionThread("decisions")
     with pytest.raises(ZeroDivisionError):
-        await aside(lambda: 1 // 0, tasks=SHORT_TASKS + 1)
-    aside.close()
+        await offload(lambda: 1 // 0, tasks=INLINE_TASKS_MAX + 1)
+    offload.close()

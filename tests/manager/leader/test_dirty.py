@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from lib.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.dirty import Dirty
+from pyswarm.manager.leader.dirty import DirtySet
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
@@ -27,46 +27,46 @@ class WithoutServices(Snapshot):
         raise AssertionError("a node's change costs a walk over all services")
 
 
-def followed(*objects: Object) -> tuple[Snapshot, Dirty]:
-    seen, dirty = Snapshot.of(*objects, version=1), Dirty()
-    dirty.everything(seen)
+def followed(*objects: Object) -> tuple[Snapshot, DirtySet]:
+    snapshot, dirty = Snapshot.of(*objects, version=1), DirtySet()
+    dirty.mark_all(snapshot)
     dirty.services.clear()
     dirty.nodes.clear()
-    return seen, dirty
+    return snapshot, dirty
 
 
-def after(seen: Snapshot, dirty: Dirty, change: Create | Update | Delete) -> Snapshot:
+def after(seen: Snapshot, dirty: DirtySet, change: Create | Update | Delete) -> Snapshot:
     now, events = seen.step([change], version=seen.version + 1)
-    dirty.after(Commit(now.version, events, WithoutServices(now.tables, now.version)))
+    dirty.mark_commit(Commit(now.version, events, WithoutServices(now.tables, now.version)))
     return now
 
 
 def test_a_node_points_to_the_services_on_it_and_to_those_that_any_node_concerns():
     node = a_node("n1")
-    seen, dirty = followed(node, HERE, ELSEWHERE, EVERYWHERE, SPREAD, a_task("t", service=HERE, node="n1"))
-    after(seen, dirty, Update(replace(node, status=replace(node.status, state=NodeState.DOWN))))
+    snapshot, dirty = followed(node, HERE, ELSEWHERE, EVERYWHERE, SPREAD, a_task("t", service=HERE, node="n1"))
+    after(snapshot, dirty, Update(replace(node, status=replace(node.status, state=NodeState.DOWN))))
     assert dirty.services == {"here", "everywhere", "spread"}
 
 
 def test_which_services_any_node_concerns_follows_what_becomes_of_them():
-    seen, dirty = followed(a_node("n1"), SPREAD, EVERYWHERE)
-    seen = after(seen, dirty, Update(replace(SPREAD, spec=replace(SPREAD.spec, move_config=MoveConfig()))))
-    seen = after(seen, dirty, Delete("service", "everywhere"))
-    seen = after(seen, dirty, Create(a_service("agents", is_global=True, version=0)))
+    snapshot, dirty = followed(a_node("n1"), SPREAD, EVERYWHERE)
+    snapshot = after(snapshot, dirty, Update(replace(SPREAD, spec=replace(SPREAD.spec, move_config=MoveConfig()))))
+    snapshot = after(snapshot, dirty, Delete("service", "everywhere"))
+    snapshot = after(snapshot, dirty, Create(a_service("agents", is_global=True, version=0)))
     dirty.services.clear()
-    after(seen, dirty, Create(a_node("n2", version=0)))
+    after(snapshot, dirty, Create(a_node("n2", version=0)))
     assert dirty.services == {"agents"}
 
 
-def test_a_service_that_waits_is_looked_at_when_the_other_one_gets_on():
+def test_a_waiting_service_is_marked_when_its_dependency_progresses():
     spec = replace(SPREAD.spec, name="web", move_config=MoveConfig(), depends_on=(Dependency("Here"),))
     web = replace(SPREAD, id="web", spec=spec, hold=Hold())
     task = a_task("t", service=HERE, node="n1", state=TaskState.PREPARING)
-    seen, dirty = followed(a_node("n1"), HERE, ELSEWHERE, web, task, a_task("u", service=ELSEWHERE, node="n1"))
+    snapshot, dirty = followed(a_node("n1"), HERE, ELSEWHERE, web, task, a_task("u", service=ELSEWHERE, node="n1"))
     started = replace(task, status=replace(task.status, state=TaskState.STARTING))
-    seen = after(seen, dirty, Update(started))
+    snapshot = after(snapshot, dirty, Update(started))
     assert dirty.services == {"web"}
-    seen = after(seen, dirty, Update(replace(web, hold=None)))
+    snapshot = after(snapshot, dirty, Update(replace(web, hold=None)))
     dirty.services.clear()
-    seen = after(seen, dirty, Update(replace(HERE, job_status=JobStatus(iteration=1))))
+    snapshot = after(snapshot, dirty, Update(replace(HERE, job_status=JobStatus(iteration=1))))
     assert dirty.services == {"here"}

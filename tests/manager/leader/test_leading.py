@@ -9,7 +9,7 @@ from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from lib.stored import until
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.aside import SHORT_TASKS, Aside, at_once
+from pyswarm.manager.leader.aside import INLINE_TASKS_MAX, Offload, run_inline
 from pyswarm.manager.leader.loop import LeaderLoop, lead
 from pyswarm.manager.orchestrator.services import update_service
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -58,7 +58,7 @@ class Led:
     def seen(self) -> Snapshot:
         return self.store.view
 
-    def lead(self, aside: Aside = at_once, **more: Any) -> "asyncio.Task[None]":
+    def lead(self, aside: Offload = run_inline, **more: Any) -> "asyncio.Task[None]":
         return asyncio.create_task(
             lead(
                 store=self.store,
@@ -66,7 +66,7 @@ class Led:
                 clock=SYSTEM_CLOCK,
                 entropy=SYSTEM_ENTROPY,
                 consensus=self.consensus,
-                aside=aside,
+                offload=aside,
                 **more,
             )
         )
@@ -101,7 +101,7 @@ async def test_nothing_of_a_leader_lives_on_when_leadership_is_lost(led: Led):  
     for _ in range(3):
         await _end(led.lead())
     assert asyncio.all_tasks() == before
-    assert led.store.followers == 0
+    assert led.store.watcher_count == 0
     # A job is run by one leader alone, however often leadership was regained.
     leading = led.lead()
     await led.create(a_service("sums", job=ReplicatedJob(2, 2), version=0))
@@ -124,10 +124,10 @@ async def test_the_tasks_of_a_large_service_are_made_beside_the_event_loop(led: 
         return decided
 
     leading = led.lead(aside)
-    await led.create(a_service("web", replicas=SHORT_TASKS + 1, version=0))
-    await led.until(lambda seen: seen.count("task") == SHORT_TASKS + 1)
+    await led.create(a_service("web", replicas=INLINE_TASKS_MAX + 1, version=0))
+    await led.until(lambda seen: seen.count("task") == INLINE_TASKS_MAX + 1)
     await _end(leading)
-    assert reckoned == [SHORT_TASKS + 1]
+    assert reckoned == [INLINE_TASKS_MAX + 1]
 
 
 async def test_a_small_service_does_not_wait_until_the_decision_about_a_large_one_is_written(led: Led):
@@ -154,7 +154,7 @@ async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_i
     led.consensus.travels_along = encode_entry(Entry("scheduler", 1, 1, (Update(placed),)))
     # Without the scheduler: this test is.
     loop = LeaderLoop(
-        store=led.store, writer=led.writer, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, aside=at_once
+        store=led.store, writer=led.writer, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, offload=run_inline
     )  # fmt: skip
     leading = asyncio.create_task(loop.run())
     seen = await led.until(lambda seen: all(t.desired_state is TaskState.REMOVE for t in seen.tasks()))
@@ -226,7 +226,7 @@ async def test_a_node_that_shrinks_has_its_surplus_marked_to_be_moved(led: Led):
     assert sum(t.move is not None for t in led.tasks()) == 1
 
 
-async def test_a_schedule_is_followed_from_when_it_is_first_seen_whoever_leads(led: Led):
+async def test_a_schedule_is_followed_from_when_it_is_first_seen_under_any_leader(led: Led):
     spec = replace(a_service("backup", job=ReplicatedJob(1, 1)).spec, schedule=CronSchedule("0 3 1 1 *"))
     leading = led.lead()
     await led.create(a_service("backup", spec=spec, version=0))

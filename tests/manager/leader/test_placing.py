@@ -12,7 +12,7 @@ from lib.stored import until
 from msgspec.structs import replace
 
 from pyswarm.manager.leader import placing as module
-from pyswarm.manager.leader.placing import Placing
+from pyswarm.manager.leader.placing import SchedulerLoop
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.scheduler import emptiest
 from pyswarm.manager.scheduler.emptiest import WIDE_NODES
@@ -39,7 +39,7 @@ class Placed:
         self.store = Store()
         self.consensus = SingleNodeConsensus(self.store)
         self.writer = Writer(self.consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-        self.placing = Placing(store=self.store, writer=self.writer, clock=SYSTEM_CLOCK)
+        self.placing = SchedulerLoop(store=self.store, writer=self.writer, clock=SYSTEM_CLOCK)
 
     async def write(self, *changes: Change) -> None:
         await self.writer.write(changes)
@@ -98,7 +98,7 @@ async def test_tasks_are_placed_as_they_come(placed: Placed):
 
 async def test_more_tasks_than_one_round_takes_are_all_placed(placed: Placed, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(module, "TASKS_PER_ROUND", 6)
-    monkeypatch.setattr(module, "TASKS_IN_A_TURN", 3)
+    monkeypatch.setattr(module, "TASKS_PER_DECISION", 3)
     await placed.write(*(Create(a_node(f"n{n}", version=0)) for n in range(4)))
     tasks = [waiting(f"t{slot:02}", slot=slot) for slot in range(20)]
     await placed.wait(*tasks)
@@ -108,7 +108,7 @@ async def test_more_tasks_than_one_round_takes_are_all_placed(placed: Placed, mo
 
 async def test_what_goes_to_one_node_is_written_side_by_side(placed: Placed, monkeypatch: pytest.MonkeyPatch):
     """So that an entry concerns few nodes, and each of them gets one message rather than many."""
-    monkeypatch.setattr(module, "TASKS_IN_A_TURN", 3)
+    monkeypatch.setattr(module, "TASKS_PER_DECISION", 3)
     await placed.write(*(Create(a_node(f"n{n}", version=0)) for n in range(4)))
     tasks = [waiting(f"t{slot:02}", slot=slot) for slot in range(12)]
     _, commits = placed.store.view_and_watch({"task"})
@@ -120,14 +120,14 @@ async def test_what_goes_to_one_node_is_written_side_by_side(placed: Placed, mon
     assert nodes == [f"n{n}" for n in range(4) for _ in range(3)]
 
 
-async def test_a_task_without_a_node_is_told_why_and_placed_when_one_comes(placed: Placed):
+async def test_a_task_without_a_node_gets_the_reason_and_is_placed_when_one_comes(placed: Placed):
     await placed.wait(waiting("t1"))
     await placed.until(lambda seen: "the cluster has no nodes" in _task(seen, "t1").status.err)
     await placed.write(Create(a_node("n1", version=0)))
     assert await placed.until_placed("t1") == ["n1"]
 
 
-async def test_a_task_that_lacked_room_is_placed_when_another_one_ends(placed: Placed):
+async def test_a_task_that_lacked_capacity_is_placed_when_another_one_ends(placed: Placed):
     await placed.write(Create(a_node("n1", memory_bytes=8 * GIB, version=0)))
     await placed.wait(waiting("t1", BIG))
     await placed.until_placed("t1")
@@ -138,7 +138,7 @@ async def test_a_task_that_lacked_room_is_placed_when_another_one_ends(placed: P
     assert await placed.until_placed("t2") == ["n1"]
 
 
-async def test_what_waits_for_company_is_placed_when_that_comes(placed: Placed):
+async def test_a_task_that_waits_for_an_affinity_is_placed_when_the_other_service_comes(placed: Placed):
     near, friend = (
         a_service("near", version=0, affinities=("service==web",)),
         a_service("friend", version=0, affinities=("service.labels.tier==db",)),
@@ -155,8 +155,8 @@ async def test_what_waits_for_company_is_placed_when_that_comes(placed: Placed):
     assert len(set(await placed.until_placed("t2", "t3"))) == 1
 
 
-async def test_who_has_waited_longest_gets_the_room_that_comes(placed: Placed, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(module, "TASKS_IN_A_TURN", 1)
+async def test_the_longest_waiting_task_gets_the_freed_capacity(placed: Placed, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(module, "TASKS_PER_DECISION", 1)
     for id in ("t2", "t1"):
         await placed.wait(waiting(id, BIG))
         await placed.until(lambda seen, id=id: bool(_task(seen, id).status.err))  # type: ignore[misc]
@@ -166,7 +166,7 @@ async def test_who_has_waited_longest_gets_the_room_that_comes(placed: Placed, m
 
 
 async def test_who_has_waited_longest_comes_first_with_a_new_leader_too(unled: Placed, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(module, "TASKS_IN_A_TURN", 1)
+    monkeypatch.setattr(module, "TASKS_PER_DECISION", 1)
     await unled.wait(waiting("t2", BIG))
     await unled.wait(waiting("t1", BIG))
     await unled.write(Create(a_node("n1", version=0)))
@@ -210,8 +210,8 @@ async def test_a_decision_that_could_not_be_written_is_made_again_and_counted_on
 # -- the table follows the store exactly
 
 PORT = a_service("port", version=0, ports=(a_port(8080),))
-PIECES = a_service("pieces", version=0, reserve_generic={"gpu": 1, "licence": 1}, affinities=("service!=port",))
-SERVICES = [WEB, BIG, PORT, PIECES]
+GENERIC = a_service("pieces", version=0, reserve_generic={"gpu": 1, "licence": 1}, affinities=("service!=port",))
+SERVICES = [WEB, BIG, PORT, GENERIC]
 MOVES = [TaskState.ASSIGNED, TaskState.RUNNING, TaskState.FAILED, TaskState.COMPLETE, TaskState.PENDING]
 
 steps = st.one_of(
@@ -226,7 +226,7 @@ steps = st.one_of(
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(steps, max_size=40), st.sampled_from([1, WIDE_NODES]))
-def test_a_table_that_follows_events_equals_one_made_anew(script: list[tuple[str, int, object, int]], wide: int):
+def test_a_table_that_follows_events_equals_a_rebuilt_one(script: list[tuple[str, int, object, int]], wide: int):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(emptiest, "WIDE_NODES", wide)
         _follow(script)
@@ -254,11 +254,11 @@ def _follow(script: list[tuple[str, int, object, int]]) -> None:
             service = SERVICES[number % 4]
             node_id = f"n{where}" if state is not TaskState.PENDING else ""
             fresh = a_task(f"t{number}", service=service, slot=number, node=node_id, state=state, since=where)  # type: ignore[arg-type]
-            if service is PIECES and node_id:
+            if service is GENERIC and node_id:
                 # A task's generic resources are decided once, with its node.
                 stays = task is not None and task.node_id == node_id
-                pieces = task.assigned_generic if stays else (GenericResource("gpu", name=f"g{where}"),)  # type: ignore[union-attr]
-                fresh = replace(fresh, assigned_generic=pieces)
+                units = task.assigned_generic if stays else (GenericResource("gpu", name=f"g{where}"),)  # type: ignore[union-attr]
+                fresh = replace(fresh, assigned_generic=units)
             apply(Create(fresh) if task is None else Update(replace(fresh, version=task.version)))
         elif what == "stop" and task is not None:
             apply(Update(replace(task, desired_state=TaskState.SHUTDOWN)))
@@ -275,11 +275,11 @@ def _follow(script: list[tuple[str, int, object, int]]) -> None:
             if number:
                 apply(*plan.changes)
             else:
-                table.take_back(c.object for c in plan.changes if isinstance(c, Update) and isinstance(c.object, Task))
-        assert _facts(table) == _facts(NodeTable(seen))
+                table.roll_back(c.object for c in plan.changes if isinstance(c, Update) and isinstance(c.object, Task))
+        assert _table_state(table) == _table_state(NodeTable(seen))
 
 
-def _facts(table: NodeTable) -> object:
+def _table_state(table: NodeTable) -> object:
     return (
         {
             id: (
@@ -289,11 +289,11 @@ def _facts(table: NodeTable) -> object:
                 info.leaving_of_service,
                 dict(info.tasks_of_service),
                 +info.host_ports,
-                info.pieces,
-                +info.keeps_away,
+                info.generic,
+                +info.anti_affinities,
             )
             for id, info in table.infos.items()
         },
-        table.keepers_away,
+        table.anti_affinities,
         {service: nodes for service, nodes in table.nodes_of_service.items() if nodes},
     )

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.stored import until
 from msgspec.structs import replace
 
@@ -32,7 +32,7 @@ from pyswarm.proto.v1 import types_pb2
 OTHER = Member("raft-m2", "m2", "127.0.0.1:7947", "127.0.0.1:2378")
 
 
-def with_wish(node: Node, role: Role) -> Node:
+def with_desired_role(node: Node, role: Role) -> Node:
     return replace(node, spec=replace(node.spec, role=role))
 
 
@@ -107,7 +107,7 @@ def test_a_demotion_leaves_a_quorum_of_managers_that_can_be_reached(
 
 
 async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # swarm mistake 50
-    group = await Group(with_wish(a_node("m2", role=Role.MANAGER), Role.WORKER)).fill(OTHER)
+    group = await Group(with_desired_role(a_node("m2", role=Role.MANAGER), Role.WORKER)).fill(OTHER)
     group.consensus.is_stuck = True
     with pytest.raises(Unavailable):
         await group.change()
@@ -120,16 +120,16 @@ async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # 
 
 
 async def test_a_promoted_node_gets_its_role_and_joins_the_group_by_itself():  # swarm mistake 50
-    group = await Group(with_wish(a_node("m2"), Role.MANAGER)).fill()
+    group = await Group(with_desired_role(a_node("m2"), Role.MANAGER)).fill()
     await group.change()
     assert (group.stored.role, group.consensus.members()) == (Role.MANAGER, (FAKE_MEMBER,))
 
 
 async def test_promotions_are_counted_so_that_no_node_misses_a_demotion():
-    group = await Group(with_wish(a_node("m2", role=Role.MANAGER), Role.WORKER)).fill(OTHER)
+    group = await Group(with_desired_role(a_node("m2", role=Role.MANAGER), Role.WORKER)).fill(OTHER)
     await group.change()
     assert group.stored.promotions == 0
-    await group.writer.write([Update(with_wish(group.stored, Role.MANAGER))])
+    await group.writer.write([Update(with_desired_role(group.stored, Role.MANAGER))])
     await group.change()
     assert (group.stored.role, group.stored.promotions) == (Role.MANAGER, 1)
     await group.change()
@@ -137,7 +137,7 @@ async def test_promotions_are_counted_so_that_no_node_misses_a_demotion():
 
 
 async def test_a_leader_that_is_demoted_hands_leadership_on_and_keeps_its_role_until_then():
-    leader = with_wish(a_node(FAKE_MEMBER.node_id, role=Role.MANAGER), Role.WORKER)
+    leader = with_desired_role(a_node(FAKE_MEMBER.node_id, role=Role.MANAGER), Role.WORKER)
     group = await Group(leader).fill(OTHER)
     await group.change()
     assert group.consensus.leadership.leader == OTHER
@@ -145,8 +145,8 @@ async def test_a_leader_that_is_demoted_hands_leadership_on_and_keeps_its_role_u
 
 
 def test_promotions_come_before_demotions():
-    demoted = with_wish(a_node("a", role=Role.MANAGER), Role.WORKER)
-    promoted = with_wish(a_node("z"), Role.MANAGER)
+    demoted = with_desired_role(a_node("a", role=Role.MANAGER), Role.WORKER)
+    promoted = with_desired_role(a_node("z"), Role.MANAGER)
     assert next_role_change(Snapshot.of(demoted, promoted, version=1)) == promoted
     assert next_role_change(Snapshot.of(a_node("a"), version=1)) is None
 
@@ -183,7 +183,7 @@ class Led:
 
     @asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:
-        demoted = [with_wish(a_node(f"m{n}", role=Role.MANAGER, version=0), Role.WORKER) for n in (1, 2, 3)]
+        demoted = [with_desired_role(a_node(f"m{n}", role=Role.MANAGER, version=0), Role.WORKER) for n in (1, 2, 3)]
         await self.writer.write([Create(a_cluster(version=0)), *map(Create, demoted)])
         for node in demoted:
             await self.consensus.add_member(Member(f"raft-{node.id}", node.id, "127.0.0.1:1", "127.0.0.1:2"))
@@ -225,7 +225,7 @@ async def test_a_manager_that_cannot_be_removed_for_now_holds_up_no_other_role_c
 async def test_services_are_decided_on_while_a_manager_is_being_removed():
     led = Led()
     led.consensus.never_gone = "raft-m1"
-    async with led.leading(), asyncio.timeout(PATIENCE_SECONDS):
+    async with led.leading(), asyncio.timeout(TIMEOUT_SECONDS):
         await led.consensus.is_going.wait()
         service = a_service("web", replicas=2, version=0)
         await led.writer.write([Create(service), Create(a_revision(service, version=0))])

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.leader import tenure
@@ -43,7 +43,7 @@ class Term:
                 raise self._ends_with
 
     async def until(self, *events: tuple[str, int]) -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             while self.events != list(events):
                 await self.changed.wait()
                 self.changed.clear()
@@ -66,7 +66,7 @@ async def test_it_leads_in_each_of_its_terms_and_only_then():
     group.lead_again()
     await term.until(("begun", 1), ("ended", 1), ("begun", 3))
     await group.close()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await running
     assert term.events[-1] == ("ended", 3)
     assert term.after_outages == [True, False], "it was heard itself before its second term"
@@ -82,7 +82,7 @@ async def test_who_has_followed_another_leader_knows_that_nodes_could_be_heard()
         yield Leadership(5, FAKE_MEMBER, is_leader=True, is_ready=True)
         await term.until(("begun", 5))
 
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await during_leadership(changes(), term.lead)
     assert term.after_outages == [False]
 
@@ -99,7 +99,7 @@ async def test_it_does_not_lead_before_it_has_applied_what_was_in_the_log_when_i
         yield Leadership(4, FAKE_MEMBER, is_leader=True, is_ready=True)
         await term.until(("begun", 4))
 
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await during_leadership(changes(), term.lead)
 
 
@@ -109,7 +109,7 @@ async def test_a_fault_while_leading_ends_it_all():
     await term.until(("begun", 1))
     term.fails.set()
     with pytest.raises(ExceptionGroup) as raised:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await running
     assert raised.group_contains(ValueError, match="a fault of a loop")
 
@@ -120,12 +120,12 @@ async def test_a_fault_in_answer_to_losing_leadership_ends_it_all():
     await term.until(("begun", 1))
     group.lose_leadership()
     with pytest.raises(ExceptionGroup) as raised:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await running
     assert raised.group_contains(RuntimeError, match="could not end")
 
 
-async def test_addresses_are_written_when_leadership_was_away_for_a_moment(monkeypatch: pytest.MonkeyPatch):
+async def test_addresses_are_written_after_leadership_was_briefly_lost(monkeypatch: pytest.MonkeyPatch):
     """Deposed while it asked whether its view is the present one, the leader's loop went down with the manager."""
     monkeypatch.setattr(tenure, "RETRY_SECONDS", 0.01)
     store = Store()
@@ -152,7 +152,7 @@ async def test_addresses_are_written_when_leadership_was_away_for_a_moment(monke
 
     group.lose_leadership()
     following = asyncio.create_task(follow_addresses(members(), writer))
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await refused.wait()
         group.lead_again()
         await following

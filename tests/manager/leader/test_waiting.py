@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -43,12 +43,12 @@ class World:
     def __init__(self) -> None:
         revisions = [a_revision(service) for service in SERVICES]
         self.seen = Snapshot.of(*(replace(s, version=1) for s in SERVICES), *revisions, version=1)
-        self.work = Waiting(self.seen)
+        self.work = PendingTasks(self.seen)
         self.made = 0
 
     def write(self, *changes: Change) -> None:
         self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
-        self.work.after(Commit(self.seen.version, events, self.seen))
+        self.work.apply_commit(Commit(self.seen.version, events, self.seen))
 
     def settle(self) -> None:
         for _ in range(100):
@@ -89,16 +89,16 @@ class World:
 
 
 @given(st.lists(STEPS, min_size=15, max_size=30))
-def test_who_waits_would_not_be_placed_if_asked(steps: list[tuple[str, Any]]) -> None:
+def test_a_waiting_task_would_not_be_placed_if_it_were_retried(steps: list[tuple[str, Any]]) -> None:
     world = World()
     for what, whom in [("join", 0), ("join", 1), *steps]:
         world.take(what, whom)
         world.settle()
         for task in world.seen.tasks():
             if task.state is TaskState.PENDING:
-                (told,) = schedule(world.seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
-                assert isinstance(told, Update)
-                assert told.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} has room"  # type: ignore[union-attr]
+                (change,) = schedule(world.seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
+                assert isinstance(change, Update)
+                assert change.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} has room"  # type: ignore[union-attr]
                 assert task.status.err.startswith("no suitable node")
 
 

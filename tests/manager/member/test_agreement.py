@@ -8,7 +8,7 @@ import pytest
 from lib.builders import a_node
 
 from pyswarm.manager.api.raft_status import RaftOperationsServicer
-from pyswarm.manager.member.agreement import Agreement
+from pyswarm.manager.member.agreement import CorruptionChecker
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store import checkpoints
 from pyswarm.manager.store.apply import Entry, encode_entry
@@ -55,9 +55,9 @@ class Managers:
         answer = await servicer.ListCheckpoints(pb.RaftCheckpointsRequest(), None)
         return [from_message(c, Checkpoint) for c in answer.checkpoints]
 
-    def agreement(self, number: int) -> Agreement:
+    def agreement(self, number: int) -> CorruptionChecker:
         member = MEMBERS[number - 1]
-        return Agreement(
+        return CorruptionChecker(
             own_node_id=member.node_id, members=lambda: MEMBERS, store=self.stores[member.api_addr], ask=self.ask
         )
 
@@ -78,7 +78,7 @@ async def test_equal_states_are_compared_once_per_checkpoint(managers: Managers)
     assert managers.asked == ["10.0.0.2:2377", "10.0.0.3:2377"]
 
 
-async def test_the_manager_that_differs_stops_and_says_what_to_do(managers: Managers) -> None:
+async def test_the_manager_that_differs_stops_with_a_remedy(managers: Managers) -> None:
     managers.apply(1, "wrong", "right", "right")
     for index in range(2, 12):
         managers.apply(index)
@@ -95,7 +95,9 @@ async def test_the_others_go_on_and_name_it(managers: Managers, caplog: pytest.L
     assert any("managers disagree" in m and "node-1" in m for m in caplog.messages)
 
 
-async def test_a_silent_manager_outvotes_nobody(managers: Managers, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_unresponsive_manager_does_not_count_as_a_vote(
+    managers: Managers, caplog: pytest.LogCaptureFixture
+) -> None:
     managers.silent.add("10.0.0.3:2377")
     managers.apply(1, "one", "two", "two")
     for index in range(2, 12):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from lib.builders import a_cluster
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.member.autolock import Autolock
@@ -35,11 +35,11 @@ class LockedManager:
         self.keys = create_key_file(directory, kek=first, certificates=Certificates(b"root", b"first", b"key"))
         self.store = Store()
         self.writer = Writer(SingleNodeConsensus(self.store), self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-        self.told: list[tuple[list[bytes], str]] = []
+        self.sent: list[tuple[list[bytes], str]] = []
         self.rotations = 0
         self.renewals = 0
         self.lock = self.follower(self.keys)
-        self._news = asyncio.Event()
+        self._has_sent = asyncio.Event()
 
     def follower(self, keys: KeyFile) -> Autolock:
         async def rotate_data_key() -> int:
@@ -56,12 +56,12 @@ class LockedManager:
             store=self.store,
             rotate_data_key=rotate_data_key,
             renew_certificate=renew_certificate,
-            tell=self._tell,
+            send_keys=self._send_keys,
         )
 
-    async def _tell(self, keys: Sequence[bytes]) -> bool:
-        self.told.append((list(keys), self.opened_by()))
-        self._news.set()
+    async def _send_keys(self, keys: Sequence[bytes]) -> bool:
+        self.sent.append((list(keys), self.opened_by()))
+        self._has_sent.set()
         return True
 
     def opened_by(self) -> str:
@@ -89,10 +89,10 @@ class LockedManager:
             await self.writer.write((Update(replace(cluster, unlock_key=key)),))
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             while not holds():
-                self._news.clear()
-                await self._news.wait()
+                self._has_sent.clear()
+                await self._has_sent.wait()
 
 
 def cluster(version: int, key: bytes) -> Cluster:
@@ -105,13 +105,13 @@ async def test_the_file_follows_the_cluster_object(tmp_path: Path):
     first = manager.keys.sealer.fingerprint
     async with manager.running():
         await manager.set_key(OLD)
-        await manager.until(lambda: manager.told[-1] == ([OLD], "old"))
+        await manager.until(lambda: manager.sent[-1] == ([OLD], "old"))
         await manager.set_key(NEW)
-        await manager.until(lambda: manager.told[-1] == ([NEW], "new"))
+        await manager.until(lambda: manager.sent[-1] == ([NEW], "new"))
         assert manager.keys.sealer.fingerprint != first, "the data key that lay open is exchanged"
         assert (manager.rotations, manager.renewals) == (1, 1)
         await manager.set_key(b"")
-        await manager.until(lambda: manager.told[-1] == ([], "nothing"))
+        await manager.until(lambda: manager.sent[-1] == ([], "nothing"))
     assert manager.keys.kek == Kek(b"", manager.store.view.version)
     assert (manager.rotations, manager.renewals) == (1, 1)
 
@@ -119,28 +119,28 @@ async def test_the_file_follows_the_cluster_object(tmp_path: Path):
 async def test_pyswarmd_has_whatever_key_a_crash_may_leave_in_force(tmp_path: Path):
     manager = LockedManager(tmp_path, Kek(OLD))
     await manager.lock.follow(cluster(5, NEW))
-    assert manager.told == [([OLD, NEW], "old"), ([NEW], "new")]
+    assert manager.sent == [([OLD, NEW], "old"), ([NEW], "new")]
     assert (manager.rotations, manager.renewals) == (0, 0), "no key lay open"
 
 
-async def test_a_manager_that_starts_tells_the_key_that_opened_its_file(tmp_path: Path):
+async def test_a_starting_manager_sends_the_key_that_opened_its_file(tmp_path: Path):
     manager = LockedManager(tmp_path, Kek(OLD))
     async with manager.running():
-        await manager.until(lambda: manager.told == [([OLD], "old")])
+        await manager.until(lambda: manager.sent == [([OLD], "old")])
 
 
-async def test_another_pyswarmd_is_told_what_opens_the_file_now(tmp_path: Path):
+async def test_a_new_pyswarmd_receives_the_current_unlock_key(tmp_path: Path):
     """It found the manager running; without the key it would leave it locked after the next crash."""
     manager = LockedManager(tmp_path, Kek(OLD))
-    assert await manager.lock.tell_again()
+    assert await manager.lock.resend_keys()
     await manager.lock.follow(cluster(5, NEW))
-    manager.told.clear()
-    assert await manager.lock.tell_again()
-    assert manager.told == [([NEW], "new")]
+    manager.sent.clear()
+    assert await manager.lock.resend_keys()
+    assert manager.sent == [([NEW], "new")]
 
 
 @pytest.mark.parametrize("older", [b"", OLD, OTHER])
-async def test_an_older_word_of_the_cluster_never_brings_an_older_key_back(tmp_path: Path, older: bytes):
+async def test_an_older_cluster_object_never_restores_an_older_key(tmp_path: Path, older: bytes):
     manager = LockedManager(tmp_path, Kek(OLD))
     await manager.lock.follow(cluster(9, NEW))
     content = (tmp_path / FILE).read_bytes()
@@ -155,10 +155,10 @@ async def test_changes_of_the_cluster_object_that_keep_the_key_write_nothing(tmp
     before = (tmp_path / FILE).stat().st_ino
     await manager.lock.follow(cluster(7, OLD))
     assert (tmp_path / FILE).stat().st_ino == before
-    assert manager.told == []
+    assert manager.sent == []
 
 
-async def test_a_crash_between_lock_and_exchange_of_the_keys_is_made_good(tmp_path: Path):
+async def test_a_crash_between_locking_and_key_rotation_is_recovered(tmp_path: Path):
     manager = LockedManager(tmp_path)
     first = manager.keys.sealer.fingerprint
     manager.keys.rewrap(Kek(NEW, 5))  # and here it is killed
@@ -171,11 +171,11 @@ async def test_a_crash_between_lock_and_exchange_of_the_keys_is_made_good(tmp_pa
     assert restarted.certificates == Certificates(b"root", b"renewed", b"key")
 
 
-async def test_a_state_that_came_as_a_whole_is_followed(tmp_path: Path):
+async def test_a_restored_snapshot_is_followed(tmp_path: Path):
     other = LockedManager(tmp_path / "other")
     await other.set_key(NEW)
     manager = LockedManager(tmp_path / "manager")
     async with manager.running():
-        await manager.until(lambda: bool(manager.told))
+        await manager.until(lambda: bool(manager.sent))
         manager.store.restore(other.store.view.version, list(other.store.snapshot()))
-        await manager.until(lambda: manager.told[-1] == ([NEW], "new"))
+        await manager.until(lambda: manager.sent[-1] == ([NEW], "new"))

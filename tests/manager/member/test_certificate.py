@@ -55,7 +55,7 @@ async def newcomer(tmp_path: Path) -> AsyncIterator[Newcomer]:
         yield Newcomer(tmp_path / "m2", manager)
 
 
-async def test_a_managers_certificate_follows_the_stored_role_not_the_wish(newcomer: Newcomer):
+async def test_a_manager_certificate_follows_the_stored_role_not_the_desired_role(newcomer: Newcomer):
     """Promotion: the role comes first, by the role manager, then the certificate (swarm mistake 50)."""
     node = newcomer.manager.store.view.node("m2")
     assert node is not None
@@ -86,7 +86,7 @@ def _node(role: Role, status: ManagerStatus | None = None) -> Node:
         pytest.param(_node(Role.MANAGER, MEMBER), Role.UNSET, Role.WORKER, None, id="no role named, a worker's shown"),
     ],
 )
-def test_nobody_is_certified_for_more_than_the_node_is_and_the_caller_showed(
+def test_a_certificate_never_exceeds_the_nodes_role_or_the_presented_certificate(
     node: Node, wanted: Role, shown: Role, gets: Role | None
 ):
     if gets is None:
@@ -115,7 +115,7 @@ class Running:
 
 
 @pytest.mark.timeout(30)
-async def test_it_is_renewed_at_its_moment_and_when_it_is_told_to(newcomer: Newcomer):
+async def test_it_is_renewed_when_due_and_on_request(newcomer: Newcomer):
     await newcomer.becomes(role=Role.MANAGER)
     manager = Running(newcomer, first_kek=Kek(KEK))
     seen = {manager.certificate.certificates()}
@@ -160,7 +160,7 @@ def test_a_manager_of_an_earlier_version_takes_the_nodes_certificate_and_has_it_
         assert keys.needs_renewal is needs_renewal
 
 
-def test_a_manager_that_has_none_left_is_told_what_to_do(newcomer: Newcomer):
+def test_a_manager_without_a_certificate_fails_with_a_remedy(newcomer: Newcomer):
     with pytest.raises(FailedPrecondition, match="has no certificate") as refused:
         adopt_node_certificate(open_key_file(newcomer.sealing), newcomer.node_certificates)
     assert "demote" in refused.value.remedy

@@ -8,7 +8,7 @@ from lib.backups import CLOCK, a_backup
 
 from pyswarm.manager.member.recover import recover
 from pyswarm.manager.member.restore import restore
-from pyswarm.manager.raft.disk.recovery import read_all
+from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
@@ -21,7 +21,7 @@ from pyswarm.proto.unlock_key import parse_unlock_key
 def stored(paths: NodePaths, unlock_key: str) -> Store:
     store = Store()
     sealer = open_sealer(paths.manager / "sealing", unlock_keys=[parse_unlock_key(unlock_key)])
-    read_all(paths.manager / "raft", sealer=sealer, machine=store)
+    replay_state(paths.manager / "raft", sealer=sealer, machine=store)
     return store
 
 
@@ -30,7 +30,7 @@ def force_new_cluster(paths: NodePaths, node_id: str, unlock_key: str) -> None:
     recover(paths, {"raft_id": "r2", "unlock_keys": [unlock_key]}, CLOCK, SeededEntropy(4))
 
 
-async def test_who_has_seen_more_than_was_kept_is_told_to_begin_anew(tmp_path: Path):
+async def test_a_client_with_a_version_of_the_old_cluster_must_start_over(tmp_path: Path):
     """The new cluster never reuses versions that the old one issued after the backup."""
     options, unlock_key = await a_backup(tmp_path)
     paths = NodePaths(tmp_path / "second")

@@ -10,7 +10,7 @@ import grpc
 import pytest
 from lib.certificates import insecure_client_context
 from lib.doors import connect
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.scale.managers import ManagerProcess, Managers
 
 from pyswarm.proto.csr import make_csr
@@ -63,7 +63,7 @@ async def _manager_token(manager: ManagerProcess) -> str:
     return cluster.root_ca.join_tokens.manager
 
 
-def test_the_only_key_in_the_open_is_a_workers(theft: Theft):
+def test_the_only_plaintext_key_is_a_workers(theft: Theft):
     open_keys = [file for file in theft.copy.rglob("*") if file.is_file() and b"PRIVATE KEY" in file.read_bytes()]
     assert open_keys == [theft.certificates / "node.key"]
     assert identity_of(read_certificates(theft.certificates).certificate).role is Role.WORKER
@@ -104,7 +104,7 @@ async def test_the_raft_port_hangs_up(theft: Theft):
     context.load_cert_chain(theft.certificates / "node.crt", theft.certificates / "node.key")
     other = theft.managers.all[0]
     reader, writer = await asyncio.open_connection(other.address, RAFT_PORT, ssl=context)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert await reader.read() == b""
     writer.close()
     assert "is no manager" in other.log.read_text()
@@ -115,5 +115,5 @@ async def test_the_unlocked_manager_takes_part_again(theft: Theft):
     await asyncio.to_thread(theft.managers.start_again, robbed, theft.unlock_key)
     async with open_unix_channel(robbed.paths.manager_socket) as channel:
         # Only the leader answers: this manager hands the call on, under its own certificate.
-        told = await control_pb2_grpc.ControlStub(channel).GetUnlockKey(control_pb2.GetUnlockKeyRequest())
-    assert told.key
+        response = await control_pb2_grpc.ControlStub(channel).GetUnlockKey(control_pb2.GetUnlockKeyRequest())
+    assert response.key

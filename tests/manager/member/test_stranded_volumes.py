@@ -19,11 +19,11 @@ def test_each_removed_node_is_listed_with_its_services_and_a_command(tmp_path: P
         mounting(replace(LOCAL, source="files"), name="files", on="n3"),
         replace(mounting(replace(LOCAL, source="cache"), name="cache", on="n1"), volume_policy=VolumePolicy.EMPTY),
     )
-    assert stranded_volumes_text(stranded_volumes(world.seen, paths, "new")) == ""
+    assert stranded_volumes_text(stranded_volumes(world.snapshot, paths, "new")) == ""
     world.remove_node("n1")
     world.remove_node("n2")
     (paths.volumes / "pg-1").mkdir(parents=True)
-    assert stranded_volumes_text(stranded_volumes(world.seen, paths, "new")).strip().splitlines() == [
+    assert stranded_volumes_text(stranded_volumes(world.snapshot, paths, "new")).strip().splitlines() == [
         "These services wait for the volumes of the removed node n1: db.",
         "Volumes: pg-1.",
         "This machine has volumes of these names. If they hold that data, reattach them:",

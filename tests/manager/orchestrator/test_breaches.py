@@ -7,10 +7,10 @@ from lib.builders import a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.breaches import breaches
+from pyswarm.manager.orchestrator.breaches import placement_violations
 
 
-def world_with(*names: str, **wish: Any) -> World:
+def world_with(*names: str, **placement: Any) -> World:
     """Return four tasks of `web` and two of each of `names` on two nodes, after changing the placement of `web`."""
     world = World(nodes=0)
     for n in (1, 2):
@@ -19,7 +19,7 @@ def world_with(*names: str, **wish: Any) -> World:
         world.create(a_service_spec(name, replicas=2, labels={"tier": "db"}))
     world.create(a_service_spec("web", replicas=4))
     world.settle()
-    world.update(a_service_spec("web", replicas=4, **wish))
+    world.update(a_service_spec("web", replicas=4, **placement))
     world.settle()
     return world
 
@@ -41,10 +41,10 @@ def world_with(*names: str, **wish: Any) -> World:
         ({"affinities": ("service==none",)}, ("4 tasks run where the affinity service==none does not allow it",)),
     ],
 )
-def test_a_wish_that_came_later_is_compared_with_what_runs(wish: dict[str, Any], told: tuple[str, ...]) -> None:
+def test_a_later_placement_rule_is_compared_with_what_runs(wish: dict[str, Any], told: tuple[str, ...]) -> None:
     world = world_with("db", **wish)
     service = world.service("web")
-    assert breaches(world.seen, service) == told
+    assert placement_violations(world.snapshot, service) == told
     if wish:
         message = service.update_status.message
         assert message.startswith("; ".join(("no task had to be replaced", *told)))
@@ -58,9 +58,9 @@ def test_a_forced_update_enforces_it() -> None:
     spec = a_service_spec("web", replicas=4, max_replicas=1)
     world.update(spec)
     world.settle()
-    assert breaches(world.seen, world.service("web"))
+    assert placement_violations(world.snapshot, world.service("web"))
     template = replace(spec.task_template, force_update=1)
     world.update(replace(spec, task_template=template))
     world.settle()
-    assert breaches(world.seen, world.service("web")) == ()
+    assert placement_violations(world.snapshot, world.service("web")) == ()
     assert len({task.node_id for task in world.running("web")}) == 4

@@ -37,7 +37,7 @@ def changed(before: bytes, *, autolock: bool, rotate: bool = False, version: int
         pytest.param(b"", False, False, b"", id="without a lock there is none"),
     ],
 )
-def test_the_unlock_key_is_there_while_the_spec_says_so(before: bytes, autolock: bool, rotate: bool, after: bytes):
+def test_the_unlock_key_exists_while_the_spec_has_autolock(before: bytes, autolock: bool, rotate: bool, after: bytes):
     made = changed(before, autolock=autolock, rotate=rotate)
     assert (made.spec.autolock, made.unlock_key) == (autolock, after)
 
@@ -57,7 +57,7 @@ def test_a_change_of_what_was_changed_meanwhile_is_refused():
 BORN = ClusterSpec(default_address_pools=("172.20.0.0/16",), subnet_size=24)
 
 
-def after_wishing(**members: Any) -> ClusterSpec:
+def after_requesting(**members: Any) -> ClusterSpec:
     plan = update_cluster(
         a_cluster(spec=BORN), 0, ClusterSpec(**members), fresh_key=FRESH, rotate_unlock_key=False, now=0
     )
@@ -67,12 +67,12 @@ def after_wishing(**members: Any) -> ClusterSpec:
 
 
 def test_a_client_that_knows_no_address_pools_leaves_them_as_they_are():
-    assert after_wishing() == after_wishing(subnet_size=24, data_path_port=4789) == BORN
+    assert after_requesting() == after_requesting(subnet_size=24, data_path_port=4789) == BORN
 
 
 @pytest.mark.parametrize(
     "other", [{"default_address_pools": ("10.0.0.0/8",)}, {"subnet_size": 20}, {"data_path_port": 7789}]
 )
-def test_what_was_settled_at_the_clusters_birth_cannot_change(other: dict[str, Any]):
+def test_settings_fixed_at_init_cannot_change(other: dict[str, Any]):
     with pytest.raises(InvalidArgument, match="cannot change"):
-        after_wishing(**other)
+        after_requesting(**other)

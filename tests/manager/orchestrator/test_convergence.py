@@ -11,7 +11,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.nodes import remove_node
-from pyswarm.manager.orchestrator.services import Counts, service_counts
+from pyswarm.manager.orchestrator.services import ReplicaCounts, service_counts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import GlobalJob, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import (
@@ -51,7 +51,7 @@ def test_a_removed_nodes_tasks_run_elsewhere_at_once():
     world.settle()
     before = world.clock.now()
     world.dead.add("n2")
-    world.apply(remove_node(world.seen, "n2", force=True, now=before).changes)
+    world.apply(remove_node(world.snapshot, "n2", force=True, now=before).changes)
     while slots(world) != [1, 2, 3, 4, 5, 6]:
         assert world.round() is not None, "slots of the removed node stayed empty"
         assert world.clock.now() - before < 2
@@ -137,15 +137,15 @@ def test_a_drained_node_is_left_and_not_used_until_it_is_active_again():
     assert Counter(t.node_id for t in world.running("web")) == {"n1": 4, "n2": 4}
 
 
-def test_a_global_service_is_to_run_on_every_eligible_node_before_anybody_has_looked_at_it():
+def test_a_global_service_counts_every_eligible_node_before_it_is_first_reconciled():
     world = World(nodes=5)
     world.drain("n5")
     spec = a_service_spec("web", is_global=True, constraints=("node.hostname!=n4",))
     world.create(spec)
-    assert service_counts(world.seen, world.service("web")) == Counts(running=0, desired=3)
+    assert service_counts(world.snapshot, world.service("web")) == ReplicaCounts(running=0, desired=3)
     world.settle()
     world.drain("n3", Availability.PAUSE)
-    assert service_counts(world.seen, world.service("web")) == Counts(running=3, desired=3)
+    assert service_counts(world.snapshot, world.service("web")) == ReplicaCounts(running=3, desired=3)
 
 
 def test_a_global_service_runs_once_on_every_eligible_node():
@@ -291,7 +291,7 @@ def test_a_global_service_that_gave_up_on_a_node_does_not_try_again_when_its_win
 
 def test_what_ended_for_good_is_not_run_again_by_a_cluster_that_keeps_no_history():
     world = World(nodes=1)
-    cluster = world.seen.cluster
+    cluster = world.snapshot.cluster
     assert cluster is not None
     world.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=0)))])
     world.create(web(2, restart=RestartPolicy(condition=RestartCondition.ON_FAILURE)))
@@ -312,7 +312,7 @@ def test_nothing_is_kept_of_nodes_that_came_and_went(job: GlobalJob | None):
         world.join(a_node(f"n{n}", version=0))
         world.settle()
         world.kill(f"n{n}")
-        world.apply(remove_node(world.seen, f"n{n}", force=False, now=world.clock.now()).changes)
+        world.apply(remove_node(world.snapshot, f"n{n}", force=False, now=world.clock.now()).changes)
         world.settle()
     assert len(world.tasks("web")) == kept == 1
 
@@ -323,10 +323,10 @@ def test_a_removed_service_leaves_neither_tasks_nor_revisions():
     world = World(nodes=2)
     service = world.create(web(3))
     world.settle()
-    world.apply(remove_service(world.seen, service.id).changes)
+    world.apply(remove_service(world.snapshot, service.id).changes)
     world.settle()
-    assert list(world.seen.tasks()) == []
-    assert list(world.seen.revisions()) == []
+    assert list(world.snapshot.tasks()) == []
+    assert list(world.snapshot.revisions()) == []
 
 
 ACTIONS = st.sampled_from(["kill", "boot", "drain", "undrain", "scale", "image", "round", "rounds"])
@@ -338,7 +338,7 @@ def test_whatever_happens_each_slot_runs_once_in_the_end(story):
     world = World(nodes=4)
     spec = web(3, update=UpdateConfig(parallelism=2, monitor_seconds=1), restart=RestartPolicy(delay_seconds=2))
     world.create(spec)
-    nodes = [n.id for n in world.seen.nodes()]
+    nodes = [n.id for n in world.snapshot.nodes()]
     drained: set[str] = set()
 
     def never_more_than_wanted_live(now: World) -> None:
@@ -372,5 +372,5 @@ def test_whatever_happens_each_slot_runs_once_in_the_end(story):
     assert len(slots(world)) == len(set(slots(world))) == mode.replicas
     assert all(t.node_id not in drained for t in world.running("web"))
     # By image, not by version: a spec that repeats what a task already runs restarts nothing.
-    images = {world.seen.revision_of(t).task_template.container_spec.image for t in world.running("web")}
+    images = {world.snapshot.revision_of(t).task_template.container_spec.image for t in world.running("web")}
     assert images <= {world.service("web").spec.task_template.container_spec.image}

@@ -54,7 +54,7 @@ def test_a_rollback_corrects_as_well(is_asked_for: bool) -> None:
     assert [task.state for task in world.fresh("web")] == [TaskState.PENDING]
     if is_asked_for:
         service = world.service("web")
-        world.apply(update_service(world.seen, service.id, 0, service.spec, rollback=True).changes)
+        world.apply(update_service(world.snapshot, service.id, 0, service.spec, rollback=True).changes)
     else:
         while world.service("web").update_status.state is UpdateState.UPDATING:
             world.round()

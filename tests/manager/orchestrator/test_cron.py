@@ -14,7 +14,7 @@ from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.proto.codec.cron import check_schedule, last_moment, next_moment
+from pyswarm.proto.codec.cron import check_schedule, last_run_time, next_run_time
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedJob, ServiceSpec
@@ -28,12 +28,12 @@ def backup(schedule: CronSchedule = EVERY_MINUTE, **more: object) -> ServiceSpec
     return a_service_spec("backup", job=ReplicatedJob(1, 1), schedule=schedule, **more)  # type: ignore[arg-type]
 
 
-def until(world: World, moment: float) -> None:
+def until(world: World, at: float) -> None:
     """Run the world until its clock has reached a time."""
-    while world.clock.now() < moment:
+    while world.clock.now() < at:
         before = world.clock.now()
-        if world.round(not_after=moment) is None or world.clock.now() == before:
-            world.clock.advance(moment - before)
+        if world.round(not_after=at) is None or world.clock.now() == before:
+            world.clock.advance(at - before)
 
 
 def scheduled(schedule: CronSchedule = EVERY_MINUTE, **more: object) -> tuple[World, float]:
@@ -41,7 +41,7 @@ def scheduled(schedule: CronSchedule = EVERY_MINUTE, **more: object) -> tuple[Wo
     world = World(nodes=2)
     world.create(backup(schedule, **more))
     world.round()
-    return world, next_moment(schedule, world.clock.now())
+    return world, next_run_time(schedule, world.clock.now())
 
 
 def runs(service: Service) -> list[JobStatus]:
@@ -51,7 +51,7 @@ def runs(service: Service) -> list[JobStatus]:
 # -- scheduled times
 
 
-def test_nothing_runs_before_the_first_moment_and_then_one_run_a_moment():
+def test_nothing_runs_before_the_first_scheduled_time_and_then_one_run_each_time():
     world, first = scheduled()
     until(world, first - 1)
     assert world.tasks("backup") == ()
@@ -61,10 +61,10 @@ def test_nothing_runs_before_the_first_moment_and_then_one_run_a_moment():
     assert all(t.state is TaskState.COMPLETE for t in world.tasks("backup"))
 
 
-def test_a_leader_change_neither_repeats_nor_forgets_a_moment():
+def test_a_leader_change_neither_repeats_nor_forgets_a_run():
     world, first = scheduled()
     until(world, first + 5)
-    before = world.seen
+    before = world.snapshot
     service = world.service("backup")
     # Whatever a new leader decides on what is stored: no other run.
     for at in (first + 5, first + 20, first + 59):
@@ -88,14 +88,14 @@ def test_two_leaders_that_decide_on_one_view_can_only_begin_one_run():
     world, first = scheduled()
     until(world, first - 1)
     service = world.service("backup")
-    plans = [reconcile(world.seen, service, now=first, new_id=world.new_id) for _ in range(2)]
+    plans = [reconcile(world.snapshot, service, now=first, new_id=world.new_id) for _ in range(2)]
     assert plans[0] == plans[1]
-    after = world.seen.with_changes(plans[0].changes, version=world.seen.version + 1)
+    after = world.snapshot.with_changes(plans[0].changes, version=world.snapshot.version + 1)
     with pytest.raises(Exception, match="version"):
         after.with_changes(plans[1].changes, version=after.version + 1)
 
 
-def test_a_missed_moment_is_made_up_for_within_the_window_and_only_the_last_one():
+def test_only_the_last_missed_run_is_made_up_for_within_the_window():
     world, first = scheduled(CronSchedule("* * * * *", missed_run_window_seconds=100))
     world.clock.advance(first + 5 * MINUTE + 30 - world.clock.now())  # there was no leader
     world.round()
@@ -103,7 +103,7 @@ def test_a_missed_moment_is_made_up_for_within_the_window_and_only_the_last_one(
     assert [run.scheduled_at for run in runs(world.service("backup"))] == [first + 5 * MINUTE]
 
 
-def test_a_moment_that_was_missed_by_more_than_the_window_is_skipped_and_told():
+def test_a_run_that_was_missed_by_more_than_the_window_is_skipped_and_reported():
     world, first = scheduled(CronSchedule("0 * * * *", missed_run_window_seconds=60))
     world.clock.advance(first + 600 - world.clock.now())
     world.round()
@@ -123,7 +123,7 @@ def slow(policy: Concurrency) -> tuple[World, float]:
     return world, first
 
 
-def test_forbid_skips_a_moment_while_a_run_is_active():
+def test_forbid_skips_a_run_while_another_is_active():
     world, first = slow(Concurrency.FORBID)
     until(world, first + 2 * MINUTE + 5)
     service = world.service("backup")
@@ -176,7 +176,7 @@ def test_failed_runs_are_remembered_apart_from_completed_ones():
 # -- changes by the user
 
 
-def test_a_change_of_the_job_runs_nothing_and_counts_from_the_next_moment():
+def test_a_change_of_the_job_runs_nothing_and_applies_from_the_next_run():
     world, first = scheduled()
     until(world, first + 30)
     spec = world.service("backup").spec
@@ -190,7 +190,7 @@ def test_a_change_of_the_job_runs_nothing_and_counts_from_the_next_moment():
     assert newest.spec_version == world.service("backup").spec_version
 
 
-def test_a_job_that_was_forced_before_it_had_a_schedule_waits_for_its_moment():
+def test_a_job_that_was_forced_before_it_had_a_schedule_waits_for_its_scheduled_time():
     world = World(nodes=2)
     spec = replace(backup(), schedule=None)
     world.create(spec)
@@ -200,7 +200,7 @@ def test_a_job_that_was_forced_before_it_had_a_schedule_waits_for_its_moment():
     world.settle()
     before = world.service("backup").job_status.iteration
     world.update(replace(forced, schedule=EVERY_MINUTE))
-    until(world, next_moment(EVERY_MINUTE, world.clock.now()) - 1)
+    until(world, next_run_time(EVERY_MINUTE, world.clock.now()) - 1)
     assert world.service("backup").job_status.iteration == before
 
 
@@ -208,11 +208,11 @@ def test_a_run_on_a_paused_node_comes_to_its_end():
     world = World(nodes=1)
     world.create(replace(backup(), mode=a_service_spec(job=GlobalJob()).mode))
     world.round()
-    until(world, next_moment(EVERY_MINUTE, world.clock.now()) + 2)
+    until(world, next_run_time(EVERY_MINUTE, world.clock.now()) + 2)
     (task,) = world.running("backup")
     world.drain(task.node_id, Availability.PAUSE)
     until(world, world.clock.now() + WORK_SECONDS + 1)
-    ended = world.seen.task(task.id)
+    ended = world.snapshot.task(task.id)
     assert ended is not None
     assert ended.state is TaskState.COMPLETE
 
@@ -254,18 +254,18 @@ def test_a_job_that_loses_its_schedule_runs_as_any_job():
 # -- time zones
 
 
-def test_moments_are_those_of_the_time_zone_on_days_when_clocks_change():
+def test_scheduled_times_follow_the_time_zone_on_days_when_clocks_change():
     berlin = CronSchedule("30 2 * * *", "Europe/Berlin")
     zone = ZoneInfo("Europe/Berlin")
     before = datetime(2026, 3, 28, 12, tzinfo=zone).timestamp()
-    moments = []
+    times = []
     for _ in range(3):
-        before = next_moment(berlin, before)
-        moments.append(datetime.fromtimestamp(before, zone).strftime("%m-%d %H:%M"))
+        before = next_run_time(berlin, before)
+        times.append(datetime.fromtimestamp(before, zone).strftime("%m-%d %H:%M"))
     # 02:30 does not exist on the 29th: it runs right after the gap.
-    assert moments == ["03-29 03:00", "03-30 02:30", "03-31 02:30"]
+    assert times == ["03-29 03:00", "03-30 02:30", "03-31 02:30"]
     autumn = datetime(2026, 10, 24, 12, tzinfo=zone).timestamp()
-    twice = [next_moment(berlin, autumn), next_moment(berlin, next_moment(berlin, autumn))]
+    twice = [next_run_time(berlin, autumn), next_run_time(berlin, next_run_time(berlin, autumn))]
     assert twice[1] - twice[0] >= 24 * 3600
 
 
@@ -275,12 +275,12 @@ def test_moments_are_those_of_the_time_zone_on_days_when_clocks_change():
     st.sampled_from(["UTC", "Europe/Berlin", "America/New_York", "Asia/Kolkata"]),
     st.floats(1.6e9, 2.0e9),
 )
-def test_no_moment_lies_between_the_last_and_the_next(expression: str, zone: str, now: float):
+def test_no_scheduled_time_lies_between_the_last_and_the_next(expression: str, zone: str, now: float):
     schedule = CronSchedule(expression, zone)
-    last, following = last_moment(schedule, now), next_moment(schedule, now)
+    last, following = last_run_time(schedule, now), next_run_time(schedule, now)
     assert last <= now < following
-    assert next_moment(schedule, last - 0.5) <= following
-    assert last_moment(schedule, following) == following
+    assert next_run_time(schedule, last - 0.5) <= following
+    assert last_run_time(schedule, following) == following
 
 
 @pytest.mark.parametrize(
@@ -289,8 +289,8 @@ def test_no_moment_lies_between_the_last_and_the_next(expression: str, zone: str
 def test_crons_short_names_mean_their_fields(short: str, fields: str):
     check_schedule(CronSchedule(short))
     for now in (1_700_000_000.0, 1_710_000_000.0):
-        assert next_moment(CronSchedule(short), now) == next_moment(CronSchedule(fields), now)
-        assert last_moment(CronSchedule(short), now) == last_moment(CronSchedule(fields), now)
+        assert next_run_time(CronSchedule(short), now) == next_run_time(CronSchedule(fields), now)
+        assert last_run_time(CronSchedule(short), now) == last_run_time(CronSchedule(fields), now)
 
 
 @pytest.mark.parametrize(
@@ -316,9 +316,9 @@ leading = st.lists(st.tuples(st.sampled_from(["lead", "gap", "force"]), st.integ
 
 @settings(max_examples=100, deadline=None)
 @given(leading, st.sampled_from([Concurrency.FORBID, Concurrency.ALLOW, Concurrency.REPLACE]), st.integers(0, 200))
-def test_no_moment_ever_has_two_runs_and_forbid_never_two_active_ones(script, policy, window):
+def test_no_scheduled_time_ever_has_two_runs_and_forbid_never_two_active_ones(script, policy, window):
     world, _ = scheduled(CronSchedule("* * * * *", concurrency=policy, missed_run_window_seconds=window))
-    moments: Counter[float] = Counter()
+    times: Counter[float] = Counter()
     known: set[int] = set()
 
     def check(at: World) -> None:
@@ -327,7 +327,7 @@ def test_no_moment_ever_has_two_runs_and_forbid_never_two_active_ones(script, po
             if run.iteration not in known:
                 known.add(run.iteration)
                 if run.scheduled_at:
-                    moments[run.scheduled_at] += 1
+                    times[run.scheduled_at] += 1
                     assert at.clock.now() - run.scheduled_at <= window + 1
         if policy is not Concurrency.ALLOW:
             assert sum(run.is_active for run in runs(service)) <= 1 + len(forced)
@@ -344,6 +344,6 @@ def test_no_moment_ever_has_two_runs_and_forbid_never_two_active_ones(script, po
             world.update(replace(spec, task_template=replace(spec.task_template, force_update=number)))
         else:
             until(world, world.clock.now() + seconds)
-    assert all(count == 1 for count in moments.values())
+    assert all(count == 1 for count in times.values())
     assert sorted(known) == list(range(1, len(known) + 1))
     assert WORK_SECONDS < MINUTE

@@ -6,7 +6,7 @@ import pytest
 from lib.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.departures import NEVER_CAME_SECONDS, drain_itself, remove_if_dead, tasks_left_on
+from pyswarm.manager.orchestrator.departures import NEVER_JOINED_SECONDS, drain_itself, remove_if_dead, tasks_left_on
 from pyswarm.manager.orchestrator.relocate import drained_by
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
@@ -55,7 +55,7 @@ def test_time_in_which_this_leader_could_not_have_heard_a_node_does_not_count() 
     assert not fate(DOWN, now=10_000.0, since=9_990.0).changes
 
 
-def test_a_manager_stays_and_its_status_says_so_once() -> None:
+def test_a_manager_stays_and_its_status_records_that_once() -> None:
     kept = changed(fate(a_node(state=NodeState.DOWN, role=Role.MANAGER)))
     assert kept.status.message.endswith("not removed: it is a manager")
     assert not fate(kept).changes
@@ -73,9 +73,9 @@ def test_a_node_stays_as_long_as_a_service_would_wait_for_its_data() -> None:
 
 def test_a_node_that_never_had_a_session_goes_unasked_once_its_machine_has_given_up() -> None:
     admitted = replace(DOWN, description=NodeDescription(hostname="w1"))
-    assert not fate(admitted, after=0.0, now=NEVER_CAME_SECONDS - 1).changes
-    assert is_removed(fate(admitted, after=0.0, now=NEVER_CAME_SECONDS))
-    assert not fate(admitted, after=0.0, now=NEVER_CAME_SECONDS, voters={"n1"}).changes
+    assert not fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS - 1).changes
+    assert is_removed(fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS))
+    assert not fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS, voters={"n1"}).changes
 
 
 def test_a_drain_is_hurried_by_asking_again_and_never_put_off() -> None:
@@ -90,7 +90,7 @@ def test_a_drain_is_hurried_by_asking_again_and_never_put_off() -> None:
         asked(a_node("other"), None, 0.0)
 
 
-def test_a_task_that_was_told_to_stop_is_left_until_it_has() -> None:
+def test_a_stopping_task_counts_as_left_until_it_has_stopped() -> None:
     stopping = a_task("t1", node="n1", desired=TaskState.SHUTDOWN)
     stopped = a_task("t2", node="n1", desired=TaskState.SHUTDOWN, state=TaskState.SHUTDOWN)
     assert tasks_left_on(Snapshot.of(stopping, stopped, version=1), "n1") == 1

@@ -8,7 +8,7 @@ from lib.builders import GIB, a_node, a_port, a_service_spec
 from lib.node_conditions import GrayWorld
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.overcommit import relieve
+from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.rebalance import rebalance
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.conditions import (
@@ -54,7 +54,7 @@ def update_state(world: GrayWorld) -> UpdateState:
 
 
 def set_history_limit(world: GrayWorld, limit: int) -> None:
-    cluster = world.seen.cluster
+    cluster = world.snapshot.cluster
     assert cluster is not None
     world.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=limit)))])
 
@@ -138,7 +138,7 @@ def test_drains_and_rebalancing_move_nothing_onto_the_node() -> None:
     world = GrayWorld()
     world.set_conditions("n1", DISK_FULL)
     deploy(world, replicas=6)
-    assert not rebalance(world.seen, [world.service("web")], now=world.clock.now())[1]
+    assert not rebalance(world.snapshot, [world.service("web")], now=world.clock.now())[1]
     world.drain("n2")
     world.settle()
     assert world.nodes_running("web") == ["n3"] * 6
@@ -147,12 +147,12 @@ def test_drains_and_rebalancing_move_nothing_onto_the_node() -> None:
 def test_reservations_are_limited_by_allocatable_resources_but_running_tasks_stay() -> None:
     world = GrayWorld(1)
     deploy(world, replicas=7, reserve_memory_bytes=GIB)
-    node = world.seen.node("n1")
+    node = world.snapshot.node("n1")
     assert node is not None
     allocatable = replace(node.description.resources, memory_bytes=6 * GIB)
     node = replace(node, description=replace(node.description, allocatable=allocatable))
     world.apply([Update(node)])
-    assert not relieve(world.seen, node, now=world.clock.now()).changes
+    assert not evict_overcommitted(world.snapshot, node, now=world.clock.now()).changes
     world.scale("web", 8)
     world.settle()
     assert len(world.running("web")) == 7
@@ -169,7 +169,7 @@ def test_a_task_stuck_on_a_hung_node_starts_elsewhere_at_once_whatever_its_polic
     world.set_conditions("n1", DAEMON_UNRESPONSIVE)
     world.run_for(1)
     assert len(world.running("web")) == 3
-    (stuck,) = world.seen.tasks_of_node("n1")
+    (stuck,) = world.snapshot.tasks_of_node("n1")
     assert "has the condition DaemonUnresponsive" in stuck.stop_why
     world.settle()
     assert job is None or world.service("web").job_status.state is JobState.COMPLETE
@@ -322,7 +322,7 @@ def test_a_task_tied_to_the_node_waits_visibly_unless_the_node_is_only_degraded(
 def test_an_update_keeps_a_tied_task_running_until_its_node_can_start_the_next(options: dict[str, Any]) -> None:
     world = GrayWorld()
     spec = deploy(world, **options)
-    kept = world.seen.tasks_of_node("n1")[0]
+    kept = world.snapshot.tasks_of_node("n1")[0]
     world.set_conditions("n1", DISK_FULL)
     update_image(world, spec)
     world.settle()
@@ -347,7 +347,7 @@ def test_a_global_task_that_waits_for_its_node_does_not_hold_up_or_fail_an_updat
     assert [task.spec_version for task in world.running("web")] == [2, 2, 2]
 
 
-def test_start_first_does_not_stop_a_task_to_make_room_on_a_node_that_takes_none() -> None:
+def test_start_first_does_not_stop_a_task_to_free_capacity_on_a_node_that_takes_none() -> None:
     world = GrayWorld(2)
     spec = deploy(world, replicas=2, ports=(a_port(),), update=UpdateConfig(order=UpdateOrder.START_FIRST))
     world.set_conditions("n1", DISK_FULL)

@@ -67,17 +67,17 @@ def test_a_job_completes_each_slot_once_with_no_more_at_a_time_than_allowed():
 
 def test_max_concurrent_0_runs_all_at_once():
     world = start(sums(5, 0))
-    assert service_counts(world.seen, world.service("sums")).desired == 5
+    assert service_counts(world.snapshot, world.service("sums")).desired == 5
     world.settle()
     assert len(completed(world)) == 5
 
 
-def test_what_is_counted_tells_how_far_a_job_is():
+def test_the_counts_show_how_far_a_job_is():
     world = start(sums(3, 2))
-    counts = service_counts(world.seen, world.service("sums"))
+    counts = service_counts(world.snapshot, world.service("sums"))
     assert (counts.running, counts.desired, counts.completed) == (2, 2, 0)
     world.settle()
-    counts = service_counts(world.seen, world.service("sums"))
+    counts = service_counts(world.snapshot, world.service("sums"))
     assert (counts.running, counts.desired, counts.completed) == (0, 0, 3)
 
 
@@ -149,7 +149,7 @@ def test_a_task_that_is_being_stopped_counts_as_one_at_work_until_it_has_stopped
     world = start(sums(3, 1))
     (first,) = world.running("sums")
     world.drain(first.node_id)
-    plan = reconcile(world.seen, world.service("sums"), now=world.clock.now(), new_id=world.new_id)
+    plan = reconcile(world.snapshot, world.service("sums"), now=world.clock.now(), new_id=world.new_id)
     world.apply(plan.changes)
     (stopping,) = world.tasks("sums")
     assert (stopping.id, stopping.is_wanted, stopping.state) == (first.id, False, TaskState.RUNNING)
@@ -168,7 +168,7 @@ def test_each_change_is_a_new_run_whose_earlier_tasks_do_not_count():  # swarm m
     spec = world.service("sums").spec
     world.update(replace(spec, labels={"why": "again"}))
     assert world.service("sums").job_status.iteration == 2
-    assert service_counts(world.seen, world.service("sums")).completed == 0
+    assert service_counts(world.snapshot, world.service("sums")).completed == 0
     world.settle()
     assert (len(completed(world)), len(world.tasks("sums"))) == (2, 4)
 
@@ -190,7 +190,7 @@ def test_the_history_of_a_job_is_trimmed():  # swarm mistake 30
         world.settle()
         world.update(replace(world.service("sums").spec, labels={"run": str(run)}))
     world.settle()
-    limit = world.seen.cluster.spec.task_history_retention_limit
+    limit = world.snapshot.cluster.spec.task_history_retention_limit
     assert len(world.tasks("sums")) == 2 * (limit + 1), "the present run, and the history of each slot"
     assert len(completed(world)) == 2
 

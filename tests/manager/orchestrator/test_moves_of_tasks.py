@@ -10,10 +10,10 @@ from lib.builders import GIB, a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.overcommit import relieve
+from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.rebalance import SETTLED_SECONDS, rebalance
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.orchestrator.relocate import MARKED_SECONDS, budget, starts_first
+from pyswarm.manager.orchestrator.relocate import MOVE_TIMEOUT_SECONDS, disruption_budget, starts_first
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.generic_resources import parse_inventory
@@ -32,8 +32,8 @@ def settled(spec: ServiceSpec, nodes: int = 3) -> World:
     return world
 
 
-def lowest(name: str, seen: list[int]) -> Callable[[World], None]:
-    return lambda world: seen.append(len(world.running(name)))
+def lowest(name: str, counts: list[int]) -> Callable[[World], None]:
+    return lambda world: counts.append(len(world.running(name)))
 
 
 def where(world: World, name: str = "web") -> Counter[str]:
@@ -41,7 +41,7 @@ def where(world: World, name: str = "web") -> Counter[str]:
 
 
 def even_out(world: World) -> int:
-    plan, moves = rebalance(world.seen, list(world.seen.services()), now=world.clock.now())
+    plan, moves = rebalance(world.snapshot, list(world.snapshot.services()), now=world.clock.now())
     world.apply(plan.changes)
     return len(moves)
 
@@ -49,7 +49,7 @@ def even_out(world: World) -> int:
 # -- drain
 
 
-def test_a_drained_node_is_left_without_a_moment_with_fewer_running():
+def test_a_drained_node_is_left_without_ever_having_fewer_tasks_running():
     world = settled(a_service_spec(replicas=6))
     seen: list[int] = []
     world.after_round.append(lowest("web", seen))
@@ -82,7 +82,7 @@ def test_a_slot_is_not_moved_again_while_what_it_was_moved_from_still_runs(is_to
     world.drain(elsewhere, timeout_seconds=300)
 
     def decided() -> tuple[Change, ...]:
-        plan = reconcile(world.seen, world.service("web"), now=world.clock.now(), new_id=world.new_id)
+        plan = reconcile(world.snapshot, world.service("web"), now=world.clock.now(), new_id=world.new_id)
         world.apply(plan.changes)
         return plan.changes
 
@@ -155,10 +155,10 @@ def test_tasks_of_global_services_and_jobs_leave_a_drained_node_at_once():
     assert where(world) == {"n2": 1}
 
 
-def test_a_drain_says_why_and_where_in_the_history_it_began():
+def test_a_drain_records_why_and_where_in_the_history_it_began():
     world = settled(a_service_spec(replicas=2), nodes=2)
     world.drain("n1", timeout_seconds=300)
-    index = world.seen.version
+    index = world.snapshot.version
     world.settle()
     moved = [t for t in world.tasks("web") if t.node_id == "n1"]
     assert all(t.stop_why == f"node n1 is drained (index {index})" for t in moved)
@@ -228,7 +228,7 @@ def test_a_move_that_does_not_succeed_is_given_up_and_the_task_stays():
     even_out(world)
     began = world.clock.now()
     world.settle()
-    assert world.clock.now() >= began + MARKED_SECONDS
+    assert world.clock.now() >= began + MOVE_TIMEOUT_SECONDS
     assert where(world) == {"n1": 4}
     assert not any(t.move for t in world.tasks("web") if t.is_live)
 
@@ -238,7 +238,7 @@ def test_nothing_is_moved_in_the_middle_of_an_update():
     world.join(a_node("n9", version=0))
     web = world.service("web")
     updating = replace(web, update_status=replace(web.update_status, state=UpdateState.UPDATING))
-    assert rebalance(world.seen, [updating], now=1.0)[1] == ()
+    assert rebalance(world.snapshot, [updating], now=1.0)[1] == ()
 
 
 counts = st.lists(st.integers(0, 7), min_size=1, max_size=6)
@@ -282,7 +282,7 @@ events = st.lists(
 @given(events, st.integers(1, 6), st.integers(0, 3), st.sampled_from([START_FIRST, STOP_FIRST]))
 def test_moves_never_disturb_more_slots_than_the_budget(script, replicas, parallelism, move):
     world = settled(a_service_spec(replicas=replicas, move=replace(move, parallelism=parallelism)), nodes=4)
-    allowed = budget(world.service("web"), replicas)
+    allowed = disruption_budget(world.service("web"), replicas)
 
     def check(at: World) -> None:
         tasks = at.tasks("web")
@@ -292,7 +292,7 @@ def test_moves_never_disturb_more_slots_than_the_budget(script, replicas, parall
             assert len(here) <= 2
             if move is STOP_FIRST:
                 assert len([t for t in here if t.desired_state <= TaskState.RUNNING]) <= 1
-        if not at.dead and not any(n.id for n in at.seen.nodes() if _leaves_at_once(at, n.id)):
+        if not at.dead and not any(n.id for n in at.snapshot.nodes() if _leaves_at_once(at, n.id)):
             moving = [s for s in range(1, replicas + 1) if _is_moving(tasks, s)]
             assert len(moving) <= allowed
 
@@ -324,7 +324,7 @@ def _is_moving(tasks, slot: int) -> bool:
 
 
 def _leaves_at_once(world: World, node_id: str) -> bool:
-    node = world.seen.node(node_id)
+    node = world.snapshot.node(node_id)
     assert node is not None
     return node.spec.availability is Availability.DRAIN and node.spec.drain_timeout_seconds == 0
 
@@ -332,7 +332,7 @@ def _leaves_at_once(world: World, node_id: str) -> bool:
 # -- nodes that have less than they had
 
 
-def test_swarm_mistake_38_every_kind_of_resource_is_judged_when_a_node_shrinks():
+def test_swarm_mistake_38_every_kind_of_resource_is_checked_when_a_node_shrinks():
     world = World(nodes=0)
     world.join(a_node("n1", generic=("gpu=g1", "gpu=g2", "tape=t1"), memory_bytes=8 * GIB, version=0))
     for name, kind in (("first", "gpu"), ("second", "gpu"), ("third", "tape")):
@@ -340,13 +340,16 @@ def test_swarm_mistake_38_every_kind_of_resource_is_judged_when_a_node_shrinks()
         world.settle()
     world.create(a_service_spec("fat", reserve_memory_bytes=6 * GIB))
     world.settle()
-    node = world.seen.node("n1")
+    node = world.snapshot.node("n1")
     assert node is not None
     has = replace(node.description.resources, generic=parse_inventory(["gpu=g2"]), memory_bytes=4 * GIB)
     world.apply([Update(replace(node, description=replace(node.description, resources=has)))])
-    shrunk = world.seen.node("n1")
+    shrunk = world.snapshot.node("n1")
     assert shrunk is not None
-    marked = {world.seen.task(c.object.id).service_id for c in relieve(world.seen, shrunk, now=1.0).changes}  # type: ignore[union-attr]
+    marked = {
+        world.snapshot.task(c.object.id).service_id
+        for c in evict_overcommitted(world.snapshot, shrunk, now=1.0).changes
+    }  # type: ignore[union-attr]
     assert marked == {world.service(name).id for name in ("first", "third", "fat")}
 
 
@@ -357,11 +360,11 @@ def test_what_matters_more_stays_on_a_node_that_shrinks(priority: int):
     world.settle()
     world.create(a_service_spec("new", reserve_memory_bytes=3 * GIB, priority=priority))
     world.settle()
-    node = world.seen.node("n1")
+    node = world.snapshot.node("n1")
     assert node is not None
     has = replace(node.description.resources, memory_bytes=4 * GIB)
     shrunk = replace(node, description=replace(node.description, resources=has))
-    (change,) = relieve(world.seen, shrunk, now=1.0).changes
+    (change,) = evict_overcommitted(world.snapshot, shrunk, now=1.0).changes
     assert change.object.service_id == world.service("old" if priority else "new").id  # type: ignore[union-attr]
 
 
@@ -376,7 +379,7 @@ class OwnNodesOnly(Snapshot):
 
 def test_a_decision_about_a_service_looks_at_no_other_nodes_than_its_own():
     world = settled(a_service_spec("web", replicas=2))
-    service = world.seen.service_by_name("web")
+    service = world.snapshot.service_by_name("web")
     assert service is not None
-    seen = OwnNodesOnly(world.seen.tables, world.seen.version)
+    seen = OwnNodesOnly(world.snapshot.tables, world.snapshot.version)
     assert not reconcile(seen, service, now=world.clock.now(), new_id=world.new_id).changes

@@ -38,12 +38,12 @@ def virtual(world: World) -> list[str]:
 
 
 def remove(world: World, name: str) -> None:
-    world.apply(remove_network(world.seen, world.network(name)).changes)
+    world.apply(remove_network(world.snapshot, world.network(name)).changes)
 
 
 def roll_back(world: World) -> None:
     web = world.service("web")
-    world.apply(update_service(world.seen, web.id, 0, web.spec, rollback=True).changes)
+    world.apply(update_service(world.snapshot, web.id, 0, web.spec, rollback=True).changes)
 
 
 def test_networks_are_found_by_name_or_id_and_sorted_by_name():
@@ -72,7 +72,7 @@ def test_a_task_that_is_moved_gets_an_address_of_its_own():
     assert [task.addresses for task in world.running("web")] == [("10.0.0.3",)]
 
 
-def test_a_change_of_networks_replaces_tasks_and_keeps_the_virtual_address_of_the_one_that_stays():
+def test_a_change_of_networks_replaces_tasks_and_keeps_the_virtual_ip_of_the_one_that_stays():
     world = a_world()
     (address,) = virtual(world)
     world.update(a_service_spec(networks=("a", "b")))
@@ -80,10 +80,10 @@ def test_a_change_of_networks_replaces_tasks_and_keeps_the_virtual_address_of_th
     assert virtual(world)[0] == address
     assert [task.addresses for task in world.running("web")] == [("10.0.0.3", "10.0.16.2")]
     world.update(a_service_spec(networks=("b",)))
-    assert (len(virtual(world)), world.seen.holder_of(address)) == (1, "")
+    assert (len(virtual(world)), world.snapshot.holder_of(address)) == (1, "")
 
 
-def test_a_change_of_endpoint_mode_changes_the_virtual_address_and_no_task():
+def test_a_change_of_endpoint_mode_changes_the_virtual_ip_and_no_task():
     world = a_world(endpoint_mode="")
     running, addresses = world.running("web"), virtual(world)
     assert len(addresses) == 1
@@ -93,15 +93,15 @@ def test_a_change_of_endpoint_mode_changes_the_virtual_address_and_no_task():
         assert (virtual(world), world.running("web")) == (expected, running)
 
 
-def test_a_new_service_does_not_inherit_the_virtual_address_of_one_that_has_just_gone():
+def test_a_new_service_does_not_inherit_the_virtual_ip_of_one_that_was_just_removed():
     world = a_world()
     (address,) = virtual(world)
-    world.apply(remove_service(world.seen, world.service("web").id).changes)
+    world.apply(remove_service(world.snapshot, world.service("web").id).changes)
     assert world.create(a_service_spec("db", networks=("a",))).virtual_addresses[0].address != address
     assert world.create(a_service_spec("web", networks=("a",))).virtual_addresses[0].address == address
 
 
-def test_on_the_network_host_nothing_is_published_and_nobody_has_an_address():
+def test_on_the_network_host_nothing_is_published_and_no_task_has_an_address():
     world = World()
     ports = (a_port(mode=PublishMode.INGRESS),)
     web = world.create(a_service_spec(networks=("host",), ports=ports))
@@ -135,29 +135,29 @@ def test_only_services_and_live_tasks_keep_a_network_from_being_removed_and_they
     with pytest.raises(FailedPrecondition, match=f"in use by task web.1.{task.id}"):
         remove(world, "a")
     world.settle()
-    assert world.seen.task(task.id) is not None
+    assert world.snapshot.task(task.id) is not None
     remove(world, "a")
-    assert [network.spec.name for network in world.seen.all(Network)] == ["b"]
+    assert [network.spec.name for network in world.snapshot.all(Network)] == ["b"]
 
 
 def test_a_going_network_waits_for_its_tasks_until_their_node_is_lost():
     world = a_world()
     (task,), id = world.running("web"), world.network("a").id
     world.dead.add(task.node_id)
-    world.apply(remove_service(world.seen, task.service_id).changes)
+    world.apply(remove_service(world.snapshot, task.service_id).changes)
     remove(world, "a")
     world.settle()
-    assert world.seen.find(Network, id) is not None
+    assert world.snapshot.find(Network, id) is not None
     with pytest.raises(NotFound):
         world.create(a_service_spec(networks=(id,)))
     world.kill(task.node_id)
     world.round()
-    assert (world.seen.find(Network, id), world.seen.holder_of(task.addresses[0])) == (None, task.id)
+    assert (world.snapshot.find(Network, id), world.snapshot.holder_of(task.addresses[0])) == (None, task.id)
 
 
 def test_a_service_is_not_written_when_its_network_was_removed_since_that_was_decided():
     world = a_world()
-    plan = create_service(world.seen, a_service_spec("late", networks=("b",)), new_id=world.new_id)
+    plan = create_service(world.snapshot, a_service_spec("late", networks=("b",)), new_id=world.new_id)
     remove(world, "b")
     with pytest.raises(Conflict):
         world.apply(plan.changes)
@@ -167,14 +167,16 @@ def test_pruning_takes_those_of_the_named_networks_that_nothing_uses():
     world = a_world()
     world.create_network("base", config_only=True)
     world.create_network("unnamed", config_from="base")
-    plan, names = prune_networks(world.seen, [*(world.network(name).id for name in ("a", "b", "b", "base")), "gone"])
+    plan, names = prune_networks(
+        world.snapshot, [*(world.network(name).id for name in ("a", "b", "b", "base")), "gone"]
+    )
     world.apply(plan.changes)
     assert names == ("b",)
     with pytest.raises(FailedPrecondition, match="in use by network unnamed"):
         remove(world, "base")
 
 
-def test_a_rollback_to_a_network_that_is_gone_says_so_and_works_once_it_is_made_again():
+def test_a_rollback_to_a_removed_network_is_rejected_and_works_once_it_is_recreated():
     world = a_world()
     world.update(a_service_spec())
     world.settle()
@@ -189,31 +191,31 @@ def test_a_rollback_to_a_network_that_is_gone_says_so_and_works_once_it_is_made_
 
 
 def connecting(world: World, network: str = "b", **more: Any) -> Plan:
-    return connect(world.seen, world.network(network), world.running("web")[0], **more)
+    return connect(world.snapshot, world.network(network), world.running("web")[0], **more)
 
 
 def test_a_container_that_was_connected_by_hand_keeps_the_network_until_it_is_disconnected():
     world = a_world()
     world.apply(connecting(world, address="10.0.16.9").changes)
-    assert [each.address for each in world.seen.all(Attachment)] == ["10.0.16.9"]
+    assert [each.address for each in world.snapshot.all(Attachment)] == ["10.0.16.9"]
     with pytest.raises(AlreadyExists, match="on network b already"):
         connecting(world)
     with pytest.raises(FailedPrecondition, match=r"network disconnect b web\.1\."):
         remove(world, "b")
     (task,) = world.running("web")
-    world.apply(disconnect(world.seen, world.network("b"), task).changes)
-    for name, told in (("b", "is not connected"), ("a", "because its service is")):
-        with pytest.raises(FailedPrecondition, match=told):
-            disconnect(world.seen, world.network(name), task)
+    world.apply(disconnect(world.snapshot, world.network("b"), task).changes)
+    for name, message in (("b", "is not connected"), ("a", "because its service is")):
+        with pytest.raises(FailedPrecondition, match=message):
+            disconnect(world.snapshot, world.network(name), task)
     remove(world, "b")
 
 
 def test_an_attachment_goes_with_its_node():
     world = a_world()
     world.apply(connecting(world).changes)
-    world.apply(remove_node(world.seen, world.running("web")[0].node_id, force=True, now=0).changes)
+    world.apply(remove_node(world.snapshot, world.running("web")[0].node_id, force=True, now=0).changes)
     world.settle()
-    assert not world.seen.count("attachment")
+    assert not world.snapshot.count("attachment")
 
 
 @pytest.mark.parametrize(
@@ -242,4 +244,4 @@ def test_a_container_that_has_ended_is_not_connected():
     (task,) = world.running("web")
     ended = replace(task, status=replace(task.status, state=TaskState.FAILED))
     with pytest.raises(FailedPrecondition, match="does not run"):
-        connect(world.seen, world.network("b"), ended)
+        connect(world.snapshot, world.network("b"), ended)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.reports import TEXT_MAX
 from pyswarm.manager.orchestrator.cluster import update_cluster
-from pyswarm.manager.orchestrator.nodes import keep_addresses, remove_node
+from pyswarm.manager.orchestrator.nodes import remove_node, sync_manager_addresses
 from pyswarm.manager.orchestrator.reaper import NODE_GONE_SECONDS, reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.store.batch import ENTRY_BYTES_MAX, encoded
@@ -25,14 +25,14 @@ def manager(name: str, addr: str) -> Node:
     return replace(a_node(name), manager_status=ManagerStatus(f"raft-{name}", addr, Reachability.REACHABLE))
 
 
-def test_the_nodes_of_managers_that_moved_say_where_they_are():
+def test_the_nodes_of_managers_that_moved_store_their_new_addresses():
     first, second, worker = manager("m1", "10.0.0.1:2377"), manager("m2", "10.0.0.2:2377"), a_node("w1")
-    said = {"raft-m1": "10.0.0.1:2377", "raft-m2": "10.0.0.33:2377", "raft-nobody": "10.0.0.9:2377"}
-    (change,) = keep_addresses(Snapshot.of(first, second, worker, version=1), said).changes
+    addresses = {"raft-m1": "10.0.0.1:2377", "raft-m2": "10.0.0.33:2377", "raft-nobody": "10.0.0.9:2377"}
+    (change,) = sync_manager_addresses(Snapshot.of(first, second, worker, version=1), addresses).changes
     assert isinstance(change, Update)
     moved = manager("m2", "10.0.0.33:2377")
     assert (change.object.id, change.object.manager_status) == (moved.id, moved.manager_status)
-    assert keep_addresses(Snapshot.of(first, moved, worker, version=2), said).changes == ()
+    assert sync_manager_addresses(Snapshot.of(first, moved, worker, version=2), addresses).changes == ()
 
 
 def test_a_removed_nodes_tasks_and_certificate_go_in_the_plan_that_removes_it():  # swarm mistake 49
@@ -65,11 +65,11 @@ def test_a_removed_node_stays_out_though_certificates_lasted_longer_when_it_got_
     assert after.cluster.blacklist["n1"] > NOW + YEAR
 
 
-def test_what_a_node_says_of_its_tasks_does_not_keep_it_from_being_removed():
+def test_large_task_reports_do_not_keep_a_node_from_being_removed():
     """All of it goes in one entry."""
     tasks = [a_task(f"t{n}", node="n1", slot=n) for n in range(1, 301)]
-    said = [replace(t, status=replace(t.status, err="\N{BOMB}" * TEXT_MAX)) for t in tasks]
-    plan = remove_node(Snapshot.of(a_cluster(), a_node("n1"), *said, version=1), "n1", force=True, now=NOW)
+    reported = [replace(t, status=replace(t.status, err="\N{BOMB}" * TEXT_MAX)) for t in tasks]
+    plan = remove_node(Snapshot.of(a_cluster(), a_node("n1"), *reported, version=1), "n1", force=True, now=NOW)
     assert len(encoded(plan.changes).encoded) < ENTRY_BYTES_MAX
 
 
@@ -96,7 +96,7 @@ def test_only_a_node_that_is_known_to_be_lost_loses_its_tasks(state: NodeState, 
     assert bool(reconcile(seen, web, now=NOW, new_id=lambda: "new").changes) is is_moved
 
 
-def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_whoever_leads():  # swarm mistake 59
+def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_leader():  # swarm mistake 59
     web = a_service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     node = a_node("n1", state=NodeState.DOWN)
     node = replace(node, status=replace(node.status, changed_at=NOW))
@@ -131,7 +131,7 @@ def test_nothing_is_waited_for_of_a_node_that_has_left():
         pytest.param(replace(a_node("n1"), manager_certificate_since=1.0), True, id="one that joined as a manager"),
     ],
 )
-def test_a_removed_manager_is_told_so_whenever_it_comes_back(node: Node, is_for_good: bool):
+def test_a_removed_manager_is_rejected_whenever_it_comes_back(node: Node, is_for_good: bool):
     """By its own old state it is a member, and two such managers accept each other."""
     seen = Snapshot.of(a_cluster(), node, version=1)
     after = seen.with_changes(remove_node(seen, "n1", force=True, now=NOW).changes, version=2)

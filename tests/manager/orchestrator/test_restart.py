@@ -43,7 +43,7 @@ def test_a_task_that_ran_for_long_is_no_crash_loop():
     assert waits(RestartPolicy(), *crashes, dead(4, at=2000.0, ran=61.0)) == 5
 
 
-def test_a_task_that_was_stopped_or_is_of_another_version_begins_anew():
+def test_a_task_that_was_stopped_or_is_of_another_version_resets_the_backoff():
     crashes = [dead(n, at=1000.0 + 100 * n) for n in range(3)]
     assert waits(RestartPolicy(), *crashes, dead(4, at=1400.0, version=2)) == 5
     stopped = dead(4, at=1400.0, state=TaskState.SHUTDOWN)
@@ -70,7 +70,7 @@ MONTH = 30 * 24 * 3600.0
 
 
 @pytest.mark.parametrize("is_decided", [False, True])
-def test_a_restart_does_not_wait_for_a_moment_that_a_wrong_clock_has_stamped(is_decided: bool):
+def test_a_restart_does_not_wait_for_a_timestamp_from_a_wrong_clock(is_decided: bool):
     world = World(nodes=1)
     world.create(a_service_spec("web"))
     world.settle()

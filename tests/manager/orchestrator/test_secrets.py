@@ -30,18 +30,18 @@ from pyswarm.proto.model.states import MountType
 def world() -> World:
     world = World()
     for spec in (SecretSpec("key", {}, b"K"), ConfigSpec("site", {}, b"S")):
-        world.apply(create_payload(world.seen, spec, new_id=world.new_id).changes)
+        world.apply(create_payload(world.snapshot, spec, new_id=world.new_id).changes)
     return world
 
 
 def secret(world: World, name: str = "key") -> Secret:
-    found = world.seen.secret_by_name(name)
+    found = world.snapshot.secret_by_name(name)
     assert found is not None
     return found
 
 
 def config(world: World, name: str = "site") -> Config:
-    found = world.seen.config_by_name(name)
+    found = world.snapshot.config_by_name(name)
     assert found is not None
     return found
 
@@ -68,9 +68,9 @@ class NoWalk(Snapshot):
         raise AssertionError("every service was looked at")
 
 
-def test_what_is_created_is_decided_without_a_look_at_all_others(world: World):
+def test_a_creation_is_decided_without_scanning_all_other_objects(world: World):
     """Many writes come on one stream, and are decided between two heartbeats of the leader."""
-    seen = NoWalk(world.seen.tables, world.seen.version)
+    seen = NoWalk(world.snapshot.tables, world.snapshot.version)
     for spec in (SecretSpec("other", {}, b""), ConfigSpec("other", {}, b"")):
         assert create_payload(seen, spec, new_id=world.new_id).changes
     spec = using(SecretReference(secret_name="key"), ConfigReference(config_name="site"))
@@ -79,13 +79,13 @@ def test_what_is_created_is_decided_without_a_look_at_all_others(world: World):
 
 def test_names_are_unique_among_their_kind_whatever_their_case(world: World):
     with pytest.raises(AlreadyExists, match="a secret called key already exists"):
-        create_payload(world.seen, SecretSpec("KEY", {}, b"x"), new_id=world.new_id)
-    world.apply(create_payload(world.seen, ConfigSpec("key", {}, b"x"), new_id=world.new_id).changes)
+        create_payload(world.snapshot, SecretSpec("KEY", {}, b"x"), new_id=world.new_id)
+    world.apply(create_payload(world.snapshot, ConfigSpec("key", {}, b"x"), new_id=world.new_id).changes)
     assert config(world, "key").spec.data == b"x"
 
 
 def test_two_writers_cannot_both_take_a_name(world: World):
-    plans = [create_payload(world.seen, SecretSpec("new", {}, data), new_id=world.new_id) for data in (b"1", b"2")]
+    plans = [create_payload(world.snapshot, SecretSpec("new", {}, data), new_id=world.new_id) for data in (b"1", b"2")]
     world.apply(plans[0].changes)
     with pytest.raises(Conflict, match="taken by secret"):
         world.apply(plans[1].changes)
@@ -124,16 +124,16 @@ def test_what_a_service_uses_cannot_be_removed_and_the_users_are_named(world: Wo
     world.create(using(SecretReference(secret_name="key"), name="web"))
     world.create(using(SecretReference(secret_name="key"), name="api"))
     with pytest.raises(FailedPrecondition, match="secret key is in use by the following services: api, web") as refused:
-        remove_payload(world.seen, secret(world))
+        remove_payload(world.snapshot, secret(world))
     assert "--secret-rm key api" in refused.value.remedy
-    world.apply(remove_payload(world.seen, config(world)).changes)
-    assert world.seen.config_by_name("site") is None
+    world.apply(remove_payload(world.snapshot, config(world)).changes)
+    assert world.snapshot.config_by_name("site") is None
 
 
-def test_a_secret_that_is_removed_while_a_service_is_written_makes_the_writer_look_again(world: World):
-    plan = services.create_service(world.seen, using(SecretReference(secret_name="key")), new_id=world.new_id)
+def test_a_secret_that_is_removed_while_a_service_is_written_makes_the_writer_decide_again(world: World):
+    plan = services.create_service(world.snapshot, using(SecretReference(secret_name="key")), new_id=world.new_id)
     assert Expect("secret", secret(world).id, secret(world).version) in plan.changes
-    world.apply(remove_payload(world.seen, secret(world)).changes)
+    world.apply(remove_payload(world.snapshot, secret(world)).changes)
     with pytest.raises(Conflict):
         world.apply(plan.changes)
 
@@ -157,7 +157,7 @@ LABELS = {STACK_LABEL: "shop"}
 
 def deploy(world: World, *payloads: SecretSpec | ConfigSpec, services_: tuple[ServiceSpec, ...] = ()) -> list[str]:
     plan, outcome = stacks.apply_stack(
-        world.seen, "shop", services_, payloads=payloads, prune=False, new_id=world.new_id
+        world.snapshot, "shop", services_, payloads=payloads, prune=False, new_id=world.new_id
     )
     world.apply(plan.changes)
     return [f"{c.kind} {c.name} {c.action}" for c in outcome]
@@ -176,16 +176,16 @@ def test_a_stack_brings_its_secrets_with_the_services_that_use_them(world: World
 
 def test_a_stacks_secret_with_another_content_is_refused_and_nothing_changes(world: World):
     deploy(world, SecretSpec("shop_key", LABELS, b"1"))
-    before = world.seen.version
+    before = world.snapshot.version
     with pytest.raises(InvalidArgument, match="shop_key exists with another content") as refused:
         deploy(world, ConfigSpec("shop_c", LABELS, b""), SecretSpec("shop_key", LABELS, b"2"))
     assert "name" in refused.value.remedy
-    assert (world.seen.version, world.seen.config_by_name("shop_c")) == (before, None)
+    assert (world.snapshot.version, world.snapshot.config_by_name("shop_c")) == (before, None)
 
 
 def test_a_removed_stack_takes_its_secrets_along(world: World):
     deploy(world, SecretSpec("shop_key", LABELS, b"1"), services_=(shop_web(),))
-    plan, outcome = stacks.remove_stack(world.seen, "shop")
+    plan, outcome = stacks.remove_stack(world.snapshot, "shop")
     world.apply(plan.changes)
     assert [f"{c.kind} {c.name}" for c in outcome] == ["service shop_web", "secret shop_key"]
-    assert world.seen.secret_by_name("shop_key") is None
+    assert world.snapshot.secret_by_name("shop_key") is None

@@ -4,7 +4,7 @@ from lib.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.reports import TEXT_MAX
-from pyswarm.manager.store.batch import TOGETHER_BYTES, encoded
+from pyswarm.manager.store.batch import ATOMIC_PART_BYTES, encoded
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.codec.validate import MAX_SERVICE_BYTES, validate_service_spec
 from pyswarm.proto.model.objects import UpdateStatus
@@ -12,13 +12,13 @@ from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.states import UpdateState
 
 
-def test_the_largest_service_that_is_accepted_fits_with_all_that_managers_say_of_it():
+def test_the_largest_accepted_service_fits_with_everything_that_managers_add_to_it():
     """One that did not would end each manager that leads, whenever there is something to write of it."""
     service = a_service("web", container=ContainerSpec("web:1", env=("A=" + "x" * (MAX_SERVICE_BYTES - 1_000),)))
     validate_service_spec(service.spec)
-    told = UpdateStatus(UpdateState.ROLLBACK_STARTED, message="\N{BOMB}" * 2 * TEXT_MAX)
+    status = UpdateStatus(UpdateState.ROLLBACK_STARTED, message="\N{BOMB}" * 2 * TEXT_MAX)
     changes = (
-        Update(replace(service, previous_spec=service.spec, update_status=told)),
+        Update(replace(service, previous_spec=service.spec, update_status=status)),
         Create(a_revision(service, version=0)),
     )
-    assert len(encoded(changes).encoded) < TOGETHER_BYTES
+    assert len(encoded(changes).encoded) < ATOMIC_PART_BYTES

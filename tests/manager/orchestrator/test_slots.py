@@ -21,7 +21,7 @@ tasks = st.builds(
 
 
 @given(st.lists(tasks), st.lists(st.lists(tasks, max_size=3)))
-def test_slots_that_are_changed_equal_slots_made_anew(first: list[Task], changes: list[list[Task]]):
+def test_slots_that_are_changed_equal_rebuilt_slots(first: list[Task], changes: list[list[Task]]):
     present = {task.id: task for task in first}
     table = SlotTable(WEB, present.values())
     for step in changes:
@@ -29,6 +29,6 @@ def test_slots_that_are_changed_equal_slots_made_anew(first: list[Task], changes
             present[task.id] = task
             table.put(task)
         before = table.slots
-        anew = slots_of(WEB, present.values())
-        assert list(before.items()) == list(anew.items())
-        assert [slot.live for slot in before.values()] == [slot.live for slot in anew.values()]
+        rebuilt = slots_of(WEB, present.values())
+        assert list(before.items()) == list(rebuilt.items())
+        assert [slot.live for slot in before.values()] == [slot.live for slot in rebuilt.values()]

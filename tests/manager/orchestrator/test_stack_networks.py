@@ -27,15 +27,17 @@ def deploy(
 ) -> dict[str, StackChange]:
     of_web = {"networks_named": tuple(network.name for network in networks), **of_web}
     web = a_service_spec(f"{stack}_web", labels={STACK_LABEL: stack}, networks=of_web.pop("networks_named"), **of_web)
-    return written(world, apply_stack(world.seen, stack, [web], networks=networks, prune=prune, new_id=world.new_id))
+    return written(
+        world, apply_stack(world.snapshot, stack, [web], networks=networks, prune=prune, new_id=world.new_id)
+    )
 
 
-def actions(told: dict[str, StackChange]) -> dict[str, str]:
-    return {name: change.action for name, change in told.items()}
+def actions(outcome: dict[str, StackChange]) -> dict[str, str]:
+    return {name: change.action for name, change in outcome.items()}
 
 
 def stored(world: World) -> list[str]:
-    return sorted(network.spec.name for network in world.seen.all(Network))
+    return sorted(network.spec.name for network in world.snapshot.all(Network))
 
 
 def test_networks_are_made_with_the_services_and_a_chosen_subnet_does_not_take_a_named_one():
@@ -43,9 +45,9 @@ def test_networks_are_made_with_the_services_and_a_chosen_subnet_does_not_take_a
     assert actions(deploy(world, FRONT, BACK)) == {"front": "created", "back": "created"}
     assert world.network("front").version == world.service("shop_web").version
     assert world.network("front").subnets[0].subnet == "10.0.16.0/20"
-    version = world.seen.version
+    version = world.snapshot.version
     assert actions(deploy(world, FRONT, BACK)) == {"front": "unchanged", "back": "unchanged"}
-    assert world.seen.version == version
+    assert world.snapshot.version == version
 
 
 def test_a_deploy_right_after_stack_rm_takes_its_going_networks_back():
@@ -53,17 +55,17 @@ def test_a_deploy_right_after_stack_rm_takes_its_going_networks_back():
     deploy(world, BACK)
     world.settle()
     network = world.network("back")
-    assert actions(written(world, remove_stack(world.seen, "shop"))) == {"back": "removed"}
-    assert world.seen.named(Network, "back") is None
+    assert actions(written(world, remove_stack(world.snapshot, "shop"))) == {"back": "removed"}
+    assert world.snapshot.named(Network, "back") is None
     assert deploy(world, BACK)["back"].id == network.id
     world.settle()
     assert [task.addresses for task in world.running("shop_web")] == [("10.0.0.3",)]
-    written(world, remove_stack(world.seen, "shop"))
+    written(world, remove_stack(world.snapshot, "shop"))
     world.settle()
     assert stored(world) == []
 
 
-def test_a_network_that_exists_stays_as_it_is_and_what_the_file_says_otherwise_is_told():
+def test_an_existing_network_stays_as_it_is_and_differences_from_the_file_are_reported():
     world = World()
     deploy(world, FRONT)
     assert deploy(world, NetworkSpec("front", driver="overlay"))["front"].warnings == ()
@@ -86,10 +88,10 @@ def test_a_network_that_another_stack_uses_stays_and_one_that_the_stack_did_not_
     world = World()
     deploy(world, FRONT)
     assert deploy(world, FRONT, stack="blog")["front"].warnings == ()
-    kept = written(world, remove_stack(world.seen, "shop"))["front"]
+    kept = written(world, remove_stack(world.snapshot, "shop"))["front"]
     assert (kept.action, kept.warnings) == ("kept", ("network front stays: it is in use by service blog_web",))
-    assert written(world, remove_stack(world.seen, "blog")) == {}
-    assert actions(written(world, remove_stack(world.seen, "shop"))) == {"front": "removed"}
+    assert written(world, remove_stack(world.snapshot, "blog")) == {}
+    assert actions(written(world, remove_stack(world.snapshot, "shop"))) == {"front": "removed"}
 
 
 def test_a_network_that_the_file_names_no_more_goes_by_pruning_alone_once_its_tasks_are_replaced():
@@ -109,9 +111,9 @@ def test_a_rollback_brings_back_the_networks_of_before_and_takes_away_the_new_on
     deploy(world, FRONT, prune=True)
     world.settle()
     for there, gone in (("back", "front"), ("front", "back")):
-        told = written(world, rollback_stack(world.seen, "shop", new_id=world.new_id))
+        outcome = written(world, rollback_stack(world.snapshot, "shop", new_id=world.new_id))
         world.settle()
-        assert (actions(told), stored(world)) == ({there: "created", gone: "removed"}, [there])
+        assert (actions(outcome), stored(world)) == ({there: "created", gone: "removed"}, [there])
         assert world.running("shop_web")
 
 

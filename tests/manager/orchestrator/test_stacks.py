@@ -17,19 +17,19 @@ def of_shop(name: str, **more: object) -> ServiceSpec:
 
 
 def deploy(world: World, *specs: ServiceSpec, prune: bool = False) -> dict[str, str]:
-    plan, outcome = apply_stack(world.seen, "shop", specs, prune=prune, new_id=world.new_id)
+    plan, outcome = apply_stack(world.snapshot, "shop", specs, prune=prune, new_id=world.new_id)
     world.apply(plan.changes)
     return {change.name: change.action for change in outcome}
 
 
 def roll_back(world: World) -> dict[str, str]:
-    plan, outcome = rollback_stack(world.seen, "shop", new_id=world.new_id)
+    plan, outcome = rollback_stack(world.snapshot, "shop", new_id=world.new_id)
     world.apply(plan.changes)
     return {change.name: change.action for change in outcome}
 
 
 def names(world: World) -> set[str]:
-    return {service.spec.name for service in world.seen.services()}
+    return {service.spec.name for service in world.snapshot.services()}
 
 
 def image(world: World, name: str) -> str:
@@ -62,14 +62,14 @@ def test_a_deploy_that_changes_nothing_leaves_what_there_is_to_go_back_to():
     world = World()
     deploy(world, of_shop("web", image="r/web:1"))
     deploy(world, of_shop("web", image="r/web:2"))
-    version = world.seen.version
+    version = world.snapshot.version
     assert deploy(world, of_shop("web", image="r/web:2")) == {"shop_web": "unchanged"}
-    assert world.seen.version == version
+    assert world.snapshot.version == version
     roll_back(world)
     assert image(world, "shop_web") == "r/web:1"
 
 
-def test_a_service_that_was_forced_to_start_anew_is_not_restarted_by_the_next_deploy():
+def test_a_service_that_was_force_updated_is_not_restarted_by_the_next_deploy():
     world = World()
     deploy(world, of_shop("web"))
     world.settle()
@@ -102,22 +102,22 @@ def test_there_is_nothing_to_go_back_to_after_the_first_deploy():
 def test_one_service_that_is_refused_refuses_all():
     world = World()
     world.create(a_service_spec("taken"))
-    before = world.seen
+    before = world.snapshot
     with pytest.raises(AlreadyExists):
         deploy(world, of_shop("web"), replace(a_service_spec("taken"), labels={STACK_LABEL: "shop"}))
     port = a_port(8080, mode=PublishMode.INGRESS)
     with pytest.raises(SwarmError, match="8080"):
         deploy(world, of_shop("web", ports=(port,)), of_shop("api", ports=(port,)))
-    assert world.seen is before
+    assert world.snapshot is before
 
 
 def test_a_stack_is_forgotten_when_it_is_removed():
     world = World()
     deploy(world, of_shop("web"))
     deploy(world, of_shop("web", image="r/web:2"))
-    world.apply(remove_stack(world.seen, "shop")[0].changes)
+    world.apply(remove_stack(world.snapshot, "shop")[0].changes)
     world.settle()
-    assert world.seen.stack("shop") is None
+    assert world.snapshot.stack("shop") is None
     assert names(world) == set()
     deploy(world, of_shop("web"))
     with pytest.raises(SwarmError):
@@ -128,5 +128,5 @@ def test_a_stack_of_before_stacks_were_remembered_can_be_removed_and_deployed():
     world = World()
     world.create(of_shop("web"))
     assert deploy(world, of_shop("web", image="r/web:2")) == {"shop_web": "updated"}
-    assert world.seen.stack("shop") is not None
+    assert world.snapshot.stack("shop") is not None
     assert a_service("x").stack == ""

@@ -24,7 +24,7 @@ def world() -> World:
     return World()
 
 
-def told(world: World, name: str) -> set[str]:
+def wait_reasons(world: World, name: str) -> set[str]:
     return {task.status.err for task in world.tasks(name)}
 
 
@@ -39,8 +39,8 @@ def test_its_tasks_wait_visibly_and_start_once_the_other_is_healthy(world: World
     for _ in range(20):
         world.round()
     assert states(world, "web") == {TaskState.NEW}
-    assert told(world, "web") == {"waits until db is healthy"}
-    assert not any("web" in fact for fact in explain_node(world.seen, next(world.seen.nodes()), []).facts)
+    assert wait_reasons(world, "web") == {"waits until db is healthy"}
+    assert not any("web" in fact for fact in explain_node(world.snapshot, next(world.snapshot.nodes()), []).facts)
     world.unwell.clear()
     world.settle()
     assert len(world.running("web")) == 3
@@ -84,7 +84,7 @@ def test_a_program_that_ends_once_has_completed_too(world: World) -> None:
     world.create(after(a_service_spec("web"), "first", condition=COMPLETED))
     world.create(a_service_spec("first", restart=ONCE))
     world.settle()
-    assert told(world, "web") == {"waits until first has completed"}
+    assert wait_reasons(world, "web") == {"waits until first has completed"}
     world.end(*world.running("first"))
     world.settle()
     assert len(world.running("web")) == 1
@@ -129,7 +129,7 @@ def test_a_service_that_runs_does_not_wait_for_what_it_comes_to_depend_on(world:
     ],
     ids=["not there", "scaled to 0", "given up", "a failed job"],
 )
-def test_what_can_never_be_met_is_said_with_the_way_out(
+def test_a_dependency_that_can_never_be_met_is_reported_with_a_remedy(
     world: World, other: ServiceSpec | None, trouble: str, remedy: str
 ) -> None:
     world.broken.add("r/broken")
@@ -138,16 +138,16 @@ def test_what_can_never_be_met_is_said_with_the_way_out(
     world.create(after(a_service_spec("web"), "db"))
     world.create(after(a_service_spec("able"), "db", is_optional=True))
     world.settle()
-    (why,) = told(world, "web")
+    (why,) = wait_reasons(world, "web")
     assert why.startswith(f"waits until db is healthy; {trouble}")
     (task,) = world.tasks("web")
-    for found in (explain_service(world.seen, world.service("web"), []), explain_task(world.seen, task, [])):
+    for found in (explain_service(world.snapshot, world.service("web"), []), explain_task(world.snapshot, task, [])):
         assert remedy in " ".join(found.remedies)
         assert not found.groups
     assert len(world.running("able")) == 1
 
 
-def test_it_starts_when_what_kept_it_is_mended(world: World) -> None:
+def test_it_starts_when_what_blocked_it_is_fixed(world: World) -> None:
     world.create(after(a_service_spec("web"), "db"))
     world.create(a_service_spec("db", replicas=0))
     world.settle()
@@ -173,6 +173,6 @@ def test_a_waiting_service_can_be_scaled_and_removed(world: World) -> None:
     world.scale("web", 1)
     world.settle()
     assert len(world.tasks("web")) == 1
-    world.apply(remove_service(world.seen, web.id).changes)
+    world.apply(remove_service(world.snapshot, web.id).changes)
     world.settle()
-    assert not list(world.seen.tasks())
+    assert not list(world.snapshot.tasks())

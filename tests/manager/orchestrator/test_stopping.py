@@ -47,7 +47,7 @@ def test_a_replacement_waits_for_as_long_as_its_predecessor_was_promised_and_no_
     assert GRACE + DRAIN + STOP_WAIT_SECONDS <= waited < GRACE + DRAIN + STOP_WAIT_SECONDS + 2
 
 
-def test_nobody_waits_for_a_task_whose_node_is_lost():
+def test_no_replacement_waits_for_a_task_whose_node_is_lost():
     """Swarm mistakes 22 and 25: neither its stop nor the restart delay."""
     world, node = hung_world()
     world.kill(node)
@@ -85,8 +85,8 @@ def test_what_a_removed_service_left_on_a_node_that_never_came_back_is_forgotten
     world, node = hung_world()
     world.kill(node)
     service = world.service("web")
-    world.apply(remove_service(world.seen, service.id).changes)
+    world.apply(remove_service(world.snapshot, service.id).changes)
     begun = world.clock.now()
     world.settle()
-    assert list(world.seen.tasks()) == []
+    assert list(world.snapshot.tasks()) == []
     assert world.clock.now() - begun >= NODE_GONE_SECONDS

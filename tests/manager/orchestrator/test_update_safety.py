@@ -52,9 +52,9 @@ class Watched:
         self.world.create(replace(spec, rollback_config=rollback))
         self.marks: dict[str, tuple[TaskState, TaskState]] = {}
         self.homes: dict[str, tuple[str, int, int]] = {}
-        self.world.after_round.append(self.look)
+        self.world.after_round.append(self.check)
 
-    def look(self, world: World) -> None:
+    def check(self, world: World) -> None:
         self.never_too_many(world)
         self.nothing_goes_back(world)
         self.tasks_are_one_shot(world)
@@ -89,7 +89,7 @@ class Watched:
 
     def deciding_again_settles(self, world: World) -> None:
         """Swarm mistake 34: a new leader that sees the same decides nothing twice."""
-        seen, created = world.seen, Counter[tuple[int, int]]()
+        seen, created = world.snapshot, Counter[tuple[int, int]]()
         for n in range(FIXPOINT_ROUNDS):
             service = seen.service_by_name("web")
             assert service is not None
@@ -121,7 +121,9 @@ class Watched:
             world.fail(running[number % len(running)])
         elif action in ("pause", "resume"):
             try:
-                plan = services.hold_update(world.seen, service.id, 0, resume=action == "resume", now=world.clock.now())
+                plan = services.hold_update(
+                    world.snapshot, service.id, 0, resume=action == "resume", now=world.clock.now()
+                )
             except FailedPrecondition:
                 return
             world.apply(plan.changes)

@@ -143,7 +143,7 @@ def test_failures_are_counted_against_the_slots_that_the_update_touches(ratio, e
     spec = web(4, update=replace(QUICK, max_failure_ratio=ratio), restart=RestartPolicy(delay_seconds=1))
     world = running_world(with_placement(spec, constraints=("node.hostname!=x",)), nodes=2)
     for name in ("n1", "n2"):
-        node = world.seen.node(name)
+        node = world.snapshot.node(name)
         world.apply([services.Update(replace(node, spec=replace(node.spec, labels={"zone": name})))])
     # A change of placement touches only what does not fit any more.
     world.update(with_placement(spec, constraints=("node.labels.zone==n1",)))
@@ -278,7 +278,7 @@ def test_a_rollback_keeps_what_start_first_has_not_stopped_yet():
     assert {t.id for t in world.running("web")} == before
 
 
-def test_a_rollback_that_cannot_be_is_told_and_the_update_paused():
+def test_an_impossible_rollback_is_reported_and_the_update_paused():
     spec = web(2, update=replace(QUICK, failure_action=FailureAction.ROLLBACK), restart=RestartPolicy(delay_seconds=1))
     spec = replace(spec, endpoint_spec=EndpointSpec(ports=(PortConfig(target_port=80, published_port=8080),)))
     world = running_world(spec)
@@ -307,7 +307,9 @@ def test_only_the_last_change_of_scale_is_rolled_back():
     for replicas in (3, 4):
         world.scale("web", replicas)
     service = world.service("web")
-    world.apply(services.update_service(world.seen, service.id, service.version, service.spec, rollback=True).changes)
+    world.apply(
+        services.update_service(world.snapshot, service.id, service.version, service.spec, rollback=True).changes
+    )
     world.settle()
     assert len(world.running("web")) == 3
 
@@ -319,7 +321,7 @@ def test_a_manual_rollback_goes_back_and_forth():
     world.settle()
     for image in (spec.task_template.container_spec.image, NEW):
         service = world.service("web")
-        world.apply(services.update_service(world.seen, service.id, service.version, spec, rollback=True).changes)
+        world.apply(services.update_service(world.snapshot, service.id, service.version, spec, rollback=True).changes)
         world.settle()
         assert state(world) is UpdateState.ROLLBACK_COMPLETED
         assert world.service("web").spec.task_template.container_spec.image == image
@@ -344,7 +346,7 @@ HOST_PORT = EndpointSpec(ports=(PortConfig(target_port=80, published_port=8080, 
         pytest.param(crowded(reserve_memory_bytes=6 * 1024**3), id="full nodes"),
     ],
 )
-def test_start_first_does_not_wait_for_room_that_only_the_old_task_can_give(spec: ServiceSpec):
+def test_start_first_does_not_wait_for_capacity_that_only_the_old_task_can_free(spec: ServiceSpec):
     """Swarm mistake 35."""
     world = running_world(spec, nodes=2)
     least: list[int] = []
@@ -405,7 +407,7 @@ def test_what_a_canary_step_of_ten_means(step: str, slots: int):
 
 def hold(world: World, *, resume: bool) -> None:
     service = world.service("web")
-    plan = services.hold_update(world.seen, service.id, service.version, resume=resume, now=world.clock.now())
+    plan = services.hold_update(world.snapshot, service.id, service.version, resume=resume, now=world.clock.now())
     world.apply(plan.changes)
 
 
@@ -435,7 +437,7 @@ def test_resuming_forgives_what_failed_before():
     assert state(world) is UpdateState.COMPLETED
 
 
-def test_resuming_gives_a_task_that_did_not_run_in_time_its_time_anew():
+def test_resuming_restarts_the_deadline_of_an_overdue_task():
     spec = web(3, update=replace(QUICK, progress_deadline_seconds=30))
     world = running_world(spec)
     world.unwell.add(NEW)
@@ -449,12 +451,14 @@ def test_resuming_gives_a_task_that_did_not_run_in_time_its_time_anew():
     assert 30 <= world.clock.now() - resumed < 32
 
 
-def test_a_rollback_says_since_when_it_goes_on():
+def test_a_rollback_records_when_it_started():
     world = running_world(web(3))
     world.update(with_image(web(3)))
     world.settle()
     service = world.service("web")
-    world.apply(services.update_service(world.seen, service.id, service.version, service.spec, rollback=True).changes)
+    world.apply(
+        services.update_service(world.snapshot, service.id, service.version, service.spec, rollback=True).changes
+    )
     begun = world.clock.now()
     world.round()
     assert world.service("web").update_status.started_at == begun
@@ -471,9 +475,9 @@ def test_nothing_is_rolled_back_to_a_secret_that_was_removed():
     world.settle()
     world.broken.add("broken:1")
     world.update(with_image(spec, "broken:1"))
-    secret = world.seen.secret("s1")
+    secret = world.snapshot.secret("s1")
     assert secret is not None
-    world.apply(remove_payload(world.seen, secret).changes)
+    world.apply(remove_payload(world.snapshot, secret).changes)
     until(world, lambda: state(world) is UpdateState.PAUSED)
     assert "it cannot be rolled back: service web uses secret key, which does not exist" in message(world)
 

@@ -29,7 +29,7 @@ def world() -> World:
     """A secret and a config in their first version, used by two services; a third uses none."""
     world = World(nodes=2)
     for spec in (SecretSpec("key", {}, b"1"), ConfigSpec("site", {}, b"1")):
-        world.apply(create_payload(world.seen, spec, new_id=world.new_id).changes)
+        world.apply(create_payload(world.snapshot, spec, new_id=world.new_id).changes)
     used = ContainerSpec(secrets=(SecretReference(secret_name="key"),))
     world.create(a_service_spec("web", replicas=2, container=used))
     world.create(a_service_spec("api", container=replace(used, configs=(ConfigReference(config_name="site"),))))
@@ -39,15 +39,15 @@ def world() -> World:
 
 
 def rotate(world: World, data: bytes, name: str = "key") -> Rotation:
-    payload = newest_secret(world.seen, name) or newest_config(world.seen, name)
+    payload = newest_secret(world.snapshot, name) or newest_config(world.snapshot, name)
     assert payload is not None
-    plan, rotation = rotate_payload(world.seen, payload, data, new_id=world.new_id)
+    plan, rotation = rotate_payload(world.snapshot, payload, data, new_id=world.new_id)
     world.apply(plan.changes)
     return rotation
 
 
 def names(world: World) -> list[str]:
-    return [secret.spec.name for secret in sorted(world.seen.secrets(), key=lambda s: s.spec.name)]
+    return [secret.spec.name for secret in sorted(world.snapshot.secrets(), key=lambda s: s.spec.name)]
 
 
 def used_by(world: World, service: str) -> SecretReference:
@@ -56,7 +56,7 @@ def used_by(world: World, service: str) -> SecretReference:
 
 def test_a_version_that_somebody_wrote_by_hand_is_the_first(world: World):
     spec = SecretSpec("own", {VERSION_LABEL: "9" * 5000}, b"1")
-    world.apply(create_payload(world.seen, spec, new_id=world.new_id).changes)
+    world.apply(create_payload(world.snapshot, spec, new_id=world.new_id).changes)
     assert rotate(world, b"2", "own").payload.spec.name == "own.2"
 
 
@@ -64,7 +64,7 @@ def test_services_that_use_it_are_updated_and_find_it_at_the_same_place(world: W
     before = used_by(world, "web").path
     rotation = rotate(world, b"2")
     assert rotation.payload.spec.name == "key.2"
-    assert {world.seen.service(id).spec.name for id in rotation.service_ids} == {"web", "api"}  # type: ignore[union-attr]
+    assert {world.snapshot.service(id).spec.name for id in rotation.service_ids} == {"web", "api"}  # type: ignore[union-attr]
     world.settle()
     assert (used_by(world, "web").secret_name, used_by(world, "web").path) == ("key.2", before)
     assert all(t.spec_version == 2 for t in world.running("web"))
@@ -73,9 +73,9 @@ def test_services_that_use_it_are_updated_and_find_it_at_the_same_place(world: W
 
 def test_the_same_content_again_changes_nothing(world: World):
     rotate(world, b"2")
-    version = world.seen.version
+    version = world.snapshot.version
     assert rotate(world, b"2").service_ids == ()
-    assert world.seen.version == version
+    assert world.snapshot.version == version
 
 
 def test_a_rollback_finds_the_version_before_and_older_ones_go_by_themselves(world: World):
@@ -90,7 +90,7 @@ def test_a_rollback_finds_the_version_before_and_older_ones_go_by_themselves(wor
     assert "key" not in names(world)
     assert names(world)[-2:] == ["key.3", "key.4"]
     web = world.service("web")
-    world.apply(update_service(world.seen, web.id, web.version, web.spec, rollback=True).changes)
+    world.apply(update_service(world.snapshot, web.id, web.version, web.spec, rollback=True).changes)
     world.settle()
     assert used_by(world, "web").secret_name == "key.3"
 
@@ -99,39 +99,39 @@ def test_a_name_means_its_newest_version_even_when_the_first_is_gone(world: Worl
     for data in (b"2", b"3", b"4"):
         rotate(world, data)
         world.settle()
-    assert world.seen.secret_by_name("key") is None
+    assert world.snapshot.secret_by_name("key") is None
     world.create(a_service_spec("new", container=ContainerSpec(secrets=(SecretReference(secret_name="key"),))))
     reference = used_by(world, "new")
     assert (reference.secret_name, reference.path) == ("key.4", "/run/secrets/key")
     with pytest.raises(AlreadyExists, match=r"key\.4"):
-        create_payload(world.seen, SecretSpec("key", {}, b"x"), new_id=world.new_id)
+        create_payload(world.snapshot, SecretSpec("key", {}, b"x"), new_id=world.new_id)
 
 
-def test_pruning_removes_old_versions_that_nobody_needs_and_no_others(world: World):
+def test_pruning_removes_unused_old_versions_and_no_others(world: World):
     rotate(world, b"2")
     world.settle()
-    plan, gone = prune_payloads(world.seen, "secret", everything=False)
+    plan, gone = prune_payloads(world.snapshot, "secret", everything=False)
     assert (plan.changes, gone) == ((), ())  # a rollback may need it
     for service in ("web", "api"):
         found = world.service(service)
-        world.apply(update_service(world.seen, found.id, 0, replace(found.spec, labels={"touched": "1"})).changes)
+        world.apply(update_service(world.snapshot, found.id, 0, replace(found.spec, labels={"touched": "1"})).changes)
     world.settle()
-    plan, gone = prune_payloads(world.seen, "secret", everything=False)
+    plan, gone = prune_payloads(world.snapshot, "secret", everything=False)
     assert gone == ("key",)
     world.apply(plan.changes)
     assert names(world) == ["key.2"]
 
 
 def test_pruning_everything_removes_what_no_service_uses(world: World):
-    world.apply(create_payload(world.seen, SecretSpec("spare", {}, b"x"), new_id=world.new_id).changes)
-    assert prune_payloads(world.seen, "secret", everything=False)[1] == ()
-    assert prune_payloads(world.seen, "secret", everything=True)[1] == ("spare",)
+    world.apply(create_payload(world.snapshot, SecretSpec("spare", {}, b"x"), new_id=world.new_id).changes)
+    assert prune_payloads(world.snapshot, "secret", everything=False)[1] == ()
+    assert prune_payloads(world.snapshot, "secret", everything=True)[1] == ("spare",)
 
 
 def test_configs_have_versions_as_well(world: World):
     rotation = rotate(world, b"2", name="site")
     assert rotation.payload.spec.name == "site.2"
-    assert [world.seen.service(id).spec.name for id in rotation.service_ids] == ["api"]  # type: ignore[union-attr]
+    assert [world.snapshot.service(id).spec.name for id in rotation.service_ids] == ["api"]  # type: ignore[union-attr]
 
 
 def test_a_stack_is_deployed_again_with_the_newest_version_of_its_secret(world: World):
@@ -141,9 +141,9 @@ def test_a_stack_is_deployed_again_with_the_newest_version_of_its_secret(world: 
 
     def deploy(data: bytes) -> dict[str, str]:
         payloads = [SecretSpec("shop_key", label, data)]
-        plan, told = apply_stack(world.seen, "shop", [spec], payloads=payloads, prune=False, new_id=world.new_id)
+        plan, outcome = apply_stack(world.snapshot, "shop", [spec], payloads=payloads, prune=False, new_id=world.new_id)
         world.apply(plan.changes)
-        return {change.name: change.action for change in told}
+        return {change.name: change.action for change in outcome}
 
     deploy(b"1")
     rotate(world, b"2", name="shop_key")
@@ -154,10 +154,10 @@ def test_a_stack_is_deployed_again_with_the_newest_version_of_its_secret(world: 
 
 def test_what_a_version_is_used_by_keeps_it_from_being_removed(world: World):
     rotate(world, b"2")
-    secret = newest_secret(world.seen, "key")
+    secret = newest_secret(world.snapshot, "key")
     assert isinstance(secret, Secret)
     with pytest.raises(Exception, match="in use by the following services: api, web"):
-        remove_payload(world.seen, secret)
+        remove_payload(world.snapshot, secret)
 
 
 # -- in place
@@ -178,16 +178,16 @@ def held(world: World, service: str) -> set[str]:
     """Return the names of the secrets that the running tasks of a service hold."""
     found: set[str] = set()
     for task in world.running(service):
-        needs = assignments_of(world.seen, task.node_id).needs.values()
+        needs = assignments_of(world.snapshot, task.node_id).needs.values()
         secrets = [need.held for need in needs if isinstance(need.held, Secret)]
-        assigned = assignments_of(world.seen, task.node_id).tasks[task.id]
+        assigned = assignments_of(world.snapshot, task.node_id).tasks[task.id]
         names = {r.secret_name for r in assigned.revision.task_template.container_spec.secrets}
         assert names <= {secret.spec.name for secret in secrets}
         found |= names
     return found
 
 
-def test_where_a_service_asks_for_it_a_new_version_restarts_nothing_and_is_told_to_the_tasks_that_run(steady: World):
+def test_an_in_place_rotation_restarts_nothing_and_reaches_the_running_tasks(steady: World):
     before = {t.id for t in steady.running("steady")}
     rotation = rotate(steady, b"2")
     assert steady.service("steady").id in rotation.service_ids
@@ -218,7 +218,7 @@ def test_a_task_that_is_made_later_has_the_newest_version_and_a_rollback_puts_th
     before = {t.id for t in steady.running("steady")}
     service = steady.service("steady")
     assert service.previous_spec is not None
-    steady.apply(update_service(steady.seen, service.id, service.version, service.previous_spec).changes)
+    steady.apply(update_service(steady.snapshot, service.id, service.version, service.previous_spec).changes)
     steady.settle()
     assert held(steady, "steady") == {"key"}
     assert {t.id for t in steady.running("steady")} == before

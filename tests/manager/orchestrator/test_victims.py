@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from lib.builders import a_service, a_task
 
 from pyswarm.manager.orchestrator.slots import Slot, slots_of
-from pyswarm.manager.orchestrator.victims import victims
+from pyswarm.manager.orchestrator.victims import slots_to_remove
 from pyswarm.proto.model.states import TaskState
 
 TASKS = st.tuples(st.sampled_from(["", "n1", "n2", "n3"]), st.sampled_from([TaskState.PENDING, TaskState.RUNNING]))
@@ -35,4 +35,4 @@ def test_each_choice_is_the_best_of_all_that_are_left(tasks: list[list[tuple[str
         expected.append(min(left, key=worth))
         left.remove(expected[-1])
         load.subtract(t.node_id for t in expected[-1].live)
-    assert victims(slots, len(expected)) == expected
+    assert slots_to_remove(slots, len(expected)) == expected

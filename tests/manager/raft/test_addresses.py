@@ -18,7 +18,7 @@ def moved(member: LabMember) -> Member:
     return replace(member.member, raft_addr=f"127.0.0.1:{free_port()}", api_addr=f"127.0.0.1:{free_port()}")
 
 
-async def test_a_follower_that_has_moved_is_found_and_the_log_says_where(tmp_path: Path) -> None:
+async def test_a_moved_follower_is_found_and_its_address_is_logged(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3) as lab:
         leader = await lab.leader()
         follower, other = await lab.followers()
@@ -46,7 +46,7 @@ async def test_a_leader_that_has_moved_is_found_and_can_lead_again(tmp_path: Pat
             await eventually(lambda m=member: m.engine.leadership.leader == leader.member)  # type: ignore[misc]
 
 
-async def test_a_member_alone_that_has_moved_says_so_in_its_log(tmp_path: Path) -> None:
+async def test_a_moved_sole_member_logs_its_address(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         (only,) = lab.members
         await only.stop()
@@ -57,7 +57,7 @@ async def test_a_member_alone_that_has_moved_says_so_in_its_log(tmp_path: Path) 
         assert await anext(watch) == (only.member,)
 
 
-async def test_where_a_member_went_outlasts_compaction_and_the_restart_of_everybody(tmp_path: Path) -> None:
+async def test_a_new_address_survives_compaction_and_a_full_restart(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3, COMPACTING) as lab:
         leader = await lab.leader()
         follower, other = await lab.followers()
@@ -107,55 +107,55 @@ A, B, B2, B3 = (Member(n[0], f"node-{n[0]}", f"10.0.0.{n}:7946", f"10.0.0.{n}:23
 def test_one_move_at_a_time_goes_into_the_log_and_one_that_failed_goes_again() -> None:
     known = Known(A, B)
     book = known.book(A)
-    book.announce()
+    book.propose_pending()
     assert known.submitted == []
-    book.told(B2)
+    book.record_advertised(B2)
     assert book.find("b") == B2
-    book.announce()
-    book.announce()
+    book.propose_pending()
+    book.propose_pending()
     ((member, done),) = known.submitted
     assert member == B2
     done(None, FAIL_REASON.LEADER_CHANGED)
-    book.announce()
+    book.propose_pending()
     assert [m for m, _ in known.submitted] == [B2, B2]
 
 
-def test_a_move_whose_outcome_was_never_told_goes_again_in_the_next_leadership() -> None:
+def test_a_move_with_an_unknown_outcome_is_proposed_again_in_the_next_term() -> None:
     known = Known(A, B)
     book = known.book(A)
-    book.told(B2)
-    book.announce()
+    book.record_advertised(B2)
+    book.propose_pending()
     book.leadership_changed()
-    book.announce()
+    book.propose_pending()
     assert [m for m, _ in known.submitted] == [B2, B2]
 
 
-def test_the_logs_word_is_dialled_unless_something_newer_was_heard() -> None:
+def test_the_logged_address_is_dialled_unless_a_newer_one_was_advertised() -> None:
     known = Known(A, B)
     book = known.book(A)
     known.members["b"] = B2
     book.log_changed()
     assert known.dialled == [B2]
-    book.told(B3)
+    book.record_advertised(B3)
     known.members["b"] = B
     book.log_changed()
     assert known.dialled == [B2]
     assert book.find("b") == B3
     known.members["b"] = B3
     book.log_changed()
-    book.announce()
+    book.propose_pending()
     assert known.submitted == []
-    assert book.board.present == (A, B3)
+    assert book.board.current == (A, B3)
 
 
 def test_nothing_is_kept_of_one_that_is_no_member() -> None:
     known = Known(A, B)
     book = known.book(A)
-    book.told(B2)
+    book.record_advertised(B2)
     del known.members["b"]
     book.log_changed()
-    book.announce()
+    book.propose_pending()
     assert known.submitted == []
-    book.told(B2)
-    book.announce()
+    book.record_advertised(B2)
+    book.propose_pending()
     assert known.submitted == []

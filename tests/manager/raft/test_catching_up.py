@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.raft_lab import LabMember, Ledger, raft_lab
 from lib.scripted_raft import ScriptedMember, member_named
 
@@ -24,7 +24,7 @@ class Restoring:
 
         def slowly(ledger: Ledger, index: int, pieces: Iterable[bytes]) -> None:
             self.has_begun.set()
-            assert self.may_end.wait(PATIENCE_SECONDS)
+            assert self.may_end.wait(TIMEOUT_SECONDS)
             restore(ledger, index, pieces)
 
         monkeypatch.setattr(Ledger, "restore", slowly)
@@ -52,7 +52,7 @@ async def test_writes_go_on_while_a_second_member_restores_the_state(
         await founder.engine.propose(b"together")
 
 
-async def test_who_is_up_to_date_is_added_while_another_newcomer_restores_the_state(
+async def test_a_caught_up_learner_is_added_while_another_is_still_restoring(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two managers join at once. Adding one blocks all leave requests until it is done (api/raft.py)."""
@@ -66,7 +66,7 @@ async def test_who_is_up_to_date_is_added_while_another_newcomer_restores_the_st
         joining = asyncio.create_task(lab.join())
         try:
             await eventually(restoring.has_begun.is_set)
-            async with asyncio.timeout(PATIENCE_SECONDS / 2):
+            async with asyncio.timeout(TIMEOUT_SECONDS / 2):
                 await founder.engine.add_member(second.member)
             assert founder.engine.members() == (founder.member, second.member)
         finally:
@@ -75,7 +75,7 @@ async def test_who_is_up_to_date_is_added_while_another_newcomer_restores_the_st
         assert len(founder.engine.members()) == 3
 
 
-async def test_who_does_not_come_up_to_date_is_not_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         (founder,) = lab.members
         restoring = Restoring(monkeypatch)
@@ -93,7 +93,7 @@ async def test_who_does_not_come_up_to_date_is_not_added(tmp_path: Path, monkeyp
         assert founder.engine.members() == (founder.member,)
         await founder.engine.propose(b"alone")
         # What it was given is not given again.
-        monkeypatch.setattr("pyswarm.manager.raft.roster.LEARN_SECONDS", PATIENCE_SECONDS)
+        monkeypatch.setattr("pyswarm.manager.raft.roster.LEARN_SECONDS", TIMEOUT_SECONDS)
         await eventually(lambda: bool(joiner.ledger.restored_at))
         await founder.engine.add_member(joiner.member)
         assert len(joiner.ledger.restored_at) == 1
@@ -105,7 +105,7 @@ def leader(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMember:
     a = ScriptedMember(monkeypatch, tmp_path, "bc")
     a.elect("b", "c")
     a.add_peer(member_named("d"))
-    a.guard.teach(member_named("d"))
+    a.guard.add_learner(member_named("d"))
     return a
 
 
@@ -126,7 +126,7 @@ def test_a_learner_is_sent_the_log_and_commits_nothing(leader: ScriptedMember) -
     assert leader.texts == [b"x"]
 
 
-def test_a_learner_keeps_nobody_in_office_and_confirms_no_read(leader: ScriptedMember) -> None:
+def test_a_learner_counts_neither_for_check_quorum_nor_for_reads(leader: ScriptedMember) -> None:
     leader.wait(1.0)
     asked = leader.guard.begin_round()
     leader.hear("d", HeartbeatReply(1, asked))
@@ -150,7 +150,7 @@ def test_a_learner_counts_from_the_entry_on_that_adds_it(leader: ScriptedMember)
     assert leader.texts == [b"x"]
 
 
-def test_who_leads_no_more_has_no_learners(leader: ScriptedMember) -> None:
+def test_a_deposed_leader_drops_its_learners(leader: ScriptedMember) -> None:
     leader.hear("d", TermNotice(2))
     assert not leader.core.is_leader
     assert leader.guard.match("d") is None

@@ -5,11 +5,11 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, raft_lab
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.disk.pace import Pace
+from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import TermNotice
@@ -227,11 +227,11 @@ async def test_without_a_majority_nothing_is_written_and_the_leader_steps_down(t
 async def test_a_member_that_stops_refuses_what_is_proposed_in_the_same_step(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         engine = (await lab.leader()).engine
-        async with asyncio.timeout(PATIENCE_SECONDS):
-            told = await asyncio.gather(
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            results = await asyncio.gather(
                 engine.propose(b"before"), engine.close(), engine.propose(b"after"), return_exceptions=True
             )
-        assert isinstance(told[2], Unavailable)
+        assert isinstance(results[2], Unavailable)
 
 
 async def test_a_deposed_leader_refuses_what_is_proposed_in_the_same_step(tmp_path: Path) -> None:
@@ -242,10 +242,10 @@ async def test_a_deposed_leader_refuses_what_is_proposed_in_the_same_step(tmp_pa
         async def depose() -> None:
             leader.engine.received(other.member, TermNotice(leader.engine.leadership.term + 1))
 
-        told = await asyncio.gather(
+        results = await asyncio.gather(
             leader.engine.propose(b"before"), depose(), leader.engine.propose(b"after"), return_exceptions=True
         )
-        assert isinstance(told[2], NotLeader)
+        assert isinstance(results[2], NotLeader)
 
 
 async def test_a_member_whose_removal_would_cost_the_majority_stays(tmp_path: Path) -> None:
@@ -301,11 +301,11 @@ async def test_a_snapshot_is_taken_while_writes_go_on(tmp_path: Path) -> None:
             client.assert_nothing_is_lost(member)
 
 
-async def test_a_snapshot_rests_no_more_once_the_journal_has_outgrown_it(tmp_path: Path) -> None:
+async def test_a_snapshot_is_unthrottled_once_the_journal_has_outgrown_it(tmp_path: Path) -> None:
     """New entries stay in memory meanwhile, and a throttled snapshot of a large state takes minutes."""
     async with raft_lab(tmp_path, 1, replace(SETTINGS, snapshot_bytes=4_000_000)) as lab:
         (member,) = lab.members
-        member.engine._snapshots.job._new_pace = lambda: Pace(share=0.000_000_1)
+        member.engine._snapshots.job._new_throttle = lambda: Throttle(share=0.000_000_1)
         for _ in range(12):
             await member.engine.propose(bytes(1_000_000))
         await eventually(lambda: member.engine.report().snapshot_index > FIRST_INDEX)

@@ -78,13 +78,13 @@ def test_of_two_leaders_the_one_of_the_newer_term_counts() -> None:
     assert group_status([A, B, C], [LEADER, newer], asked=A).leader == B
 
 
-def test_lag_and_contact_are_the_leaders_word() -> None:
+def test_lag_and_contact_come_from_the_leaders_report() -> None:
     rows = group_status([C, B, A], [a_report(C, last=40), LEADER], asked=C).standings
     assert [(r.member, r.lag, r.contact_seconds) for r in rows] == [(A, 0, None), (B, 0, 0.1), (C, 7, 0.4)]
     assert rows[1].report is None, "it was not asked"
 
 
-def test_without_a_leader_the_longest_log_and_the_one_who_was_asked_stand_in() -> None:
+def test_without_a_leader_the_longest_log_and_the_responding_manager_are_used() -> None:
     asked = a_report(B, last=90, peers=(a_peer(A, None, None), a_peer(C, None, 2.5)))
     rows = group_status([A, B, C], [asked, a_report(C, last=100)], asked=B).standings
     assert [(r.lag, r.contact_seconds) for r in rows] == [(None, None), (10, None), (0, 2.5)]
@@ -105,16 +105,16 @@ async def test_a_real_group_reports_its_leader_its_logs_and_its_losses(tmp_path:
         await eventually(lambda: all(s.lag == 0 for s in seen_by_all(lab).standings))
         status = seen_by_all(lab)
         assert (status.quorum, status.leader, status.fault_tolerance) == (Quorum.HELD, leader.member, 1)
-        for standing in status.standings:
-            report = standing.report
+        for row in status.standings:
+            report = row.report
             assert report is not None
             assert report.is_voter
-            assert report.role is (RaftRole.LEADER if standing.member == leader.member else RaftRole.FOLLOWER)
+            assert report.role is (RaftRole.LEADER if row.member == leader.member else RaftRole.FOLLOWER)
             assert report.leader_raft_id == leader.member.raft_id
             assert report.term == status.term
             assert report.applied_index == report.commit_index == report.last_index == report.durable_index == index
             assert report.journal_bytes > 5000
-            assert (standing.contact_seconds is None) == (standing.member == leader.member)
+            assert (row.contact_seconds is None) == (row.member == leader.member)
 
         followers = await lab.followers()
         await followers[0].kill()
@@ -126,7 +126,7 @@ async def test_a_real_group_reports_its_leader_its_logs_and_its_losses(tmp_path:
         assert not leader.engine.report().has_quorum
 
 
-async def test_a_member_that_was_not_admitted_yet_says_so(tmp_path: Path) -> None:
+async def test_a_member_that_is_not_added_yet_reports_joining(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         founder = lab.members[0]
         assert founder.engine.report().peers == ()

@@ -29,7 +29,7 @@ class Rounds:
         return self.begun
 
 
-async def told_when_deposed(future_of: str, rules: Rules = ALL_RULES) -> BaseException | None:
+async def error_when_deposed(future_of: str, rules: Rules = ALL_RULES) -> BaseException | None:
     proposals = Proposals(1024, 1, rules)
     first, second = (Proposal(b"x", asyncio.get_running_loop().create_future(), deadline=10.0) for _ in range(2))
     proposals.waiting.append(first)
@@ -39,13 +39,13 @@ async def told_when_deposed(future_of: str, rules: Rules = ALL_RULES) -> BaseExc
     return {"under way": first, "waiting": second}[future_of].outcome.exception()
 
 
-async def test_what_is_under_way_when_leadership_is_lost_is_unknown_and_what_waits_was_not_proposed() -> None:
+async def test_losing_leadership_makes_in_flight_proposals_unknown_and_rejects_queued_ones() -> None:
     """S13."""
-    assert isinstance(await told_when_deposed("under way"), OutcomeUnknown)
-    assert isinstance(await told_when_deposed("waiting"), NotLeader)
+    assert isinstance(await error_when_deposed("under way"), OutcomeUnknown)
+    assert isinstance(await error_when_deposed("waiting"), NotLeader)
 
 
-async def test_a_deadline_that_passes_says_whether_the_write_may_be_committed() -> None:
+async def test_a_missed_deadline_reports_whether_the_write_may_be_committed() -> None:
     proposals = Proposals(1024, 1)
     submitted, waiting, patient = (
         Proposal(b"x", asyncio.get_running_loop().create_future(), deadline) for deadline in (10.0, 10.0, 11.0)
@@ -64,14 +64,14 @@ async def test_a_deadline_that_passes_says_whether_the_write_may_be_committed() 
 
 async def test_without_the_rule_a_write_that_may_be_committed_is_called_refused() -> None:
     rules = replace(ALL_RULES, unknown_when_deposed=False)
-    assert isinstance(await told_when_deposed("under way", rules), NotLeader)
+    assert isinstance(await error_when_deposed("under way", rules), NotLeader)
 
 
 @pytest.mark.parametrize(("is_in_force", "answered"), [(True, False), (False, True)])
 async def test_a_read_is_not_answered_before_its_round_is_confirmed(*, is_in_force: bool, answered: bool) -> None:
     reads = Reads(replace(ALL_RULES, confirm_reads=is_in_force))
     read = reads.add()
-    reads.ask(read, 7)
+    reads.set_index(read, 7)
     reads.begin(Rounds())
     reads.settle(confirmed=0, applied=9)
     assert read.outcome.done() is answered
@@ -82,10 +82,10 @@ async def test_a_read_is_not_answered_before_its_round_is_confirmed(*, is_in_for
 async def test_a_read_waits_for_a_round_begun_after_it_and_for_its_index() -> None:
     reads, rounds = Reads(), Rounds()
     early = reads.add()
-    reads.ask(early, 5)
+    reads.set_index(early, 5)
     reads.begin(rounds)
     late = reads.add()
-    reads.ask(late, 6)
+    reads.set_index(late, 6)
     reads.settle(confirmed=1, applied=4)
     assert not early.outcome.done(), "what it must see is not applied yet"
     reads.begin(rounds)
@@ -99,7 +99,7 @@ async def test_a_read_waits_for_a_round_begun_after_it_and_for_its_index() -> No
 async def test_a_deposed_leader_answers_no_read_that_waits() -> None:
     reads = Reads()
     read = reads.add()
-    reads.ask(read, 5)
+    reads.set_index(read, 5)
     reads.begin(Rounds())
     reads.refuse(NotLeader(leader="node-b"))
     reads.settle(confirmed=9, applied=9)
@@ -176,7 +176,7 @@ def test_a_fresh_leader_answers_no_read_before_an_entry_of_its_own_term_is_appli
     play(course, rules=ALL_RULES)
 
 
-def test_managers_that_stood_still_together_take_that_for_nobodys_silence() -> None:
+def test_a_stall_of_all_managers_does_not_count_as_a_timeout() -> None:
     """As on a paused or overloaded machine: no leader is deposed, and no write is rejected."""
 
     async def course(group: Simulation) -> None:
@@ -195,7 +195,7 @@ def test_managers_that_stood_still_together_take_that_for_nobodys_silence() -> N
     play(course)
 
 
-def test_a_leader_that_stood_still_alone_proposes_nothing_before_it_knows_that_it_still_leads() -> None:
+def test_a_stalled_leader_proposes_nothing_until_its_leadership_is_confirmed() -> None:
     """A leader elected meanwhile would depose it, and the outcome of the write would be unknown."""
 
     async def course(group: Simulation) -> None:
@@ -211,7 +211,7 @@ def test_a_leader_that_stood_still_alone_proposes_nothing_before_it_knows_that_i
     play(course)
 
 
-def test_a_leader_that_stood_still_asks_again_when_its_question_is_lost() -> None:
+def test_a_stalled_leader_repeats_a_lost_heartbeat_round() -> None:
     async def course(group: Simulation) -> None:
         group.found()
         leader = await group.elected()

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.raft_lab import raft_lab
 
 from pyswarm.manager.raft.port import Member
@@ -13,7 +13,7 @@ from pyswarm.proto.errors import NodeRemoved
 from pyswarm.proto.rpc.tls import raft_ssl_contexts
 
 
-async def test_members_whose_nodes_were_removed_learn_it_from_who_is_left_and_make_no_group_of_their_own(
+async def test_removed_members_learn_of_their_removal_and_form_no_second_group(
     tmp_path: Path,
 ) -> None:
     async with raft_lab(tmp_path, 3) as lab:
@@ -50,21 +50,21 @@ async def test_a_removal_that_names_another_node_is_no_removal_of_this_one(tmp_p
         (member,) = lab.members
         peer = lab.certificates.issue(tmp_path / "peer", "node-9")
         server_context, _ = raft_ssl_contexts(peer)
-        said = asyncio.get_running_loop().create_future()
+        sent = asyncio.get_running_loop().create_future()
 
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(4)
             writer.write(encode_frame(Removed("node-2")))
             writer.close()
             await writer.wait_closed()
-            if not said.done():
-                said.set_result(None)
+            if not sent.done():
+                sent.set_result(None)
 
         async with await asyncio.start_server(answer, "127.0.0.1", 0, ssl=server_context) as server:
             host, port = server.sockets[0].getsockname()
             member.engine._transport.add_peer(Member("raft-9", "node-9", f"{host}:{port}", "x:1"))
-            async with asyncio.timeout(PATIENCE_SECONDS):
-                await said
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                await sent
             await member.engine.propose(b"still here")
             member.engine._transport.drop_peer("raft-9")
         assert member.engine.removal is None

@@ -13,11 +13,11 @@ from pyswarm.manager.raft.disk.state import Members
 from pyswarm.manager.raft.records.codec import AppendReply
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND, MemberChange
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
-from pyswarm.manager.raft.roster import Roster
+from pyswarm.manager.raft.roster import ConfChanger
 from pyswarm.proto.errors import FailedPrecondition, NotLeader, Unavailable
 
 
-class ReadyOffice:
+class ReadyLeader:
     """A leader that hears everybody."""
 
     is_down = False
@@ -38,7 +38,7 @@ class ReadyOffice:
         """The script ticks."""
 
 
-def changing(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> tuple[ScriptedMember, Roster]:
+def changing(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> tuple[ScriptedMember, ConfChanger]:
     """Return a leader with the uncommitted removal of "c" in its log, and its ConfChanger."""
     a = ScriptedMember(monkeypatch, directory, "bcde", rules=rules)
     a.elect("b", "c")
@@ -51,8 +51,8 @@ def changing(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> 
     a.core.submit_change(MemberChange("rem", member_named("c")), lambda result, why: None)
     a.tick()
     assert set(members.present()) == set("abde")
-    return a, Roster(
-        ReadyOffice(), own_id="a", members=members, guard=a.guard, core=a.core, transport=cast("Any", a), rules=rules
+    return a, ConfChanger(
+        ReadyLeader(), own_id="a", members=members, guard=a.guard, core=a.core, transport=cast("Any", a), rules=rules
     )
 
 
@@ -69,7 +69,9 @@ async def test_a_change_is_refused_while_another_one_is_not_committed(
         await second_removal(monkeypatch, tmp_path, ALL_RULES)
 
 
-async def test_who_was_not_added_is_not_dialled_any_more(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_a_member_that_was_not_added_is_no_longer_dialled(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr("pyswarm.manager.raft.roster.LINK_SECONDS", 0.05)
     a, roster = changing(monkeypatch, tmp_path, ALL_RULES)
     with pytest.raises(FailedPrecondition, match="is not added"):
@@ -78,9 +80,7 @@ async def test_who_was_not_added_is_not_dialled_any_more(monkeypatch: pytest.Mon
     assert a.guard.match("f") is None
 
 
-async def test_who_asks_again_while_it_is_brought_up_to_date_is_refused(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_a_second_add_during_catch_up_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     a, roster = changing(monkeypatch, tmp_path, ALL_RULES)
     adding = asyncio.create_task(roster.add(member_named("f")))
     await asyncio.sleep(0)
@@ -92,7 +92,7 @@ async def test_who_asks_again_while_it_is_brought_up_to_date_is_refused(
     assert a.guard.match("f") is None
 
 
-async def test_who_becomes_a_member_while_it_is_dialled_stays_one(
+async def test_a_member_added_while_it_is_dialled_stays_a_member(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Its first request was given up with the change still on its way: it asked again, and then that took effect."""
@@ -107,7 +107,7 @@ async def test_who_becomes_a_member_while_it_is_dialled_stays_one(
     a.core.submit_change(MemberChange("add", member_named("f")), lambda result, why: None)
     a.tick()
     a.guard.link_up("f")
-    roster.heard("f")
+    roster.on_contact("f")
     await adding
     a.propose(b"x")
     assert a.appends("f")

@@ -9,7 +9,7 @@ from lib.sim.simulation import Simulation, play
 from pyswarm.manager.raft.disk.wal import JournalDamaged
 
 
-def test_a_member_that_has_lost_what_it_acknowledged_stops_and_says_so() -> None:
+def test_a_member_that_lost_acknowledged_entries_stops_with_an_error() -> None:
     """It could never catch up with the leader that it acknowledged them to, and that would go unnoticed."""
 
     async def course(group: Simulation) -> None:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import lib.follower_process
 import pytest
 from lib.follower_process import SETTINGS
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.raft_lab import LabMember, RaftLab
 
 WRITES = 20
@@ -61,7 +61,7 @@ async def test_no_acknowledgement_leaves_before_its_frame_is_synced(tmp_path: Pa
     lifetime = asyncio.ensure_future(process.wait())
     try:
         assert process.stdout is not None
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             assert await process.stdout.readline() == b"ready\n"
             await leader.engine.add_member(follower.member)
             await leader.engine.propose(b"first")
@@ -74,7 +74,7 @@ async def test_no_acknowledgement_leaves_before_its_frame_is_synced(tmp_path: Pa
     finally:
         assert process.stdin is not None
         process.stdin.close()
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await lifetime
         await lab.stop()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from lib.certificates import CertificateMaker, insecure_client_context
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.raft_lab import LabMember, RaftLab, raft_lab
 
 from pyswarm.manager.raft import transport
@@ -41,14 +41,14 @@ async def lab(tmp_path: Path) -> AsyncIterator[RaftLab]:
         yield lab
 
 
-async def hung_up_on(member: LabMember, context: ssl.SSLContext | None, *said: bytes, last_word: bytes = b"") -> bool:
+async def hung_up_on(member: LabMember, context: ssl.SSLContext | None, *sent: bytes, last_word: bytes = b"") -> bool:
     """Connect, send data, and return whether the member closed the connection after sending exactly `last_word`."""
     host, _, port = member.member.raft_addr.rpartition(":")
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         try:
             reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
             try:
-                for data in said:
+                for data in sent:
                     writer.write(data)
                 return await reader.read() == last_word
             finally:
@@ -101,7 +101,7 @@ async def test_a_certificate_of_another_cluster_is_refused_and_logged(
         ),
     ],
 )
-async def test_who_is_not_a_manager_of_this_cluster_under_its_own_name_is_refused_and_logged(
+async def test_a_peer_that_is_not_the_manager_it_claims_is_refused_and_logged(
     lab: RaftLab,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
@@ -114,8 +114,8 @@ async def test_who_is_not_a_manager_of_this_cluster_under_its_own_name_is_refuse
     directory = lab.certificates.issue(tmp_path / "peer", "node-9", role=role, cluster_id=cluster_id)
     (member,) = lab.members
     with caplog.at_level(logging.WARNING):
-        said = [hello(member, sender, receiver=receiver), DISTURBANCE]
-        assert await hung_up_on(member, client(directory), *said)
+        frames = [hello(member, sender, receiver=receiver), DISTURBANCE]
+        assert await hung_up_on(member, client(directory), *frames)
         await eventually(lambda: reason in caplog.text)
     await assert_undisturbed(lab)
 
@@ -133,15 +133,15 @@ async def test_a_certificate_of_another_time_is_refused_and_logged(
 
 
 @pytest.mark.parametrize("days_ago", [0, 900], ids=["a certificate that is valid", "one that has expired"])
-async def test_the_certificate_of_a_removed_node_is_refused_under_any_raft_id_told_so_and_logged(
+async def test_a_removed_node_is_refused_notified_and_logged_under_any_raft_id(
     lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, days_ago: int
 ) -> None:
     directory = lab.certificates.issue(tmp_path / "peer", "node-9", days_ago=days_ago)
     lab.removed_nodes.add("node-9")
     (member,) = lab.members
     with caplog.at_level(logging.WARNING):
-        told = encode_frame(Removed("node-9"))
-        assert await hung_up_on(member, client(directory), hello(member), DISTURBANCE, last_word=told)
+        notice = encode_frame(Removed("node-9"))
+        assert await hung_up_on(member, client(directory), hello(member), DISTURBANCE, last_word=notice)
         await eventually(lambda: "was removed from the cluster" in caplog.text)
     await assert_undisturbed(lab)
 
@@ -154,7 +154,7 @@ async def test_the_certificate_of_a_removed_node_is_refused_under_any_raft_id_to
         pytest.param([b"\0\0\0\x05\x80\x04N.x"], id="a pickle"),
     ],
 )
-async def test_what_no_manager_says_closes_the_connection(
+async def test_an_invalid_frame_closes_the_connection(
     lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, said: list[bytes]
 ) -> None:
     directory = lab.certificates.issue(tmp_path / "peer", "node-9")
@@ -178,7 +178,7 @@ async def test_plain_tcp_is_refused_and_logged(lab: RaftLab, caplog: pytest.LogC
     await assert_undisturbed(lab)
 
 
-async def test_who_does_not_finish_the_handshake_is_hung_up_on_and_keeps_nobody_else_out(
+async def test_a_stalled_handshake_is_closed_and_blocks_no_other_peer(
     lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 0.2)
@@ -205,7 +205,7 @@ async def test_a_renewed_certificate_is_taken_up_by_the_next_connection(tmp_path
         await leader.engine.propose(b"under new certificates")
 
 
-async def test_who_comes_back_and_dials_is_dialled_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_dials_in_is_redialled_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with raft_lab(tmp_path, 3) as lab:
         leader, (follower, _) = await lab.leader(), await lab.followers()
         monkeypatch.setattr(transport, "REDIAL", Backoff(first_seconds=3600, cap_seconds=3600))
@@ -215,9 +215,7 @@ async def test_who_comes_back_and_dials_is_dialled_at_once(tmp_path: Path, monke
         await eventually(lambda: follower.member.raft_id in linked(leader))
 
 
-async def test_a_stranger_that_dials_anew_is_answered_when_its_first_stream_ends_later(
-    lab: RaftLab, tmp_path: Path
-) -> None:
+async def test_a_reconnected_unknown_peer_survives_the_end_of_its_old_stream(lab: RaftLab, tmp_path: Path) -> None:
     """After a short cut the other end of the old stream may be heard of last. A leader that this member has not read of
     yet would get no more answers."""
     (member,) = lab.members
@@ -276,7 +274,7 @@ async def test_certificates_are_renewed_while_writes_go_on_and_none_is_lost(tmp_
         assert [e for e in leader.ledger.entries if e in set(acknowledged)] == acknowledged
 
 
-async def test_a_taken_port_is_said_with_a_remedy(lab: RaftLab) -> None:
+async def test_a_port_in_use_is_reported_with_a_remedy(lab: RaftLab) -> None:
     (running,) = lab.members
     second = LabMember(lab, "2")
     second.member = Member("raft-2", "node-2", running.member.raft_addr, running.member.api_addr)
@@ -298,7 +296,7 @@ async def test_a_copy_of_a_manager_is_hung_up_on_and_the_one_at_its_address_stay
         streams[source] = await asyncio.open_connection(host, int(port), ssl=context, local_addr=(source, 0))
         streams[source][1].write(hello(member))
         await eventually(lambda: any(incoming.sender for incoming in accepted))
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         with suppress(ConnectionError):
             await streams["127.0.0.2"][0].read()
     await eventually(lambda: [incoming.source for incoming in accepted] == ["127.0.0.1"])

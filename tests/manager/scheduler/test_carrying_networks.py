@@ -6,7 +6,7 @@ import pytest
 from lib.builders import a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.leader.waiting import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -54,7 +54,7 @@ def test_what_is_refused_for_its_networks_does_not_keep_others_from_a_node():
     assert {task.service_id for task in tasks if task.node_id} == {"b"}
 
 
-def test_a_task_that_no_node_can_carry_says_what_each_lacks():
+def test_a_task_whose_networks_no_node_supports_reports_what_each_lacks():
     task, *_ = decided((OLD, LACKING, PLAIN), a_service(networks=("secret",)))
     assert task.status.err == (
         "no suitable node (cannot encrypt (no WireGuard) on 1 node; no overlay networks (the kernel has no vxlan) on 1 "
@@ -64,12 +64,12 @@ def test_a_task_that_no_node_can_carry_says_what_each_lacks():
 
 def test_the_scheduler_learns_of_an_encrypted_network_and_of_a_node_that_can_carry_it_at_last():
     seen = Snapshot.of(PLAIN, replace(KEYED, number=0))
-    work = Waiting(seen)
+    work = PendingTasks(seen)
     made = [Create(each) for each in (NETWORKS[1], *with_tasks(a_service(networks=("secret",)), 1))]
     found = []
     for changes in (made, [Update(KEYED)]):
         seen, events = seen.step(changes, version=seen.version + 2)
-        work.after(Commit(seen.version, events, seen))
+        work.apply_commit(Commit(seen.version, events, seen))
         tasks = work.take(10, seen)
         plan = schedule(seen, tasks, now=1.0, table=work.table)
         work.decided(tasks, plan.changes, seen)

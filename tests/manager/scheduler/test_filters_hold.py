@@ -72,34 +72,34 @@ def test_no_task_is_put_where_a_filter_refuses_it(drawn, node_facts, running):
                 continue
             task = a_task(f"{service.id}{slot}", service=service, slot=slot, state=TaskState.PENDING)
             objects.append(replace(task, node_id=bound))
-    seen = Snapshot.of(*objects, version=1)
+    snapshot = Snapshot.of(*objects, version=1)
     for _ in range(len(services) + 2):
-        plan = schedule(seen, seen.tasks(), now=1.0)
+        plan = schedule(snapshot, snapshot.tasks(), now=1.0)
         if not plan.changes:
             return
-        before, seen = seen, seen.with_changes(plan.changes, version=seen.version + 1)
-        fresh = [t for t in seen.tasks() if t.state is TaskState.ASSIGNED and before.task(t.id).state < t.state]  # type: ignore[union-attr]
+        before, snapshot = snapshot, snapshot.with_changes(plan.changes, version=snapshot.version + 1)
+        fresh = [t for t in snapshot.tasks() if t.state is TaskState.ASSIGNED and before.task(t.id).state < t.state]  # type: ignore[union-attr]
         for task in fresh:
-            node = seen.node(task.node_id)
+            node = snapshot.node(task.node_id)
             assert node is not None
-            _check(seen, task, node, fresh)
+            _check(snapshot, task, node, fresh)
     # A placed service may let in one with an affinity for it, and an explanation may change: no more often than that.
     raise AssertionError("the scheduler does not come to rest")
 
 
-def _holding(seen: Snapshot, node: Node) -> list[tuple[Task, Revision]]:
-    tasks = [t for t in seen.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
-    return [(t, r) for t in tasks if (r := seen.revision_of(t)) is not None]
+def _tasks_on(snapshot: Snapshot, node: Node) -> list[tuple[Task, Revision]]:
+    tasks = [t for t in snapshot.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+    return [(t, r) for t in tasks if (r := snapshot.revision_of(t)) is not None]
 
 
-def _check(seen: Snapshot, task: Task, node: Node, fresh: list[Task]) -> None:
-    revision = seen.revision_of(task)
+def _check(snapshot: Snapshot, task: Task, node: Node, fresh: list[Task]) -> None:
+    revision = snapshot.revision_of(task)
     assert revision is not None
     placement, wanted = revision.task_template.placement, revision.task_template.resources.reservations
     assert node.status.state is NodeState.READY
     assert node.spec.availability is Availability.ACTIVE
     assert all(matches(node, parse_constraint(text)) for text in placement.constraints)
-    there = _holding(seen, node)
+    there = _tasks_on(snapshot, node)
     if placement.max_replicas:
         assert sum(r.service_id == revision.service_id for _, r in there) <= placement.max_replicas
     has = node.description.resources
@@ -111,16 +111,16 @@ def _check(seen: Snapshot, task: Task, node: Node, fresh: list[Task]) -> None:
     if wanted.pids and has.pids:
         assert sum(r.pids for r in reserved) <= has.pids
     if wanted.generic:
-        pieces = Counter(piece for t, _ in there for piece in t.assigned_generic if piece.name)
-        assert set(pieces) <= set(has.generic)
-        assert all(count == 1 for count in pieces.values())
+        units = Counter(unit for t, _ in there for unit in t.assigned_generic if unit.name)
+        assert set(units) <= set(has.generic)
+        assert all(count == 1 for count in units.values())
         counts = Counter[str]()
         for t, _ in there:
             counts.update({p.kind: p.count for p in t.assigned_generic if not p.name})
         assert all(counts[p.kind] <= p.count for p in has.generic if not p.name)
         given = Counter[str]()
-        for piece in task.assigned_generic:
-            given[piece.kind] += piece.count or 1
+        for unit in task.assigned_generic:
+            given[unit.kind] += unit.count or 1
         assert given == {need.kind: need.count for need in wanted.generic}
     if revision.ports:
         assert sum(bool(r.ports) for _, r in there) == 1
@@ -128,8 +128,8 @@ def _check(seen: Snapshot, task: Task, node: Node, fresh: list[Task]) -> None:
         _check_apart(revision, other, is_same=other is revision)
     for text in placement.affinities:
         if text == "service!=c@node.labels.zone" and node.spec.labels.get("zone"):
-            zone = [n for n in seen.nodes() if n.spec.labels.get("zone") == node.spec.labels["zone"]]
-            mates = [t for n in zone for t, r in _holding(seen, n) if r.service_name == "c" and t.id != task.id]
+            zone = [n for n in snapshot.nodes() if n.spec.labels.get("zone") == node.spec.labels["zone"]]
+            mates = [t for n in zone for t, r in _tasks_on(snapshot, n) if r.service_name == "c" and t.id != task.id]
             # One that was there before ours, or came after it, must have kept away as well.
             assert not [m for m in mates if revision.service_name != "c" or m in fresh]
 

@@ -91,7 +91,7 @@ def test_a_task_waits_for_the_node_that_has_its_data(
     assert [task.node_id for task in world.running("db")] == [first.node_id]
 
 
-def test_others_do_not_take_the_room_of_who_comes_back_to_its_data():
+def test_other_tasks_do_not_take_the_capacity_of_one_that_returns_to_its_data():
     greedy, service = (
         a_service("a", reserve_memory_bytes=6 * GIB),
         a_service("db", spec=with_data(reserve_memory_bytes=6 * GIB)),
@@ -142,10 +142,10 @@ def test_a_service_that_is_removed_and_made_again_finds_its_data():
     world.create(with_data(replicas=2))
     world.settle()
     homes = {task.slot: task.node_id for task in world.running("db")}
-    world.apply(remove_service(world.seen, world.service("db").id).changes)
+    world.apply(remove_service(world.snapshot, world.service("db").id).changes)
     world.settle()
-    assert not list(world.seen.tasks())
-    assert world.seen.count("home") == 2
+    assert not list(world.snapshot.tasks())
+    assert world.snapshot.count("home") == 2
     for node_id in homes.values():
         world.create(a_service_spec(f"crowd-{node_id}", replicas=5, constraints=(f"node.id=={node_id}",)))
     world.create(with_data(replicas=2))
@@ -160,9 +160,9 @@ def test_the_data_of_services_that_are_gone_is_not_remembered_for_ever(monkeypat
         world.create(replace(with_data(), name=name))
         world.settle()
         if name != "d":
-            world.apply(remove_service(world.seen, world.service(name).id).changes)
+            world.apply(remove_service(world.snapshot, world.service(name).id).changes)
             world.settle()
-    assert [home.id for home in world.seen.all(VolumeHome)] == ["b.1", "c.1", "d.1"]
+    assert [home.id for home in world.snapshot.all(VolumeHome)] == ["b.1", "c.1", "d.1"]
 
 
 def test_other_volumes_are_other_data():
@@ -182,14 +182,14 @@ def test_a_node_that_was_removed_is_named():
     world.settle()
     (first,) = world.running("db")
     world.kill(first.node_id)
-    world.apply(remove_node(world.seen, first.node_id, force=True, now=world.clock.now()).changes)
+    world.apply(remove_node(world.snapshot, first.node_id, force=True, now=world.clock.now()).changes)
     world.settle()
     assert waits(world).startswith(f"waits for node {first.node_id}, which has its volumes and was removed")
 
 
-def test_while_managers_of_an_older_version_are_there_nobody_waits_for_what_they_cannot_end():
+def test_while_older_managers_exist_no_task_waits_for_its_data():
     world = World(nodes=2)
-    cluster = world.seen.cluster
+    cluster = world.snapshot.cluster
     assert cluster is not None
     world.apply([Update(replace(cluster, format=1))])
     world.create(with_data())
@@ -198,7 +198,7 @@ def test_while_managers_of_an_older_version_are_there_nobody_waits_for_what_they
     world.kill(first.node_id)
     world.settle()
     assert [task.node_id != first.node_id for task in world.running("db")] == [True]
-    assert not world.seen.count("home")
+    assert not world.snapshot.count("home")
 
 
 def test_one_that_can_do_without_starts_elsewhere_where_it_then_stays():
@@ -219,13 +219,13 @@ def test_one_that_can_do_without_starts_elsewhere_where_it_then_stays():
     assert [task.node_id for task in world.running("db")] == [third.node_id]
 
 
-def test_the_task_that_makes_room_by_stopping_is_not_in_the_way():
+def test_the_stopping_predecessor_does_not_block_its_replacement():
     service = a_service("db", spec=with_data(reserve_memory_bytes=6 * GIB))
     stopping = a_task("old", service=service, node="n1", desired=TaskState.SHUTDOWN)
     assert next_node(service, stopping) == "n1"
 
 
-def test_without_room_beside_others_it_starts_elsewhere_if_it_can_do_without():
+def test_without_capacity_beside_others_it_starts_elsewhere_if_it_can_do_without():
     service = a_service("db", spec=can_do_without(with_data(reserve_memory_bytes=6 * GIB)))
     dead = replace(a_task("old", service=service, node="n1", state=TaskState.FAILED), desired_state=TaskState.SHUTDOWN)
     dead = replace(dead, status=replace(dead.status, running_at=1.0))
@@ -240,7 +240,7 @@ def test_a_task_that_never_ran_has_left_nothing():
     assert next_node(service, rejected) != "n1"
 
 
-def test_the_last_one_is_the_last_whatever_the_clock_said():
+def test_the_last_one_is_the_last_regardless_of_the_clock():
     service = a_service("db", spec=with_data())
     first = a_task("first", service=service, node="n2", desired=TaskState.SHUTDOWN, created_at=5.0)
     second = a_task("second", service=service, node="n1", desired=TaskState.SHUTDOWN, created_at=3.0)
@@ -273,7 +273,7 @@ def test_tasks_are_not_moved_away_from_their_data_to_be_spread_evenly():
     world.settle()
     world.join(a_node("n2"))
     world.clock.advance(60.0)
-    _, moves = rebalance(world.seen, world.seen.services(), now=world.clock.now())
+    _, moves = rebalance(world.snapshot, world.snapshot.services(), now=world.clock.now())
     assert moves == ()
     with pytest.raises(FailedPrecondition, match="service db keeps data in volumes"):
         check_can_be_rebalanced(world.service("db"))

@@ -54,7 +54,7 @@ def test_what_keeps_others_away_is_heeded_by_those_that_come_later():
     assert by_node(placed((web, 3), (db, 0), nodes=[a_node("n1"), a_node("n2")], there=(there,))) == {"n2": 3}
 
 
-def test_a_service_that_stays_away_from_itself_has_one_task_a_node_and_says_why_the_rest_waits():
+def test_a_service_that_stays_away_from_itself_has_one_task_a_node_and_reports_why_the_rest_waits():
     web = a_service("web", affinities=("service!=web",))
     tasks = placed((web, 4), nodes=list(ZONES))
     assert by_node(tasks) == {"n1": 1, "n2": 1, "n3": 1, "": 1}
@@ -82,7 +82,7 @@ def test_a_service_waits_for_the_one_it_wants_to_be_near_to_but_not_for_itself()
     assert list(together.values()) == [5]
 
 
-def test_services_are_also_meant_by_their_labels():
+def test_services_are_also_selected_by_their_labels():
     web = a_service("web", affinities=("service.labels.tier!=db",))
     db = a_service("pg", labels={"tier": "db"})
     there = a_task("d", service=db, node="n1")
@@ -105,7 +105,7 @@ def test_bin_packing_fills_one_node_before_it_begins_the_next():
     assert sorted(by_node(placed((web, 5), nodes=nodes)).values()) == [1, 2, 2]
 
 
-def test_bin_packing_begins_with_the_fullest_node_that_has_room():
+def test_bin_packing_begins_with_the_fullest_node_that_has_capacity():
     big = a_service("big", reserve_memory_bytes=4 * GIB)
     web = a_service("web", strategy=PlacementStrategy.BINPACK, reserve_memory_bytes=2 * GIB)
     there = a_task("b", service=big, node="n2")
@@ -133,7 +133,7 @@ def test_bin_packing_puts_no_node_into_the_pool_of_a_condition_that_it_does_not_
 # -- priority
 
 
-def test_the_highest_priority_gets_the_last_room():
+def test_the_highest_priority_gets_the_last_capacity():
     low = a_service("a-low", reserve_memory_bytes=6 * GIB)
     high = a_service("z-high", reserve_memory_bytes=6 * GIB, priority=10)
     tasks = placed((low, 1), (high, 1), nodes=[a_node("n1")])
@@ -144,29 +144,29 @@ def test_the_highest_priority_gets_the_last_room():
 # -- processes and generic resources
 
 
-def test_processes_are_reserved_where_a_node_tells_how_many_it_can_hold():
+def test_processes_are_reserved_where_a_node_reports_how_many_it_can_hold():
     web = a_service("web", reserve_pids=600)
     assert by_node(placed((web, 3), nodes=[a_node("n1", pids=1000)])) == {"n1": 1, "": 2}
     assert by_node(placed((web, 3), nodes=[a_node("n1")])) == {"n1": 3}
 
 
-def test_named_pieces_go_to_one_task_each_and_the_task_is_told_which():
+def test_named_resources_go_to_one_task_each_and_are_recorded_in_it():
     train = a_service("train", reserve_generic={"gpu": 2})
     nodes = [a_node("n1", generic=("gpu=g1", "gpu=g2", "gpu=g3", "gpu=g4")), a_node("n2")]
     tasks = placed((train, 3), nodes=nodes)
-    given = sorted(piece.name for task in tasks.values() for piece in task.assigned_generic)
+    given = sorted(unit.name for task in tasks.values() for unit in task.assigned_generic)
     assert given == ["g1", "g2", "g3", "g4"]
     assert by_node(tasks) == {"n1": 2, "": 1}
 
 
-def test_pieces_that_a_task_holds_are_not_given_twice():
+def test_generic_resources_that_a_task_holds_are_not_given_twice():
     train = a_service("train", reserve_generic={"gpu": 1})
     there = replace(a_task("x", service=train, node="n1"), assigned_generic=(GenericResource("gpu", name="g1"),))
     tasks = placed((train, 2), nodes=[a_node("n1", generic=("gpu=g1", "gpu=g2"))], there=(there,))
     assert [task.assigned_generic for task in tasks.values()] == [(GenericResource("gpu", name="g2"),), ()]
 
 
-def test_counted_pieces_are_taken_by_number():
+def test_counted_resources_are_taken_by_number():
     train = a_service("train", reserve_generic={"licence": 2})
     tasks = placed((train, 2), nodes=[a_node("n1", generic=("licence=3",))])
     assert tasks["train-01"].assigned_generic == (GenericResource("licence", 2),)

@@ -23,7 +23,7 @@ def test_regions_are_compared_before_their_zones(leaves: set[Path], steps: list[
             for depth in (1, 2, 3):
                 load[leaf[:depth]] += 1 if what == "load" else -1
             if what == "ease":
-                ranking.eased(leaf)
+                ranking.load_decreased(leaf)
         elif what == "remove":
             ranking.remove(leaf)
             there.discard(leaf)

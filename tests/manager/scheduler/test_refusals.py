@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 
-from pyswarm.manager.scheduler.facts import Facts
+from pyswarm.manager.scheduler.facts import NodeIndex
 from pyswarm.manager.scheduler.filters import explain, refusal
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
@@ -34,7 +34,7 @@ CONSTRAINTS = [
     *("node.hostname==host3", "node.id==n2", "node.role==worker", "node.platform.arch==amd64", "node.ip!=10.0.1.0/24"),
     *("node.platform.os!=windows", "node.labels.none==x", "node.ip==10.0.0.0/16"),
 ]
-WISHES = st.fixed_dictionaries(
+REQUIREMENTS = st.fixed_dictionaries(
     {
         "constraints": st.lists(st.sampled_from(CONSTRAINTS), max_size=2, unique=True).map(tuple),
         "reserve_memory_bytes": st.sampled_from([0, GIB, 2 * GIB, 5 * GIB]),
@@ -46,11 +46,11 @@ WISHES = st.fixed_dictionaries(
 )
 
 
-@given(st.lists(WISHES, min_size=1, max_size=8), st.integers(1, 3))
-def test_a_task_waits_only_if_every_node_refuses_it_and_is_told_each_reason(
+@given(st.lists(REQUIREMENTS, min_size=1, max_size=8), st.integers(1, 3))
+def test_a_task_waits_only_if_every_node_refuses_it_and_gets_each_reason(
     wishes: list[dict[str, Any]], replicas: int
 ) -> None:
-    services = [a_service(f"s{n}", replicas=replicas, **wish) for n, wish in enumerate(wishes)]
+    services = [a_service(f"s{n}", replicas=replicas, **options) for n, options in enumerate(wishes)]
     tasks = [
         a_task(f"{service.id}-{slot}", service=service, slot=slot, state=TaskState.PENDING)
         for service in services
@@ -68,8 +68,8 @@ def test_a_task_waits_only_if_every_node_refuses_it_and_is_told_each_reason(
             reasons = Counter(refusal(info, revision) for info in table.infos.values())
             assert "" not in reasons, f"{task.id} would fit"
             assert task.status.err.startswith("no suitable node (")
-            told = Counter({reason: int(words.split(" on ")[1].split()[0]) for reason, words in _parts(task)})
-            assert told.total() == len(NODES)
+            counts = Counter({reason: int(words.split(" on ")[1].split()[0]) for reason, words in _parts(task)})
+            assert counts.total() == len(NODES)
             if len(services) == 1:
                 assert task.status.err == explain(reasons)
 
@@ -82,7 +82,7 @@ def _parts(task: Task) -> list[tuple[str, str]]:
 @given(st.sampled_from(CONSTRAINTS))
 def test_nodes_are_found_by_what_constraints_compare(text: str) -> None:
     constraint = parse_constraint(text)
-    found = Facts(NODES).having(constraint)
+    found = NodeIndex(NODES).having(constraint)
     equal = parse_constraint(text.replace("!=", "=="))
     assert found is None or sorted(found) == [node.id for node in NODES if matches(node, equal)]
     assert (found is None) is (constraint.key == "node.ip")

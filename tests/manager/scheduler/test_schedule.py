@@ -33,9 +33,9 @@ def pending(service: Service, slot: int, **more: object) -> Task:
 
 def place(*objects: object) -> dict[str, Task]:
     """Schedule every pending task and return the tasks by id, as they are then."""
-    seen = Snapshot.of(*objects, version=1)  # type: ignore[arg-type]
-    plan = schedule(seen, seen.tasks(), now=NOW)
-    after = {t.id: t for t in seen.tasks()}
+    snapshot = Snapshot.of(*objects, version=1)  # type: ignore[arg-type]
+    plan = schedule(snapshot, snapshot.tasks(), now=NOW)
+    after = {t.id: t for t in snapshot.tasks()}
     for change in plan.changes:
         assert isinstance(change, Update)
         assert isinstance(change.object, Task)
@@ -53,7 +53,7 @@ def test_tasks_of_one_service_go_to_the_nodes_with_fewest_of_them_first():
 
 
 @pytest.mark.parametrize("placement", [{}, {"preferences": ("node.labels.zone",)}], ids=["nodes", "labels"])
-def test_a_task_that_was_told_to_stop_does_not_keep_others_off_its_node(placement: dict[str, tuple[str, ...]]):
+def test_a_stopping_task_does_not_keep_others_off_its_node(placement: dict[str, tuple[str, ...]]):
     """Else a rolling update leaves the replicas on ever fewer nodes: each new one shuns the place of the old."""
     web, db = a_service("web", **placement), a_service("db")
     stopping = [a_task(f"old{n}", service=web, node="n1", desired=TaskState.SHUTDOWN) for n in (1, 2)]
@@ -159,13 +159,13 @@ def test_the_same_plan_comes_out_of_the_same_snapshot():
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_short_way_for_services_of_one_task_changes_no_choice(seed: int, monkeypatch: pytest.MonkeyPatch):
+def test_the_fast_path_for_services_of_one_task_changes_no_choice(seed: int, monkeypatch: pytest.MonkeyPatch):
     dice = random.Random(seed)
     objects: list[object] = [a_node(f"n{n}", cpus=dice.randint(1, 4)) for n in range(5)]
     objects.append(a_node("drained", availability=Availability.DRAIN))
     for n in range(25):
-        wish = dice.choice([{}, {}, {"constraints": ("node.id!=n1",)}, {"reserve_cpus": dice.randint(1, 3)}])
-        service = a_service(f"s{n}", **wish)
+        options = dice.choice([{}, {}, {"constraints": ("node.id!=n1",)}, {"reserve_cpus": dice.randint(1, 3)}])
+        service = a_service(f"s{n}", **options)
         objects += [service, a_revision(service), pending(service, 1)]
         if dice.random() < 0.3:
             node = f"n{dice.randrange(5)}"
@@ -206,7 +206,7 @@ def test_constraints(text, holds):
     assert matches(node, parse_constraint(text)) is holds
 
 
-def test_nodes_where_a_version_fails_take_as_many_as_they_have_room_for_when_there_are_no_others():
+def test_nodes_where_a_version_fails_take_as_many_as_fit_when_there_are_no_others():
     web = a_service("web")
     failed = [a_task(f"f{n}", service=web, node="n1", state=TaskState.FAILED, since=NOW - n) for n in range(5)]
     there = a_task("there", service=web, slot=9, node="n1")

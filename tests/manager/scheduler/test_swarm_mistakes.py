@@ -32,7 +32,7 @@ def test_what_was_decided_and_not_yet_written_counts_and_is_given_back_when_it_w
     assert schedule(seen, [first], now=1.0, table=table).changes[0].object.node_id == "n1"  # type: ignore[union-attr]
     refused = schedule(seen, [second], now=1.0, table=table).changes[0].object  # type: ignore[union-attr]
     assert refused.status.err == "no suitable node (insufficient resources on 1 node)"
-    table.take_back([first])
+    table.roll_back([first])
     assert schedule(seen, [second], now=1.0, table=table).changes[0].object.node_id == "n1"  # type: ignore[union-attr]
 
 

@@ -208,9 +208,9 @@ def test_the_command_that_why_prints_reattaches_only_the_slots_of_the_removed_no
     world.join(a_node("rejoined"))
     world.settle()
     assert [task.state for task in world.tasks("db") if task.is_live] == [TaskState.PENDING, TaskState.RUNNING]
-    remedy = explain_service(world.seen, world.service("db"), ()).remedies[0]
+    remedy = explain_service(world.snapshot, world.service("db"), ()).remedies[0]
     label, _, value = remedy.partition("--label-add ")[2].split()[0].partition("=")
-    node = world.seen.node("rejoined")
+    node = world.snapshot.node("rejoined")
     assert node is not None
     world.apply([Update(replace(node, spec=replace(node.spec, labels={label: value})))])
     world.settle()

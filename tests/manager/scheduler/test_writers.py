@@ -45,7 +45,7 @@ def test_start_first_update_and_rollback_of_an_exclusive_mount_stop_first(mount:
     )
     service = world.service("db")
     assert service.update_status.state is UpdateState.COMPLETED
-    world.apply(update_service(world.seen, service.id, service.version, old, rollback=True).changes)
+    world.apply(update_service(world.snapshot, service.id, service.version, old, rollback=True).changes)
     world.settle()
     assert world.service("db").update_status.state is UpdateState.ROLLBACK_COMPLETED
     assert (len(world.running("db")), world.has_overlapped) == (1, False)
@@ -59,7 +59,7 @@ def test_start_first_update_and_rollback_of_an_exclusive_mount_stop_first(mount:
         (exclusive(NFS), UpdateOrder.START_FIRST, False),
     ],
 )
-def test_a_drain_overlaps_only_if_the_move_order_says_so(mount: Mount, order: UpdateOrder, overlaps: bool):
+def test_a_drain_overlaps_only_if_the_move_order_allows_it(mount: Mount, order: UpdateOrder, overlaps: bool):
     world = VolumeWorld()
     world.run(mounting(mount, update=START_FIRST, move=MoveConfig(order=order)))
     (first,) = world.nodes_of("db")
@@ -247,12 +247,12 @@ def test_overlapping_cron_runs_take_turns_on_an_exclusive_mount(mount: Mount, mo
     assert not world.has_overlapped
 
 
-def test_an_exclusive_mount_avoids_older_agents_and_why_says_so():
+def test_an_exclusive_mount_avoids_older_agents_and_why_reports_that():
     world = VolumeWorld(2, old_agents=("n1",))
     world.run(mounting(exclusive(LOCAL), replicas=2))
     assert world.nodes_of("db") == ["n2"]
     assert "agent too old for exclusive mounts on 1 node" in world.wait_reason("db")
-    remedies = explain_service(world.seen, world.service("db"), ()).remedies
+    remedies = explain_service(world.snapshot, world.service("db"), ()).remedies
     assert [remedy.partition(":")[0] for remedy in remedies if "Upgrade" in remedy] == ["Upgrade node n1"]
 
 

@@ -63,7 +63,7 @@ def test_an_open_key_file_needs_no_unlock_key_and_takes_any(tmp_path: Path) -> N
     assert open_sealer(tmp_path, unlock_keys=[KEK]).fingerprint == first
 
 
-def test_a_file_rewrapped_opens_with_the_new_key_alone_and_remembers_whose_word_it_was(tmp_path: Path) -> None:
+def test_a_rewrapped_file_opens_only_with_the_new_key_and_records_its_version(tmp_path: Path) -> None:
     keys = create_key_file(tmp_path, kek=Kek(KEK, 7))
     keys.rewrap(Kek(OTHER_KEK, 9))
     with pytest.raises(Locked):
@@ -75,7 +75,7 @@ def test_a_file_rewrapped_opens_with_the_new_key_alone_and_remembers_whose_word_
     assert open_key_file(tmp_path).kek == Kek(b"", 11)
 
 
-def test_a_data_key_that_lay_open_is_to_be_exchanged_and_that_outlives_a_crash(tmp_path: Path) -> None:
+def test_a_data_key_stored_in_plaintext_needs_rotation_even_after_a_crash(tmp_path: Path) -> None:
     keys = open_key_file(tmp_path)
     assert not keys.needs_rotation
     keys.rewrap(Kek(KEK, 3))
@@ -90,7 +90,7 @@ def test_a_data_key_that_lay_open_is_to_be_exchanged_and_that_outlives_a_crash(t
         assert held.kek == Kek(OTHER_KEK, 4)
 
 
-def test_a_data_key_that_never_lay_open_is_kept(tmp_path: Path) -> None:
+def test_a_data_key_never_stored_in_plaintext_is_kept(tmp_path: Path) -> None:
     assert not create_key_file(tmp_path, kek=Kek(KEK)).needs_rotation
 
 
@@ -108,7 +108,7 @@ def test_a_managers_certificate_is_wrapped_with_its_data_keys_and_rewrapped_with
     assert open_key_file(tmp_path).certificates == SECOND
 
 
-def test_a_certificate_whose_key_lay_open_is_to_be_renewed_and_that_outlives_a_crash(tmp_path: Path) -> None:
+def test_a_certificate_stored_in_plaintext_needs_renewal_even_after_a_crash(tmp_path: Path) -> None:
     keys = create_key_file(tmp_path, certificates=FIRST)
     assert not keys.needs_renewal
     keys.rewrap(Kek(KEK, 3))
@@ -136,7 +136,7 @@ def test_a_kek_is_superseded_by_a_newer_and_different_one_only(candidate: Kek, t
     assert candidate.supersedes(Kek(KEK, 5)) is taken
 
 
-def test_what_the_header_says_cannot_be_altered(tmp_path: Path) -> None:
+def test_the_key_files_header_is_authenticated(tmp_path: Path) -> None:
     create_key_file(tmp_path, kek=Kek(KEK, 5))
     stored = msgspec.msgpack.decode((tmp_path / FILE).read_bytes())
     (tmp_path / FILE).write_bytes(msgspec.msgpack.encode({**stored, "kek_version": 4}))
@@ -203,7 +203,7 @@ def test_new_files_are_sealed_under_the_new_key_and_old_ones_still_open(tmp_path
     assert open_sealer(tmp_path).for_file(b"t", old).open(0, sealed, b"") == b"before"
 
 
-def test_a_key_is_forgotten_when_no_file_and_nobody_at_work_needs_it(tmp_path: Path) -> None:
+def test_a_key_is_forgotten_when_no_stored_or_open_file_needs_it(tmp_path: Path) -> None:
     sealer = open_sealer(tmp_path)
     salts = []
     for _ in range(3):
@@ -214,9 +214,9 @@ def test_a_key_is_forgotten_when_no_file_and_nobody_at_work_needs_it(tmp_path: P
     assert sealer.key_count == 3
     with pytest.raises(SealBroken):
         sealer.for_file(b"t", salts[2])
-    for keeper in (sealer, open_sealer(tmp_path)):
+    for each_sealer in (sealer, open_sealer(tmp_path)):
         for needed in salts[:2]:
-            keeper.for_file(b"t", needed)
+            each_sealer.for_file(b"t", needed)
     del at_work
     sealer.forget_unused(list)
     assert sealer.key_count == 1

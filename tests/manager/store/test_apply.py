@@ -30,7 +30,7 @@ from pyswarm.manager.store.apply import (
 from pyswarm.manager.store.batch import encoded
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import ManagerTooOld
-from pyswarm.manager.store.pieces import PIECE_BYTES, SnapshotDamaged, read_pieces, write_pieces
+from pyswarm.manager.store.pieces import CHUNK_BYTES, SnapshotDamaged, read_pieces, write_pieces
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.model.objects import NodeDescription
 
@@ -125,7 +125,7 @@ def test_what_cannot_be_read_is_not_passed_over(junk: bytes) -> None:
     assert store.view.version == 0
 
 
-def test_what_its_own_author_could_not_read_stops_nobody() -> None:
+def test_an_entry_that_its_author_could_not_decode_stops_no_manager() -> None:
     """A fault of ours, such as a truth value for a number: every manager would stop at it again at each start."""
     faulty = encoded([Create(replace(a_task("t1"), slot=True))])
     state, outcome, events = apply_entry(EMPTY, 4, encode_entry_of("c", 1, 1, faulty.encoded))
@@ -158,8 +158,8 @@ def busy_log() -> list[bytes]:
 
 def test_a_state_written_out_and_read_back_is_the_same_state() -> None:
     state = applied(*busy_log())
-    pieces = list(write_pieces(state))
-    again = read_pieces(state.view.version, pieces)
+    chunks = list(write_pieces(state))
+    again = read_pieces(state.view.version, chunks)
     assert state_digest(again) == state_digest(state)
     assert again.writers == state.writers
     assert again.view.tasks_of_node("n3") == state.view.tasks_of_node("n3")
@@ -177,23 +177,23 @@ def test_a_repeated_entry_is_recognised_after_a_restore() -> None:
     assert (state.view.task("t1"), events) == (None, ())
 
 
-def test_objects_larger_than_a_piece_are_cut_and_joined() -> None:
-    fat = replace(a_node("fat"), description=NodeDescription(engine_labels={"k": "x" * (3 * PIECE_BYTES)}))
+def test_objects_larger_than_a_chunk_are_split_and_joined() -> None:
+    fat = replace(a_node("fat"), description=NodeDescription(engine_labels={"k": "x" * (3 * CHUNK_BYTES)}))
     state = applied(entry(Create(fat)))
-    pieces = list(write_pieces(state))
-    assert len(pieces) >= 4
-    assert max(map(len, pieces)) <= PIECE_BYTES
-    assert state_digest(read_pieces(1, pieces)) == state_digest(state)
+    chunks = list(write_pieces(state))
+    assert len(chunks) >= 4
+    assert max(map(len, chunks)) <= CHUNK_BYTES
+    assert state_digest(read_pieces(1, chunks)) == state_digest(state)
 
 
 def test_a_state_written_out_later_is_the_state_at_the_time_it_was_asked_for() -> None:
     store = Store()
     store.apply(1, entry(Create(a_node("n1"))))
-    pieces = store.snapshot()
+    chunks = store.snapshot()
     before = store.digest()
     store.apply(2, entry(Create(a_node("n2")), sequence=2))
     other = Store()
-    other.restore(1, pieces)
+    other.restore(1, chunks)
     assert other.digest() == before != store.digest()
 
 

@@ -18,7 +18,7 @@ from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import InvalidArgument, NotLeader
 
 
-class PatientConsensus(SingleNodeConsensus):
+class YieldingConsensus(SingleNodeConsensus):
     """Lets the event loop turn before it commits, as a disk would, and counts how many wait for it."""
 
     def __init__(self, store: Store) -> None:
@@ -40,12 +40,12 @@ def store() -> Store:
 
 
 @pytest.fixture
-def consensus(store: Store) -> PatientConsensus:
-    return PatientConsensus(store)
+def consensus(store: Store) -> YieldingConsensus:
+    return YieldingConsensus(store)
 
 
 @pytest.fixture
-def writer(store: Store, consensus: PatientConsensus) -> Writer:
+def writer(store: Store, consensus: YieldingConsensus) -> Writer:
     return Writer(consensus, store, clock=FakeClock(), entropy=SeededEntropy(1))
 
 
@@ -70,7 +70,7 @@ def test_what_a_writer_lets_pass_consensus_accepts() -> None:
 
 
 async def test_a_batch_of_any_size_is_written_in_parts_side_by_side(
-    writer: Writer, store: Store, consensus: PatientConsensus
+    writer: Writer, store: Store, consensus: YieldingConsensus
 ) -> None:
     outcome = await writer.write_batch([Create(a_task(f"t{n}")) for n in range(5_000)])
     assert store.view.count("task") == 5_000
@@ -83,7 +83,7 @@ async def test_large_changes_are_cut_by_their_bytes(writer: Writer, store: Store
     assert store.view.count("task") == 10
 
 
-async def test_only_the_parts_that_were_overtaken_are_left_unwritten(writer: Writer, store: Store) -> None:
+async def test_only_conflicting_parts_are_left_unwritten(writer: Writer, store: Store) -> None:
     await writer.write([Create(a_task(f"t{n}")) for n in range(450)])
     await writer.write([Update(a_task("t250", version=1, slot=5))])
     outcome = await writer.write_batch([Update(a_task(f"t{n}", version=1, slot=9)) for n in range(450)])
@@ -94,7 +94,7 @@ async def test_only_the_parts_that_were_overtaken_are_left_unwritten(writer: Wri
 
 
 async def test_a_failure_of_one_part_is_the_batchs_and_no_more_are_begun(
-    writer: Writer, store: Store, consensus: PatientConsensus
+    writer: Writer, store: Store, consensus: YieldingConsensus
 ) -> None:
     consensus.lose_leadership()
     with pytest.raises(NotLeader):

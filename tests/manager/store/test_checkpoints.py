@@ -39,7 +39,7 @@ def test_a_manager_that_was_given_a_snapshot_has_the_same_checkpoints_from_there
     assert given.checkpoints() == one.checkpoints()[1:] != ()
 
 
-def test_what_another_manager_was_told_shows_in_every_later_checkpoint() -> None:
+def test_a_diverged_entry_shows_in_every_later_checkpoint() -> None:
     one, other = Store(), Store()
     for store in (one, other):
         apply_nodes(store, 1, 14)

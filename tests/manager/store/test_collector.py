@@ -16,7 +16,7 @@ from lib.patience import eventually
 from pyswarm.manager.store import collector
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.collector import apart, set_up_collector
+from pyswarm.manager.store.collector import set_up_collector, split_for_freeing
 from pyswarm.manager.store.groups import Group
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -111,7 +111,7 @@ def test_a_map_is_freed_in_small_parts():
     alive = weakref.WeakSet(held)
     map = Map(dict(enumerate(held)))
     held.clear()
-    parts = apart([map])
+    parts = split_for_freeing([map])
     del map
     left = [len(alive)]
     while parts:
@@ -155,12 +155,12 @@ def test_the_collector_never_looks_at_much_while_many_objects_are_made():
 
 
 @pytest.mark.usefixtures("_set_up")
-async def test_what_is_new_is_looked_at_now_and_then_though_no_more_objects_are_there(monkeypatch: pytest.MonkeyPatch):
+async def test_young_objects_are_collected_periodically_even_without_net_allocation(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(collector, "COLLECT_SECONDS", 0.0)
     one = Held()
     one.itself = one  # type: ignore[attr-defined]
     end = weakref.ref(one)
     del one
-    collecting = asyncio.create_task(collector.collect_now_and_then())
+    collecting = asyncio.create_task(collector.collect_periodically())
     await eventually(lambda: end() is None)
     collecting.cancel()

@@ -6,24 +6,24 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.departures import (
-    ALONE_MAX,
-    CROWD_MIN,
+    BATCH_SIZE_MIN,
     GATHERING_SECONDS,
     QUIET_SECONDS,
-    Departures,
+    UNBATCHED_WRITES_MAX,
+    GroupCommit,
 )
 
 SOON = 10.0
 
 
-class Harbour:
+class WriteTracker:
     """The released, in-flight writes by name; `end` completes one."""
 
     def __init__(self) -> None:
-        self.departures = Departures()
+        self.departures = GroupCommit()
         self.now = asyncio.get_running_loop().time()
         self.under_way: dict[str, asyncio.Event] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
@@ -41,7 +41,7 @@ class Harbour:
             await self.under_way[name].wait()
         finally:
             self.under_way.pop(name, None)
-            self.departures.leave()
+            self.departures.finish()
 
     async def end(self, *names: str) -> None:
         for name in names:
@@ -64,36 +64,36 @@ class Harbour:
 
 
 @pytest.fixture
-async def harbour(monkeypatch: pytest.MonkeyPatch) -> Harbour:
-    harbour = Harbour()
+async def harbour(monkeypatch: pytest.MonkeyPatch) -> WriteTracker:
+    harbour = WriteTracker()
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: harbour.now)
     return harbour
 
 
 @pytest.fixture
-async def loaded(harbour: Harbour) -> Harbour:
+async def loaded(harbour: WriteTracker) -> WriteTracker:
     """The most writes that are released without waiting are in flight, and `w1` and `w2` are waiting."""
-    for number in range(ALONE_MAX):
+    for number in range(UNBATCHED_WRITES_MAX):
         await harbour.begin(f"alone{number}")
     await harbour.begin("w1", "w2")
-    assert set(harbour.under_way) == {f"alone{number}" for number in range(ALONE_MAX)}
+    assert set(harbour.under_way) == {f"alone{number}" for number in range(UNBATCHED_WRITES_MAX)}
     return harbour
 
 
-async def test_a_write_that_finds_hardly_any_under_way_leaves_at_once(harbour: Harbour):
-    for number in range(ALONE_MAX):
+async def test_a_write_is_released_at_once_when_few_are_in_flight(harbour: WriteTracker):
+    for number in range(UNBATCHED_WRITES_MAX):
         await harbour.begin(f"alone{number}")
         assert f"alone{number}" in harbour.under_way
 
 
-async def test_writes_of_one_step_leave_together(harbour: Harbour):
+async def test_writes_of_one_loop_iteration_are_released_together(harbour: WriteTracker):
     await harbour.begin(*(f"w{number}" for number in range(50)))
     assert len(harbour.under_way) == 50
     await harbour.begin("late")
     assert "late" not in harbour.under_way
 
 
-async def test_those_that_wait_leave_together_when_all_before_them_have_ended(loaded: Harbour):
+async def test_waiting_writes_are_released_together_when_earlier_ones_end(loaded: WriteTracker):
     await loaded.end("alone0")
     assert set(loaded.under_way) == {"alone1"}
     await loaded.end("alone1")
@@ -106,16 +106,16 @@ async def test_those_that_wait_leave_together_when_all_before_them_have_ended(lo
 
 
 @pytest.fixture
-async def crowd(loaded: Harbour) -> Harbour:
+async def crowd(loaded: WriteTracker) -> WriteTracker:
     """A large batch (CROWD_MIN writes that waited for each other) is in flight."""
-    names = [f"c{number}" for number in range(CROWD_MIN - 2)]
+    names = [f"c{number}" for number in range(BATCH_SIZE_MIN - 2)]
     await loaded.begin(*names)
     await loaded.end(*loaded.under_way)
     assert set(loaded.under_way) == {"w1", "w2", *names}
     return loaded
 
 
-async def test_a_crowd_leaves_again_as_soon_as_all_that_were_answered_have_come_back(crowd: Harbour):
+async def test_the_next_batch_is_released_when_all_callers_have_returned(crowd: WriteTracker):
     answered = list(crowd.under_way)
     await crowd.end(*answered)
     for number, _ in enumerate(answered):
@@ -125,7 +125,7 @@ async def test_a_crowd_leaves_again_as_soon_as_all_that_were_answered_have_come_
     assert set(crowd.under_way) == {f"again{number}" for number, _ in enumerate(answered)}
 
 
-async def test_a_crowd_of_which_one_does_not_come_back_gathers_until_nobody_comes_any_more(crowd: Harbour):
+async def test_a_batch_with_a_missing_caller_is_released_after_the_quiet_period(crowd: WriteTracker):
     answered = list(crowd.under_way)
     await crowd.end(*answered)
     names = [f"again{number}" for number, _ in enumerate(answered[1:])]
@@ -137,7 +137,7 @@ async def test_a_crowd_of_which_one_does_not_come_back_gathers_until_nobody_come
     assert set(crowd.under_way) == set(names)
 
 
-async def test_those_that_came_while_the_crowd_was_under_way_leave_with_those_that_come_back(crowd: Harbour):
+async def test_writes_that_arrived_meanwhile_join_the_returning_callers(crowd: WriteTracker):
     answered = list(crowd.under_way)
     await crowd.begin("new0", "new1", "new2")
     await crowd.wait(QUIET_SECONDS * 0.75)
@@ -149,14 +149,14 @@ async def test_those_that_came_while_the_crowd_was_under_way_leave_with_those_th
     assert set(crowd.under_way) == {"new0", "new1", "new2", *names}
 
 
-async def test_a_crowd_whose_members_have_gone_keeps_those_that_came_meanwhile_no_longer(crowd: Harbour):
+async def test_callers_that_do_not_return_do_not_hold_back_waiting_writes(crowd: WriteTracker):
     await crowd.begin("new0", "new1", "new2")
     await crowd.wait(QUIET_SECONDS * 1.5)
     await crowd.end(*crowd.under_way)
     assert set(crowd.under_way) == {"new0", "new1", "new2"}
 
 
-async def test_a_crowd_stays_one_when_only_few_were_quick(crowd: Harbour):
+async def test_a_batch_stays_large_when_only_few_callers_were_quick(crowd: WriteTracker):
     await crowd.end(*crowd.under_way)
     await crowd.begin("quick")
     await crowd.wait(QUIET_SECONDS)
@@ -168,7 +168,7 @@ async def test_a_crowd_stays_one_when_only_few_were_quick(crowd: Harbour):
     assert set(crowd.under_way) == {"late0", "late1", "quick again"}
 
 
-async def test_a_crowd_that_never_pauses_and_is_never_complete_leaves_all_the_same(loaded: Harbour):
+async def test_a_batch_that_never_pauses_or_completes_is_still_released(loaded: WriteTracker):
     names = [f"c{number}" for number in range(20)]
     await loaded.begin(*names)
     await loaded.end(*loaded.under_way)
@@ -184,14 +184,14 @@ async def test_a_crowd_that_never_pauses_and_is_never_complete_leaves_all_the_sa
     assert len(loaded.under_way) == needed + 1
 
 
-async def test_whoever_comes_when_the_crowd_has_gone_waits_for_nobody(crowd: Harbour):
+async def test_a_write_after_the_callers_have_gone_does_not_wait(crowd: WriteTracker):
     await crowd.end(*crowd.under_way)
     await crowd.wait(GATHERING_SECONDS)
     await crowd.begin("alone")
     assert set(crowd.under_way) == {"alone"}
 
 
-async def test_what_is_left_of_a_crowd_waits_once(crowd: Harbour):
+async def test_the_remaining_callers_of_a_large_batch_wait_only_once(crowd: WriteTracker):
     await crowd.end(*crowd.under_way)
     await crowd.begin("alone")
     assert not crowd.under_way
@@ -201,7 +201,7 @@ async def test_what_is_left_of_a_crowd_waits_once(crowd: Harbour):
     assert set(crowd.under_way) == {"next"}
 
 
-async def test_one_of_a_crowd_that_gives_up_while_it_gathers_holds_up_nobody(crowd: Harbour):
+async def test_a_write_cancelled_while_its_batch_collects_blocks_no_other(crowd: WriteTracker):
     await crowd.end(*crowd.under_way)
     await crowd.begin("again0", "again1")
     await crowd.give_up("again0")
@@ -212,7 +212,7 @@ async def test_one_of_a_crowd_that_gives_up_while_it_gathers_holds_up_nobody(cro
     assert set(crowd.under_way) == {"next"}
 
 
-async def test_waiting_has_a_deadline_and_leaves_nothing_behind(harbour: Harbour):
+async def test_waiting_has_a_deadline_and_leaves_nothing_behind(harbour: WriteTracker):
     await harbour.begin("a", "b", "c")
     await harbour.begin("late", seconds=0.0)
     with pytest.raises(TimeoutError):
@@ -227,7 +227,7 @@ async def test_waiting_has_a_deadline_and_leaves_nothing_behind(harbour: Harbour
     [lambda harbour: None, lambda harbour: [event.set() for event in harbour.under_way.values()]],
     ids=["while it waits", "as it is called"],
 )
-async def test_who_gives_up_holds_up_nobody(loaded: Harbour, when: Callable[[Harbour], object]):
+async def test_a_cancelled_write_blocks_no_other(loaded: WriteTracker, when: Callable[[WriteTracker], object]):
     when(loaded)
     await loaded.give_up("w1")
     await loaded.end(*set(loaded.under_way) - {"w2"})
@@ -238,18 +238,18 @@ async def test_who_gives_up_holds_up_nobody(loaded: Harbour, when: Callable[[Har
     assert loaded.tasks["w1"].cancelled()
 
 
-async def test_one_that_was_called_and_cancelled_in_the_same_step_counts_no_more():
-    departures, deadline = Departures(), asyncio.get_running_loop().time() + SOON
-    for _ in range(ALONE_MAX):
+async def test_a_write_released_and_cancelled_in_one_iteration_no_longer_counts():
+    departures, deadline = GroupCommit(), asyncio.get_running_loop().time() + SOON
+    for _ in range(UNBATCHED_WRITES_MAX):
         await departures.enter(deadline)
     await asyncio.sleep(0)
     called = asyncio.create_task(departures.enter(deadline))
     await asyncio.sleep(0)
-    for _ in range(ALONE_MAX):
-        departures.leave()
+    for _ in range(UNBATCHED_WRITES_MAX):
+        departures.finish()
     called.cancel()
     with pytest.raises(asyncio.CancelledError):
         await called
-    for _ in range(ALONE_MAX):
-        await asyncio.wait_for(departures.enter(deadline), PATIENCE_SECONDS)
+    for _ in range(UNBATCHED_WRITES_MAX):
+        await asyncio.wait_for(departures.enter(deadline), TIMEOUT_SECONDS)
         await asyncio.sleep(0)

@@ -105,7 +105,7 @@ def test_however_much_changes_between_checkpoints_little_waits_to_be_counted(mon
 
 def test_a_checkpoint_is_of_its_version_whatever_came_before_it_was_made(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "CHECKPOINT_VERSIONS", 2)
-    monkeypatch.setattr(stores, "COUNTED_AT_ONCE", 1)
+    monkeypatch.setattr(stores, "TALLY_BATCH_SIZE", 1)
     store = Store()
     digests: list[str] = []
     state = EMPTY

@@ -15,7 +15,7 @@ def feed(store: Store, *changes: Change) -> int:
     return index
 
 
-async def told(subscription: Subscription) -> list[tuple[str, str, str]]:
+async def received(subscription: Subscription) -> list[tuple[str, str, str]]:
     """Return everything that waits, as (action, kind, id); [] when nothing does."""
     if not subscription.waiting:
         return []
@@ -43,26 +43,26 @@ async def test_a_selector_selects_by_kind_id_node_or_service(by: By, value: str,
         Create(a_task("t2", service=web, node="n2")),
         Create(a_task("t3", service=other, node="n1")),
     )
-    assert [id for _, _, id in await told(subscription)] == ids
+    assert [id for _, _, id in await received(subscription)] == ids
 
 
-async def test_a_task_that_gets_a_node_or_loses_it_is_told_to_the_followers_of_both() -> None:
+async def test_a_task_that_changes_node_is_delivered_to_the_watchers_of_both() -> None:
     store = Store()
     _, old = store.view_and_watch(selectors=[Selector("task", "node", "n1")])
     _, new = store.view_and_watch(selectors=[Selector("task", "node", "n2")])
     feed(store, Create(a_task("t1", node="n1")))
     feed(store, Update(a_task("t1", version=1, node="n2")))
     feed(store, Delete("task", "t1"))
-    assert [action for action, _, _ in await told(old)] == ["create", "update"]
-    assert [action for action, _, _ in await told(new)] == ["update", "delete"]
+    assert [action for action, _, _ in await received(old)] == ["create", "update"]
+    assert [action for action, _, _ in await received(new)] == ["update", "delete"]
 
 
-async def test_an_event_that_two_selectors_fit_is_told_once() -> None:
+async def test_an_event_that_matches_two_selectors_is_delivered_once() -> None:
     store = Store()
     selectors = [Selector("task", "node", "n1"), Selector("task", "id", "t1"), Selector("node")]
     _, subscription = store.view_and_watch(selectors=selectors)
     feed(store, Create(a_task("t1", node="n1")), Create(a_node("n1")), Create(a_task("t2", node="n1")))
-    assert [id for _, _, id in await told(subscription)] == ["t1", "n1", "t2"]
+    assert [id for _, _, id in await received(subscription)] == ["t1", "n1", "t2"]
 
 
 async def test_followers_of_the_same_kinds_share_one_record() -> None:
@@ -94,7 +94,7 @@ async def test_a_commit_looks_only_at_followers_that_want_some_of_it(monkeypatch
     for n in range(0, followers, 10):
         feed(store, *(Update(a_task(f"t{m}", version=1, node=f"n{m}", slot=9)) for m in range(n, n + 10)))
     assert looked_at == followers
-    assert [len(await told(s)) for s in subscriptions] == [1] * followers
+    assert [len(await received(s)) for s in subscriptions] == [1] * followers
 
 
 async def test_closed_followers_leave_nothing_behind() -> None:
@@ -105,6 +105,6 @@ async def test_closed_followers_leave_nothing_behind() -> None:
         narrow.close()
         broad.close()
         broad.close()
-    assert store.followers == 0
+    assert store.watcher_count == 0
     feed(store, Create(a_task("t1", node="n1")))
-    assert await told(narrow) == await told(broad) == []
+    assert await received(narrow) == await received(broad) == []

@@ -56,10 +56,10 @@ def test_a_manager_stops_at_what_it_does_not_know(news: dict[str, Any]) -> None:
 def test_a_snapshot_of_managers_that_are_ahead_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(formats, "FORMAT", 2)
     ahead, _, _ = apply_entry(EMPTY, 1, encode_entry(Entry("c", 1, 1, (Create(replace(a_cluster(), format=2)),))))
-    pieces = list(write_pieces(ahead))
+    chunks = list(write_pieces(ahead))
     monkeypatch.setattr(formats, "FORMAT", 1)
     with pytest.raises(ManagerTooOld, match="store format 2, and this one reads 1"):
-        read_pieces(1, pieces)
+        read_pieces(1, chunks)
 
 
 def test_what_is_new_is_nothing_where_it_is_not_used() -> None:
@@ -89,7 +89,7 @@ def test_what_is_new_is_nothing_where_it_is_not_used() -> None:
         ("Availability.DRAIN", Create(a_node("n1", availability=Availability.DRAIN))),
     ],
 )
-def test_only_what_makes_use_of_news_waits_for_the_last_manager(
+def test_only_writes_that_use_new_fields_wait_for_the_last_manager(
     news: str, change: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(formats, "FORMAT", 9)
@@ -135,7 +135,7 @@ async def test_what_is_new_is_written_once_the_last_manager_is_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(raft_lab, "Ledger", Store)
-    monkeypatch.setattr(upgrade, "ASK_SECONDS", 0.01)
+    monkeypatch.setattr(upgrade, "POLL_SECONDS", 0.01)
     async with raft_lab.raft_lab(tmp_path, 3) as lab:
         managers = Managers(lab)
         leader, _, writer = await managers.leader()

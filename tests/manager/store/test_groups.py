@@ -47,10 +47,10 @@ def test_a_group_that_changes_leaves_the_order_of_others_alone(sorts: list[int])
 
 
 def test_many_objects_are_walked_over_in_order_without_one_long_sort(sorts: list[int]) -> None:
-    count = 2 * subject.SORTED_AT_ONCE + 5
+    count = 2 * subject.SORT_BATCH_SIZE + 5
     view = Snapshot.of(*(a_task(f"t{n:06}") for n in range(count)))
     assert [task.id for task in view.tasks()] == [f"t{n:06}" for n in range(count)]
-    assert max(sorts) == subject.SORTED_AT_ONCE
+    assert max(sorts) == subject.SORT_BATCH_SIZE
     assert sum(sorts) == count
 
 

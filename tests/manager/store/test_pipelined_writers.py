@@ -81,22 +81,22 @@ def a_change(data: st.DataObject, id: str, seen: Model) -> Change:
     )
 
 
-def follow(told: dict[str, Task], events: tuple[Event, ...]) -> None:
+def follow(mirror: dict[str, Task], events: tuple[Event, ...]) -> None:
     """Do to a follower's copy what the events say; they must fit it."""
     for event in events:
         assert isinstance(event.object, Task)
-        assert told.get(event.object.id) == event.old
+        assert mirror.get(event.object.id) == event.old
         if event.action == "delete":
-            del told[event.object.id]
+            del mirror[event.object.id]
         else:
-            told[event.object.id] = event.object
+            mirror[event.object.id] = event.object
 
 
-def check(state: State, model: Model, told: dict[str, Task]) -> None:
+def check(state: State, model: Model, mirror: dict[str, Task]) -> None:
     view = state.view
     tasks = {task.id: task for task in view.tasks()}
     assert {id: task.version for id, task in tasks.items()} == model
-    assert told == tasks
+    assert mirror == tasks
     assert view.tables == Snapshot.of(*tasks.values()).tables
     for node in ("n1", "n2"):
         assert {t.id for t in view.tasks_of_node(node)} == {t.id for t in tasks.values() if t.node_id == node}
@@ -110,7 +110,7 @@ def check(state: State, model: Model, told: dict[str, Task]) -> None:
 @settings(max_examples=150, deadline=None)
 def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None:
     state, model = EMPTY, Model()
-    told: dict[str, Task] = {}
+    mirror: dict[str, Task] = {}
     running = RunningTally()
     found: list[tuple[State, int]] = []
     in_flight: list[Proposal] = []
@@ -142,10 +142,10 @@ def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None
             misfit = next(change for change in proposal.changes if not fits(model, change))
             assert (outcome.id, outcome.found) == (an_id(misfit), model.get(an_id(misfit), 0))
         outcomes[key] = outcome
-        follow(told, events)
-        check(state, model, told)
+        follow(mirror, events)
+        check(state, model, mirror)
         # The digest is made of what was told, whenever somebody finds the time.
-        running.follow(events, state if data.draw(st.booleans()) else None)
+        running.record(events, state if data.draw(st.booleans()) else None)
         found += running.count(data.draw(st.integers(0, 6)))
     found += running.count(running.behind)
     assert running.value == tally(state_objects(state))

@@ -11,7 +11,7 @@ import pytest
 from lib.backups import CLOCK
 
 from pyswarm.manager.member.restore import restore
-from pyswarm.manager.raft.disk.recovery import read_all
+from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.backup_file import BackupReader, parse_key
@@ -39,11 +39,11 @@ def test_the_state_has_the_bytes_and_the_fingerprint_that_it_was_released_with(
 ) -> None:
     folder = RELEASED.with_name(commit)
     with BackupReader(folder / "cluster-backup", parse_key((folder / "backup.key").read_text())) as backup:
-        pieces = list(backup.pieces())
+        chunks = list(backup.chunks())
     store = Store()
-    store.restore(backup.facts.version, pieces)
+    store.restore(backup.metadata.version, chunks)
     assert store.digest() == digest
-    assert b"".join(store.snapshot()) == b"".join(pieces)
+    assert b"".join(store.snapshot()) == b"".join(chunks)
     seen = store.view
     assert {service.spec.name: seen.running_of_service(service.id) for service in seen.services()} == services
 
@@ -58,12 +58,12 @@ def test_a_cluster_is_made_of_it_with_all_that_it_had(tmp_path: Path) -> None:
     paths = NodePaths(tmp_path)
     made = restore(paths, options, CLOCK, SeededEntropy(1))
     store = Store()
-    read_all(paths.manager / "raft", sealer=open_sealer(paths.manager / "sealing"), machine=store)
+    replay_state(paths.manager / "raft", sealer=open_sealer(paths.manager / "sealing"), machine=store)
     seen = store.view
     assert seen.cluster is not None
     assert seen.cluster.id == made["cluster_id"] == "1af6pl85t57rftmgwz2dc7hxn"
     assert {service.spec.name for service in seen.services()} == SERVICES.keys()
-    assert [secret.spec.name for secret in seen.secrets_called("db-password")] == ["db-password.2"]
+    assert [secret.spec.name for secret in seen.secrets_named("db-password")] == ["db-password.2"]
     assert sorted(config.spec.name for config in seen.configs()) == ["app-conf", "tmpl"]
     assert [stack.id for stack in seen.stacks()] == ["web"]
     assert {node.id for node in seen.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, "the worker, and this"

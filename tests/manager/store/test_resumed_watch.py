@@ -33,7 +33,7 @@ async def test_a_resumed_watch_goes_on_behind_the_version_it_names() -> None:
     assert [c.snapshot.count("node") for c in commits] == [3, 4, 5, 6]
 
 
-async def test_whoever_has_seen_everything_resumes_at_the_present() -> None:
+async def test_an_up_to_date_watcher_resumes_at_the_current_version() -> None:
     store = stored(3)
     with store.watch_after(3) as subscription:
         assert subscription.waiting == 0
@@ -41,7 +41,7 @@ async def test_whoever_has_seen_everything_resumes_at_the_present() -> None:
         assert [c.version for c in await subscription.next_batch()] == [4]
 
 
-async def test_a_resumed_watch_is_told_only_what_it_selects() -> None:
+async def test_a_resumed_watch_gets_only_what_it_selects() -> None:
     store = stored(2)
     feed(store, Create(a_task("t1", node="n1")), Create(a_task("t2", node="n2")))
     feed(store, Update(a_task("t2", version=3, node="n2", slot=2)))
@@ -57,7 +57,7 @@ async def test_a_version_that_is_not_remembered_is_refused_with_the_remedy() -> 
     assert "List again" in raised.value.remedy
     with store.watch_after(6) as subscription:
         assert [c.version for c in await subscription.next_batch()] == [7, 8, 9, 10]
-    assert store.followers == 0
+    assert store.watcher_count == 0
 
 
 async def test_a_version_not_reached_yet_is_waited_for() -> None:
@@ -98,7 +98,7 @@ async def test_what_waits_for_one_follower_is_bounded_by_events_as_well_as_commi
     feed(store, *(Create(a_node(f"c{n}")) for n in range(15)))
     with pytest.raises(Overrun, match="30 events"):
         await subscription.next_batch()
-    assert store.followers == 0
+    assert store.watcher_count == 0
 
 
 def test_what_is_remembered_is_bounded_by_events() -> None:
@@ -111,7 +111,7 @@ def test_what_is_remembered_is_bounded_by_events() -> None:
     assert History().floor == 0
 
 
-async def test_a_resumed_watch_of_a_node_is_told_of_a_task_that_has_left_it() -> None:
+async def test_a_resumed_node_watch_sees_a_task_that_has_left_the_node() -> None:
     store = stored(2)
     feed(store, Create(a_task("t1", node="n1")))
     feed(store, Update(a_task("t1", version=3, node="n2")))

@@ -87,15 +87,15 @@ def a_config(id: str, name: str, version_of: str = "") -> Config:
 def test_versions_of_a_config_are_found_by_what_they_are_versions_of() -> None:
     first, second, third = a_config("c2", "Site"), a_config("c3", "site.2", "Site"), a_config("c1", "site.3", "site")
     seen = Snapshot.of(first, second, third, a_config("c9", "other"))
-    assert ids(seen.configs_called("SITE")) == ["c1", "c2", "c3"]
-    assert ids(seen.configs_called("site.2")) == ["c3"]
-    assert (seen.configs_called("nobody"), seen.secrets_called("site")) == ((), ())
+    assert ids(seen.configs_named("SITE")) == ["c1", "c2", "c3"]
+    assert ids(seen.configs_named("site.2")) == ["c3"]
+    assert (seen.configs_named("nobody"), seen.secrets_named("site")) == ((), ())
 
     changes = [Delete("config", "c2", 1), Update(replace(second, spec=replace(second.spec, labels={})))]
     after = seen.with_changes(changes, version=2)
-    assert ids(after.configs_called("site")) == ["c1"]
-    assert ids(after.configs_called("site.2")) == ["c3"]
-    assert after.with_changes([Delete("config", "c1")], version=3).configs_called("site") == ()
+    assert ids(after.configs_named("site")) == ["c1"]
+    assert ids(after.configs_named("site.2")) == ["c3"]
+    assert after.with_changes([Delete("config", "c1")], version=3).configs_named("site") == ()
 
 
 REFUSED: dict[str, tuple[list[Change], str, int, int]] = {
@@ -165,7 +165,7 @@ def test_two_services_may_swap_names() -> None:
     assert (seen.service_by_name("a"), seen.service_by_name("b")) == (seen.service("s2"), seen.service("s1"))
 
 
-def test_events_tell_what_happened_in_order() -> None:
+def test_events_describe_the_changes_in_order() -> None:
     seen = Snapshot.of(a_node("n1"), a_task("t1"))
     _, events = seen.step(
         [Create(a_task("t2")), Update(a_node("n1", cpus=8)), Expect("task", "t1", 1), Delete("task", "t1")], version=3
@@ -235,12 +235,14 @@ def test_managers_are_found_among_all_nodes_as_they_come_and_go(steps: list[tupl
 
 
 STATES = (TaskState.PENDING, TaskState.STARTING, TaskState.RUNNING, TaskState.FAILED)
-WISHES = (TaskState.READY, TaskState.RUNNING, TaskState.COMPLETE, TaskState.SHUTDOWN)
+DESIRED_STATES = (TaskState.READY, TaskState.RUNNING, TaskState.COMPLETE, TaskState.SHUTDOWN)
 
 
 @given(
     steps=st.lists(
-        st.tuples(st.sampled_from(("t1", "t2", "t3")), st.sampled_from((*STATES, None)), st.sampled_from(WISHES)),
+        st.tuples(
+            st.sampled_from(("t1", "t2", "t3")), st.sampled_from((*STATES, None)), st.sampled_from(DESIRED_STATES)
+        ),
         max_size=12,
     )
 )
@@ -248,17 +250,19 @@ def test_the_running_tasks_of_a_service_are_counted_as_they_come_and_go(
     steps: list[tuple[str, TaskState | None, TaskState]],
 ) -> None:
     seen = Snapshot.of()
-    for version, (id, state, wish) in enumerate(steps, start=1):
+    for version, (id, state, desired) in enumerate(steps, start=1):
         old = seen.task(id)
         change: Change
         if state is None:
             change = Delete("task", id)
         else:
-            new = replace(a_task(id, state=state, version=old.version if old else 0), desired_state=wish)
+            new = replace(a_task(id, state=state, version=old.version if old else 0), desired_state=desired)
             change = Update(new) if old else Create(new)
         seen = seen.with_changes([change], version=version)
         running = [
-            t for t in seen.tasks() if t.state is TaskState.RUNNING and t.is_wanted and t.desired_state > WISHES[0]
+            t
+            for t in seen.tasks()
+            if t.state is TaskState.RUNNING and t.is_wanted and t.desired_state > DESIRED_STATES[0]
         ]
         assert seen.running_of_service("web") == len(running)
     assert seen.running_of_service("other") == 0
@@ -274,6 +278,6 @@ def test_the_tasks_of_a_large_service_are_put_in_order_a_few_at_a_time(monkeypat
         return found
 
     monkeypatch.setattr(snapshot, "sorted", in_order, raising=False)
-    tasks = [a_task(f"t{slot}", slot=slot) for slot in range(3 * snapshot.SORTED_AT_ONCE, 0, -1)]
+    tasks = [a_task(f"t{slot}", slot=slot) for slot in range(3 * snapshot.SORT_BATCH_SIZE, 0, -1)]
     assert [t.slot for t in Snapshot.of(*tasks).tasks_of_service("web")] == list(range(1, len(tasks) + 1))
-    assert max(sizes) <= snapshot.SORTED_AT_ONCE
+    assert max(sizes) <= snapshot.SORT_BATCH_SIZE

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from lib.builders import FakeClock, a_node, a_service, a_task
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -48,18 +48,18 @@ async def test_without_consensus_nothing_is_written(
 ) -> None:
     await consensus.close()
     with pytest.raises(Unavailable):
-        await writer.update(lambda seen: Plan((Create(a_node("n1")),)))
+        await writer.update(lambda snapshot: Plan((Create(a_node("n1")),)))
     assert store.view.node("n1") is None
 
 
 async def test_a_reconciler_that_follows_the_store_converges(store: Store, writer: Writer) -> None:
     """Events say where to look; the plan is decided on a view and decided again when overtaken."""
 
-    def fill_slots(seen: Snapshot) -> Plan:
-        web = seen.service("web")
+    def fill_slots(snapshot: Snapshot) -> Plan:
+        web = snapshot.service("web")
         wanted = web.spec.mode.replicated.replicas if web is not None and web.spec.mode.replicated is not None else 0
-        live = {t.slot for t in seen.tasks_of_service("web") if t.is_live}
-        new = [Create(a_task(f"t{n}-{seen.version}", slot=n)) for n in sorted(set(range(1, wanted + 1)) - live)]
+        live = {t.slot for t in snapshot.tasks_of_service("web") if t.is_live}
+        new = [Create(a_task(f"t{n}-{snapshot.version}", slot=n)) for n in sorted(set(range(1, wanted + 1)) - live)]
         return Plan(tuple(new), why=f"{len(live)} of {wanted} slots filled")
 
     async def reconcile() -> None:
@@ -68,7 +68,7 @@ async def test_a_reconciler_that_follows_the_store_converges(store: Store, write
             async for _ in subscription:
                 await writer.update(fill_slots)
 
-    async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
         loop = group.create_task(reconcile())
         _, following = store.view_and_watch({"task"})
         with following:

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 from lib.builders import a_node, a_task
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
@@ -58,10 +58,10 @@ async def test_a_waiting_follower_is_woken(store: Store, feed: Feeder) -> None:
     await asyncio.sleep(0)
     assert not waiting.done()
     feed(Create(a_node("n1")))
-    assert (await asyncio.wait_for(waiting, PATIENCE_SECONDS)).version == 1
+    assert (await asyncio.wait_for(waiting, TIMEOUT_SECONDS)).version == 1
 
 
-async def test_only_the_kinds_asked_for_are_told(store: Store, feed: Feeder) -> None:
+async def test_only_the_requested_kinds_are_delivered(store: Store, feed: Feeder) -> None:
     _, subscription = store.view_and_watch({"task"})
     feed(Create(a_node("n1")))
     feed(Create(a_node("n2")), Create(a_task("t1")))
@@ -69,7 +69,7 @@ async def test_only_the_kinds_asked_for_are_told(store: Store, feed: Feeder) -> 
     assert (commit.version, [e.kind for e in commit.events]) == (2, ["task"])
 
 
-async def test_entries_without_effect_are_not_told(store: Store, feed: Feeder) -> None:
+async def test_entries_without_effect_are_not_delivered(store: Store, feed: Feeder) -> None:
     _, subscription = store.view_and_watch()
     feed(Delete("node", "n9", 4))
     feed(Create(a_node("n1")))
@@ -83,7 +83,7 @@ async def test_a_batch_is_all_that_has_come(store: Store, feed: Feeder) -> None:
     assert [c.version for c in await subscription.next_batch()] == [1, 2, 3, 4, 5]
 
 
-async def test_a_follower_that_falls_behind_is_told_and_holds_nothing_up(store: Store, feed: Feeder) -> None:
+async def test_a_slow_watcher_gets_overrun_and_blocks_nothing(store: Store, feed: Feeder) -> None:
     _, slow = store.view_and_watch(limit=3)
     _, quick = store.view_and_watch()
     for n in range(5):
@@ -100,12 +100,12 @@ async def test_a_follower_that_falls_behind_is_told_and_holds_nothing_up(store: 
     assert (view.version, (await anext(again)).version) == (5, 6)
 
 
-async def test_a_restore_tells_every_follower_to_start_again(store: Store, feed: Feeder) -> None:
+async def test_a_restore_makes_every_watcher_start_over(store: Store, feed: Feeder) -> None:
     feed(Create(a_node("n1")))
-    pieces = list(store.snapshot())
+    chunks = list(store.snapshot())
     _, subscription = store.view_and_watch()
     feed(Create(a_node("n2")))
-    store.restore(1, pieces)
+    store.restore(1, chunks)
     with pytest.raises(Restored):
         await anext(subscription)
     assert store.view.node("n2") is None
@@ -118,7 +118,7 @@ async def test_closing_ends_the_iteration_also_for_one_who_waits(store: Store, f
     await asyncio.sleep(0)
     subscription.close()
     subscription.close()
-    assert await asyncio.wait_for(waiting, PATIENCE_SECONDS) == ()
+    assert await asyncio.wait_for(waiting, TIMEOUT_SECONDS) == ()
     assert [commit async for commit in subscription] == []
     feed(Create(a_node("n1")))
     assert [commit async for commit in subscription] == []
@@ -130,7 +130,7 @@ async def test_commits_from_another_thread_arrive_complete_and_in_order(store: S
     thread = threading.Thread(target=lambda: [feed(Create(a_node(f"n{n}"))) for n in range(count)])
     thread.start()
     seen: list[int] = []
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while len(seen) < count:
             seen += [commit.version for commit in await subscription.next_batch()]
     thread.join()
@@ -145,6 +145,6 @@ async def test_views_taken_while_another_thread_applies_have_no_gap_behind_them(
         with subscription:
             if view.version >= 300:
                 break
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 assert (await anext(subscription)).version == view.version + 1
     thread.join()

@@ -114,7 +114,7 @@ async def test_nothing_is_proposed_for_nothing() -> None:
     assert consensus.proposals == []
 
 
-async def test_a_conflict_says_which_object_moved() -> None:
+async def test_a_conflict_names_the_object_that_changed() -> None:
     writer, store, _ = a_writer()
     await writer.write([Create(a_node("n1"))])
     with pytest.raises(OutOfSequence) as raised:
@@ -150,7 +150,7 @@ async def test_an_outcome_that_arrived_with_the_new_leaders_log_is_found() -> No
     assert len(consensus.proposals) == 1
 
 
-async def test_who_no_longer_leads_says_that_the_outcome_is_unknown() -> None:
+async def test_a_deposed_leader_reports_an_unknown_outcome() -> None:
     writer, _, _ = a_writer(lose, leadership=FOLLOWING)
     with pytest.raises(OutcomeUnknown) as raised:
         await writer.write([Create(a_node("n1"))])
@@ -225,8 +225,8 @@ async def test_a_cancelled_write_leaves_nothing_behind() -> None:
     assert not writer._in_flight
 
 
-def more_cpus(seen: Snapshot) -> Plan:
-    node = seen.node("n1")
+def more_cpus(snapshot: Snapshot) -> Plan:
+    node = snapshot.node("n1")
     if node is None:
         raise FailedPrecondition("no such node")
     description = node.description
@@ -234,7 +234,7 @@ def more_cpus(seen: Snapshot) -> Plan:
     return Plan((Update(replace(node, description=replace(description, resources=resources))),), why="one more")
 
 
-async def test_a_decision_that_is_overtaken_is_made_again_on_what_is_then() -> None:
+async def test_a_conflicting_decision_is_made_again_on_a_newer_snapshot() -> None:
     writer, store, _ = a_writer()
     await writer.write([Create(a_node("n1", cpus=0))])
     results = await asyncio.gather(*(writer.update(more_cpus, attempts=30) for _ in range(20)))
@@ -245,12 +245,12 @@ async def test_a_decision_that_is_overtaken_is_made_again_on_what_is_then() -> N
     assert all(plan.why == "one more" for _, plan in results)
 
 
-async def test_a_decision_always_overtaken_gives_up_with_the_conflict() -> None:
+async def test_a_decision_that_always_conflicts_raises_the_conflict() -> None:
     writer, _, _ = a_writer()
     tries: list[int] = []
 
-    def stale(seen: Snapshot) -> Plan:
-        tries.append(seen.version)
+    def stale(snapshot: Snapshot) -> Plan:
+        tries.append(snapshot.version)
         return Plan((Delete("node", "n1", 77),))
 
     with pytest.raises(Conflict):
@@ -262,7 +262,7 @@ async def test_what_the_decision_raises_reaches_the_caller_and_an_empty_plan_wri
     writer, _, consensus = a_writer()
     with pytest.raises(FailedPrecondition):
         await writer.update(more_cpus)
-    assert await writer.update(lambda seen: Plan(why="nothing to do")) == (0, Plan(why="nothing to do"))
+    assert await writer.update(lambda snapshot: Plan(why="nothing to do")) == (0, Plan(why="nothing to do"))
     assert consensus.proposals == []
 
 
@@ -280,8 +280,8 @@ async def test_a_refusal_is_decided_on_a_view_that_is_known_to_be_up_to_date() -
     await writer.write([Create(a_node("n1"))])
     consensus.behind = another_leaders_write
 
-    def decide(seen: Snapshot) -> Plan:
-        node = seen.node("n1")
+    def decide(snapshot: Snapshot) -> Plan:
+        node = snapshot.node("n1")
         assert node is not None
         if node.version != 2:
             raise OutOfSequence(f"the node is at version {node.version}, not 2")
@@ -297,8 +297,8 @@ async def test_that_nothing_is_to_be_done_is_decided_on_a_view_that_is_known_to_
     await writer.write([Create(a_node("n1"))])
     consensus.behind = another_leaders_write
 
-    def decide(seen: Snapshot) -> Plan:
-        node = seen.node("n1")
+    def decide(snapshot: Snapshot) -> Plan:
+        node = snapshot.node("n1")
         assert node is not None
         return Plan((Delete("node", "n1", node.version),) if node.version == 2 else ())
 
@@ -306,7 +306,7 @@ async def test_that_nothing_is_to_be_done_is_decided_on_a_view_that_is_known_to_
     assert store.view.node("n1") is None
 
 
-async def test_who_cannot_bring_its_view_up_to_date_does_not_refuse_by_it() -> None:
+async def test_a_failed_read_barrier_does_not_reject_on_a_stale_snapshot() -> None:
     writer, _, consensus = a_writer()
 
     def deposed(_: ScriptedConsensus) -> None:

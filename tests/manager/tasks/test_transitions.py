@@ -19,12 +19,12 @@ def test_states_only_grow_and_ends_are_final():
             assert not at.is_terminal
 
 
-def test_only_the_agent_tells_how_a_task_ran():
+def test_only_the_agent_reports_how_a_task_ran():
     for state in (TaskState.RUNNING, TaskState.FAILED, TaskState.COMPLETE):
         assert [by for by in Actor if state in REACH[by]] == [Actor.AGENT]
 
 
-def test_wishes_only_grow():
+def test_the_desired_state_only_grows():
     task = Task(id="t", desired_state=TaskState.SHUTDOWN)
     assert desire(task, TaskState.RUNNING) is task
     assert desire(task, TaskState.REMOVE).desired_state is TaskState.REMOVE

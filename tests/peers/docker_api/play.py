@@ -20,7 +20,7 @@ from lib.docker_hosts import (
 from transcript import Answer, answer_of
 
 HERE = Path(__file__).parent
-_PATIENCE_SECONDS = 900.0
+_TIMEOUT_SECONDS = 900.0
 _WAYS = {
     "unix": f"DOCKER_HOST=unix://{SOCKET}",
     "tls": f"DOCKER_HOST=tcp://{TLS_ADDRESS} DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={CERTIFICATES}",
@@ -59,7 +59,7 @@ def play(scenario: Scenario, client: str, way: str, *, on_dockerd: bool = False)
             host.command(["bash", f"{WORK}/play.sh"]),
             env=host.environment(),
             stdin=subprocess.DEVNULL,
-            timeout=_PATIENCE_SECONDS,
+            timeout=_TIMEOUT_SECONDS,
             check=True,
         )
         if not on_dockerd:

@@ -37,14 +37,14 @@ _PASSING = [
 
 def answer_of(stdout: str, stderr: str, status: int) -> Answer:
     lines = [f"{mark} {line}" for mark, text in (("|", stdout), ("!", stderr)) for line in _lines(text)]
-    return (*filter(None, map(steady, lines)), *([f"= {status}"] if status else []))
+    return (*filter(None, map(normalize, lines)), *([f"= {status}"] if status else []))
 
 
 def _lines(text: str) -> list[str]:
     return text.removesuffix("\n").split("\n") if text else []
 
 
-def steady(line: str) -> str:
+def normalize(line: str) -> str:
     for pattern, word in _PASSING:
         line = pattern.sub(word, line)
     return line.rstrip()

@@ -108,8 +108,8 @@ def _above(below: dict[str, tuple[object, ...]], tar: tarfile.TarFile) -> dict[s
 
 def _settings(config: dict[str, Any]) -> dict[str, Any]:
     """Return a config's container settings. ArgsEscaped is for Windows."""
-    said = {key: value for key, value in config["config"].items() if value and key != "ArgsEscaped"}
-    return said | {key: config.get(key) or "" for key in ("author", "os", "architecture")}
+    settings = {key: value for key, value in config["config"].items() if value and key != "ArgsEscaped"}
+    return settings | {key: config.get(key) or "" for key in ("author", "os", "architecture")}
 
 
 @pytest.mark.parametrize("case", list(_cases()), ids=lambda case: case.name)
@@ -133,7 +133,7 @@ RUN mkdir -p /d/old && echo 1 > /d/old/f && echo one > /f && ln /f /twin && chow
 RUN rm -r /d && mkdir /d && echo two > /d/new && chmod 4711 /d/new
 CMD cat /twin /d/*; stat -c '%a %u' /f /d/new; ls /bin/top 2>/dev/null || echo gone
 """
-_SAYS = "one\ntwo\n644 5\n4711 0\ngone\n"
+_EXPECTED_OUTPUT = "one\ntwo\n644 5\n4711 0\ngone\n"
 
 
 def _id(tool: Tool, name: str) -> str:
@@ -149,7 +149,7 @@ def _digest(makers: Makers, name: str) -> str:
     return "sha256:" + hashlib.sha256(manifest.encode()).hexdigest()
 
 
-def _traveller(makers: Makers, tool: Tool, name: str) -> str:
+def _build_sample_image(makers: Makers, tool: Tool, name: str) -> str:
     """Build an image that uses every layer feature, and return its id."""
     context = write_files(makers.folder / name, {"Dockerfile": f"{_TRAVELLER}LABEL name={name}\n"})
     tool("build", "--network=none", "-t", name, "-t", f"{tool.registry}/{name}", context, DOCKER_BUILDKIT="1")
@@ -157,25 +157,25 @@ def _traveller(makers: Makers, tool: Tool, name: str) -> str:
 
 
 @pytest.mark.parametrize("way", ["registry", pytest.param("archive", marks=pytest.mark.thorough)])
-def test_the_others_take_what_is_built_here(makers: Makers, way: str) -> None:
+def test_other_tools_accept_images_built_here(makers: Makers, way: str) -> None:
     name, file = f"ours-{way}", makers.folder / "given.tar"
-    image = _traveller(makers, makers.ours, name)
+    image = _build_sample_image(makers, makers.ours, name)
     makers.ours(*(("save", "-o", file, name) if way == "archive" else ("push", f"{makers.ours.registry}/{name}")))
     for tool in (makers.docker, makers.podman):
         tool(*(("load", "-i", file) if way == "archive" else ("pull", *tool.plain, f"{tool.registry}/{name}")))
         assert _id(tool, name if way == "archive" else f"{tool.registry}/{name}") == image
-    assert _run(makers.docker, image) == _SAYS
+    assert _run(makers.docker, image) == _EXPECTED_OUTPUT
     pushed = f"docker://{makers.skopeo.registry}/{name}"
     for source in (f"docker-archive:{file}", f"oci-archive:{file}") if way == "archive" else (pushed,):
         makers.skopeo("copy", "--src-tls-verify=false", source, f"dir:{makers.folder}/copied")
 
 
-def test_what_dockerd_has_pushed_runs_here_and_goes_on_with_its_digest(makers: Makers) -> None:
-    ours, image = makers.ours, _traveller(makers, makers.docker, "theirs")
+def test_an_image_pushed_by_dockerd_runs_here_and_keeps_its_digest(makers: Makers) -> None:
+    ours, image = makers.ours, _build_sample_image(makers, makers.docker, "theirs")
     makers.docker("push", f"{makers.docker.registry}/theirs")
 
     assert f"Digest: {_digest(makers, 'theirs')}\n" in ours("pull", f"{ours.registry}/theirs")
-    assert _run(ours, image) == _SAYS
+    assert _run(ours, image) == _EXPECTED_OUTPUT
     ours("tag", f"{ours.registry}/theirs", f"{ours.registry}/onward")
     assert f"latest: digest: {_digest(makers, 'theirs')} size: " in ours("push", f"{ours.registry}/onward")
     assert _digest(makers, "onward") == _digest(makers, "theirs")
@@ -194,10 +194,10 @@ def test_what_dockerd_has_pushed_runs_here_and_goes_on_with_its_digest(makers: M
         "skopeo oci-archive",
     ],
 )
-def test_what_the_others_hand_over_runs_here(makers: Makers, way: str) -> None:
+def test_images_from_other_tools_run_here(makers: Makers, way: str) -> None:
     name, (program, verb, *flags) = re.sub(r"\W+", "-", way), way.split()
     ours, podman, file, first = makers.ours, makers.podman, makers.folder / f"{name}.tar", makers.folder / "first.tar"
-    _traveller(makers, makers.docker, name)
+    _build_sample_image(makers, makers.docker, name)
     makers.docker("save", "-o", file if program == "docker" else first, name)
     if program == "skopeo":
         makers.skopeo("copy", f"docker-archive:{first}", f"{verb}:{file}:example.org/{name}:1")
@@ -206,16 +206,16 @@ def test_what_the_others_hand_over_runs_here(makers: Makers, way: str) -> None:
         target = ["-o", file, name] if verb == "save" else [*podman.plain, name, f"{podman.registry}/{name}"]
         podman(verb, *flags, *target)
 
-    said = ours("pull", f"{ours.registry}/{name}") if verb == "push" else ours("load", "-i", file)
+    output = ours("pull", f"{ours.registry}/{name}") if verb == "push" else ours("load", "-i", file)
 
-    assert name in (here := said.split()[-1])
-    assert _run(ours, here) == _SAYS
+    assert name in (here := output.split()[-1])
+    assert _run(ours, here) == _EXPECTED_OUTPUT
     assert _saved(ours, here, file)[1] == _saved(makers.docker, name, first)[1]
 
 
 @pytest.mark.thorough
-def test_zstd_is_pushed_for_those_who_ask(makers: Makers) -> None:
-    image = _traveller(makers, makers.ours, "zstd")
+def test_zstd_is_pushed_on_request(makers: Makers) -> None:
+    image = _build_sample_image(makers, makers.ours, "zstd")
     makers.ours("push", "--compression=zstd", f"{makers.ours.registry}/zstd")
     makers.podman("pull", *makers.podman.plain, f"{makers.podman.registry}/zstd")
     assert _id(makers.podman, f"{makers.podman.registry}/zstd") == image
@@ -244,9 +244,9 @@ def test_zstd_is_pushed_for_those_who_ask(makers: Makers) -> None:
         "pull -a REGISTRY/told:latest",
     ],
 )
-def test_commands_print_and_end_as_dockers(makers: Makers, command: str) -> None:
+def test_commands_match_dockers_output_and_exit_status(makers: Makers, command: str) -> None:
     if not (file := makers.folder / "told.tar").exists():
-        _traveller(makers, makers.docker, "told")
+        _build_sample_image(makers, makers.docker, "told")
         makers.docker("push", f"{makers.docker.registry}/told")
         makers.docker("save", "-o", file, "told")
         makers.ours("load", "-i", file)

@@ -43,7 +43,7 @@ def test_texts_mean_what_they_mean_to_docker(parse, text, found):
     (parse_tmpfs, "/t:bind", "invalid tmpfs option"),
     (lambda text: parse_security_options([text]), "colour=red", "invalid --security-opt"),
 ])  # fmt: skip
-def test_what_is_none_is_refused_in_dockers_words(parse, text, words):
+def test_invalid_text_is_rejected_with_dockers_message(parse, text, words):
     with pytest.raises(InvalidArgument, match=words):
         parse(text)
 
@@ -55,7 +55,7 @@ def test_names_of_cdi_become_one_request_and_the_rest_reads_back():
         (DeviceRequest("cdi", ids=("a.com/b=0", "a.com/b=1")),),
     )
     options = ['seccomp={"a":"b=c"}', "apparmor=unconfined", "systempaths=unconfined"]
-    assert security_texts(parse_security_options(options).over(Confinement())) == options
+    assert security_texts(parse_security_options(options).apply_to(Confinement())) == options
 
 
 @pytest.mark.parametrize(("record", "words"), [
@@ -80,18 +80,18 @@ def test_records_that_no_node_could_honour_are_named(record, words):
 
 def test_what_a_kernel_lacks_is_left_out_with_a_warning():
     tuning, lacks = Tuning(swappiness="0", blkio_weight=100, cpu_shares=2), {"swappiness", "blkio-weight"}
-    assert kernel_lacks.without_lacking(tuning, lacks) == Tuning(cpu_shares=2)
-    told = kernel_lacks.warnings_of(tuning, Resources(), lacks)
-    assert [text.rpartition(". ")[2] for text in told] == ["Memory swappiness discarded.", "Weight discarded."]
+    assert kernel_lacks.without_unsupported(tuning, lacks) == Tuning(cpu_shares=2)
+    warnings = kernel_lacks.warnings_of(tuning, Resources(), lacks)
+    assert [text.rpartition(". ")[2] for text in warnings] == ["Memory swappiness discarded.", "Weight discarded."]
     assert kernel_lacks.warnings_of(tuning, Resources(), ()) == []
 
 
 def test_a_gpu_with_several_names_is_counted_once_and_found_by_each():
-    offered = cdi.plain_nvidia("/dev", ["nvidia0", "nvidia3", "nvidiactl", "null"], {3: "GPU-c"})
-    gpus = cdi.gpus_among(offered)
+    offered = cdi.nvidia_devices("/dev", ["nvidia0", "nvidia3", "nvidiactl", "null"], {3: "GPU-c"})
+    gpus = cdi.distinct_gpus(offered)
     assert list(gpus) == ["nvidia.com/gpu=nvidia0", "GPU-c"]
-    named = cdi.chosen(DeviceRequest(ids=(*gpus, "1"), capabilities=GPU), offered)
+    named = cdi.select_devices(DeviceRequest(ids=(*gpus, "1"), capabilities=GPU), offered)
     assert [each.edits.device_nodes[0].path for each in named] == ["/dev/nvidia0", "/dev/nvidia3", "/dev/nvidia3"]
-    assert len(cdi.chosen(DeviceRequest(count=-1, capabilities=GPU), offered)) == 2
+    assert len(cdi.select_devices(DeviceRequest(count=-1, capabilities=GPU), offered)) == 2
     with pytest.raises(FailedPrecondition, match="this node has 2"):
-        cdi.chosen(DeviceRequest(count=3, capabilities=GPU), offered)
+        cdi.select_devices(DeviceRequest(count=3, capabilities=GPU), offered)

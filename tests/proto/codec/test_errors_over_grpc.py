@@ -40,13 +40,13 @@ def test_codes_are_unique() -> None:
     assert len(set(codes)) == len(codes)
 
 
-def test_not_leader_says_who_leads() -> None:
+def test_not_leader_names_the_leader() -> None:
     arrived = carried(errors.NotLeader(leader="m2"))
     assert isinstance(arrived, errors.NotLeader)
     assert arrived.leader == "m2"
 
 
-def test_an_error_class_of_a_room_arrives_as_the_class_of_its_code() -> None:
+def test_an_error_class_of_a_component_arrives_as_the_class_of_its_code() -> None:
     arrived = carried(Conflict("task", "t1", expected=3, found=5))
     assert type(arrived) is errors.OutOfSequence
     assert "t1" in arrived.message

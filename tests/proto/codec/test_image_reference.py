@@ -53,7 +53,7 @@ def test_a_reference_is_normalised(typed: str, meant: str) -> None:
         ("r.lab/" + "a" * 300, "more than 255"),
     ],
 )
-def test_what_is_wrong_is_said(typed: str, told: str) -> None:
+def test_the_error_names_the_invalid_part(typed: str, told: str) -> None:
     with pytest.raises(InvalidReference, match=told) as raised:
         parse_reference(typed)
     assert raised.value.remedy
@@ -76,7 +76,7 @@ def test_the_familiar_form_leaves_out_what_is_implied() -> None:
     assert ImageReference("r:1", "x", "2").familiar == "r:1/x:2"
 
 
-def test_a_pinned_reference_keeps_the_tag_for_people():
+def test_a_pinned_reference_keeps_the_tag():
     digest = "sha256:" + "a" * 64
     assert pinned("nginx", digest) == f"nginx:latest@{digest}"
     assert pinned("r:5000/web:1", digest) == f"r:5000/web:1@{digest}"

@@ -112,7 +112,7 @@ def test_what_cannot_be_carried_out_is_refused_by_name(driver: str, options: dic
     assert raised.value.message == message
 
 
-def test_every_problem_is_told() -> None:
+def test_every_problem_is_reported() -> None:
     wanted = LogDriver("json-file", {"max-size": "x", "a": "", "b": ""})
     assert len(list(log_driver_problems(wanted))) == 3
 

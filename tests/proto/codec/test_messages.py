@@ -151,12 +151,12 @@ def test_an_enumeration_value_from_the_future_is_refused_with_a_remedy() -> None
         from_message(message, Task)
 
 
-def test_a_wish_with_members_from_the_future_is_refused_however_deep_they_are() -> None:
-    wish = to_message(a_service_spec(), types_pb2.ServiceSpec)
-    check_understood(wish)
-    wish.task_template.container_spec.MergeFromString(b"\xba\x3e\x01x")
+def test_a_request_with_unknown_fields_is_rejected_at_any_depth() -> None:
+    request = to_message(a_service_spec(), types_pb2.ServiceSpec)
+    check_understood(request)
+    request.task_template.container_spec.MergeFromString(b"\xba\x3e\x01x")
     with pytest.raises(InvalidArgument, match="ServiceSpec asks for something that this version does not know"):
-        check_understood(wish)
+        check_understood(request)
 
 
 @pytest.mark.parametrize("bad", [TaskSpec(force_update=2**63), TaskSpec(ContainerSpec(image="\ud800"))])

@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan, config_toml
-from pyswarm.proto.codec.node_settings.read import USUAL, Reading, as_toml, complete, read_given, read_text
+from pyswarm.proto.codec.node_settings.read import (
+    DEFAULT_SETTINGS,
+    ParsedConfig,
+    as_toml,
+    complete,
+    read_given,
+    read_text,
+)
 from pyswarm.proto.codec.node_settings.record import KEYS
 from pyswarm.proto.model.resources import GenericResource
 
@@ -121,10 +128,10 @@ def test_a_mistake_is_named_with_what_is_right(text: str, said: str):
     reading = read_text(text.encode())
     (mistake,) = reading.mistakes
     assert mistake.startswith(said)
-    assert reading.settings == USUAL
+    assert reading.settings == DEFAULT_SETTINGS
 
 
-def test_all_mistakes_are_told_at_once_and_the_rest_is_read():
+def test_all_errors_are_reported_at_once_and_the_rest_is_read():
     reading = read_text(b'a = 1\nlog-level = "error"\nlabels = 5\n')
     assert len(reading.mistakes) == 2
     assert reading.settings.log_level == "error"
@@ -134,7 +141,7 @@ def test_all_mistakes_are_told_at_once_and_the_rest_is_read():
     "content", [b"\xff", b"\0", b"\xff\xfe\0", b"[[raft]]", b"a = 1979-05-27", b"x = nan", b"x = " + b"[" * 9999, b""]
 )
 def test_no_content_ends_in_a_traceback(content: bytes):
-    assert read_text(content).settings == USUAL
+    assert read_text(content).settings == DEFAULT_SETTINGS
 
 
 values = st.recursive(
@@ -146,7 +153,7 @@ values = st.recursive(
 @given(st.dictionaries(st.sampled_from(sorted(KEYS)) | st.text(max_size=12), values, max_size=4))
 def test_no_value_ends_in_a_traceback(written: dict[str, object]):
     reading = read_given(written)
-    assert read_given(reading.given) == Reading(reading.settings, reading.given), "what is taken has no mistake"
+    assert read_given(reading.given) == ParsedConfig(reading.settings, reading.given), "what is taken has no mistake"
     assert len(reading.mistakes) + len(reading.given) >= len(written)
 
 
@@ -157,7 +164,7 @@ def test_every_example_in_the_documentation_is_right():
     assert [mistake for text in examples for mistake in read_text(text.encode()).mistakes] == []
 
 
-def test_the_page_about_settings_has_each_with_what_is_usual_and_what_is_allowed():
+def test_the_config_reference_lists_each_setting_with_its_default_and_allowed_values():
     rows = [line for line in (DOCS / "reference/config.md").read_text().splitlines() if line.startswith("| `")]
     assert rows == [
         f"| `{name}` | `{as_toml(key.about.usual)}` | {key.about.meaning} | {key.about.allowed} |"
@@ -173,4 +180,4 @@ def test_a_lab_hosts_settings_are_right():
 def test_what_is_in_force_can_be_copied_into_the_file():
     shown = "\n".join(f"{name} = {as_toml(value)}" for name, value in complete({}).items())
     assert tomllib.loads(shown)
-    assert read_text(shown.encode()).settings == USUAL
+    assert read_text(shown.encode()).settings == DEFAULT_SETTINGS

@@ -63,7 +63,7 @@ def test_templates(template: str, text: str) -> None:
         ("{{" + "1" * 5000 + "}}", "too long for a number"),
     ],
 )
-def test_a_template_that_is_wrong_says_where(template: str, cause: str) -> None:
+def test_an_invalid_template_names_the_cause(template: str, cause: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         render(template, {"A": 1, "B": {}, "Many": list(range(100))})
     assert cause in caught.value.message
@@ -72,7 +72,7 @@ def test_a_template_that_is_wrong_says_where(template: str, cause: str) -> None:
 @given(st.text(max_size=30))
 def test_no_template_breaks_the_renderer(template: str) -> None:
     try:
-        told = render("{{" + template, {"A": 1})
+        output = render("{{" + template, {"A": 1})
     except InvalidArgument as error:
-        told = error.remedy
-    assert isinstance(told, str)
+        output = error.remedy
+    assert isinstance(output, str)

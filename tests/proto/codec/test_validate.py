@@ -219,7 +219,7 @@ def test_a_bad_image_alone_is_an_invalid_reference() -> None:
         validate_service_spec(with_image("Web"))
 
 
-def test_all_problems_are_told_at_once() -> None:
+def test_all_problems_are_reported_at_once() -> None:
     with pytest.raises(InvalidArgument) as raised:
         validate_service_spec(a_service_spec("web", replicas=-1, constraints=("x",), image="A"))
     assert raised.value.message.startswith("service web has 3 problems:\n  - image reference 'A'")

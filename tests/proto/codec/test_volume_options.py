@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.proto.codec.volume_options import stays_on_its_node, volume_problems
+from pyswarm.proto.codec.volume_options import is_node_local_volume, volume_problems
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
 
@@ -46,7 +46,7 @@ def test_what_cannot_be_mounted_is_refused_with_a_way_out(driver: str, options: 
 
 def test_options_of_other_drivers_are_theirs() -> None:
     assert not [*volume_problems("sshfs", {"to": "nas", "size": "1g"})]
-    assert not stays_on_its_node(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec("sshfs")))
+    assert not is_node_local_volume(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec("sshfs")))
 
 
 @pytest.mark.parametrize(
@@ -60,4 +60,4 @@ def test_options_of_other_drivers_are_theirs() -> None:
     ],
 )
 def test_only_data_that_no_other_node_has_keeps_a_service_there(options: dict[str, str], stays: bool) -> None:
-    assert stays_on_its_node(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec(options=options))) is stays
+    assert is_node_local_volume(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec(options=options))) is stays

@@ -134,7 +134,7 @@ async def test_a_machine_that_does_not_answer_is_not_taken_for_a_busy_manager(wo
         await pool.close()
 
 
-async def test_a_manager_of_another_cluster_is_told_from_one_that_is_down(worker: Path, tmp_path: Path):
+async def test_a_manager_of_another_cluster_is_distinguished_from_one_that_is_down(worker: Path, tmp_path: Path):
     other = ClusterCA("theirs").issue(tmp_path / "other", "m1", Role.MANAGER)
     async with serving(other, Greeter()) as address, connect(address, worker) as channel:
         with pytest.raises(Unreachable, match="not of this cluster") as failed:
@@ -145,7 +145,7 @@ async def test_a_manager_of_another_cluster_is_told_from_one_that_is_down(worker
 @pytest.mark.parametrize(
     ("issued_days_ago", "reason"), [(3, "has expired"), (-3, "is not valid yet")], ids=["expired", "from the future"]
 )
-async def test_a_manager_whose_certificate_is_out_of_time_makes_one_look_at_the_clocks(
+async def test_an_invalid_certificate_time_points_to_the_clocks(
     ca: ClusterCA, worker: Path, tmp_path: Path, issued_days_ago: int, reason: str
 ):
     late = ca.issue(tmp_path / "m1", "m1", Role.MANAGER, issued_at=ca.now - issued_days_ago * DAY)
@@ -207,7 +207,7 @@ async def test_a_pool_moves_on_when_its_manager_cannot_be_reached_and_remembers(
     await pool.close()
 
 
-async def test_a_pool_tries_each_manager_once_and_says_why_the_last_one_failed(managers: Managers):
+async def test_a_pool_tries_each_manager_once_and_raises_the_last_error(managers: Managers):
     pool = managers.pool()
     for number in range(3):
         managers.greeters[number].error = Unavailable(f"the cluster has no leader, says m{number}")
@@ -267,7 +267,7 @@ async def test_an_error_of_a_stream_with_streams_both_ways_is_translated(manager
             await anext(aiter(call))
 
 
-async def test_what_a_peer_says_last_is_heard_also_by_who_still_writes(managers: Managers):
+async def test_a_client_that_still_writes_gets_the_peers_final_status(managers: Managers):
     """`exec` with much on its standard input ended as "Internal error from Core" when the command did not read all."""
     requests = [b""] * 1000
     async with connect(managers.addresses[0], managers.worker) as channel:

@@ -92,13 +92,13 @@ class World:
     async def serve(self, stack: AsyncExitStack, name: str) -> None:
         manager = self[name]
         manager.certificates = self.ca.issue(self.directory / name, name, Role.MANAGER)
-        doors = serving(
+        server = serving(
             manager.certificates,
             manager.greeter,
             interceptors=[manager.forwarder],
             also=[manager.add_both_ways],
         )
-        manager.address = await stack.enter_async_context(doors)
+        manager.address = await stack.enter_async_context(server)
         stack.push_async_callback(manager.forwarder.close)
 
 
@@ -134,14 +134,14 @@ async def test_the_leader_answers_itself(world: World):
         assert await renew(channel) == "m1:w1"
 
 
-async def test_the_leader_refuses_a_wish_that_it_understands_only_in_part(world: World):
+async def test_the_leader_rejects_a_request_with_unknown_fields(world: World):
     from_the_future = b"\xba\x3e\x01x"
     async with connect(world["m2"].address, world["m3"].certificates) as channel:
         with pytest.raises(InvalidArgument, match="RemoveServiceRequest asks for something that this version"):
             await raw(channel, "unary_unary", "/pyswarm.v1.Control/RemoveService", from_the_future)
 
 
-async def test_a_manager_that_was_removed_says_so_at_once_and_does_not_wait_for_a_leader(world: World):
+async def test_a_removed_manager_fails_at_once_without_waiting_for_a_leader(world: World):
     world.lead(None)
     world["m2"].refusal = NodeRemoved("this manager was removed")
     async with connect(world["m2"].address, world.worker) as channel:
@@ -248,7 +248,7 @@ async def test_a_manager_that_is_elected_while_a_call_waits_answers_it(world: Wo
         assert await waiting == "m2:w1"
 
 
-async def test_without_a_leader_the_caller_is_told_what_is_missing(world: World, monkeypatch: pytest.MonkeyPatch):
+async def test_without_a_leader_the_error_names_what_is_missing(world: World, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(forward, "ELECTION_SECONDS", 0.0)
     world.lead(None)
     async with connect(world["m2"].address, world.worker) as channel:
@@ -305,7 +305,7 @@ async def test_a_leader_that_falls_silent_is_waited_for_no_longer_than_it_is_tak
         await silent.left.wait()
 
 
-async def test_a_call_that_only_looks_has_no_outcome_that_could_be_unknown(world: World):
+async def test_a_read_only_call_never_has_an_unknown_outcome(world: World):
     leader = world["m1"].greeter
     leader.hold = asyncio.Event()
     async with relay(world["m1"].address) as way:

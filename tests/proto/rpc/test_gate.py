@@ -50,7 +50,7 @@ class World:
         return self.greeter.callers[-1]
 
 
-def _methods_nobody_stated(server: Any) -> None:
+def _methods_without_access(server: Any) -> None:
     """Methods that exist on the server without an `access` option."""
 
     async def answer(request: bytes, context: Any) -> bytes:
@@ -66,7 +66,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     async with serving(
         world.certificates("m1", Role.MANAGER),
         world.greeter,
-        also=[_methods_nobody_stated],
+        also=[_methods_without_access],
         is_blacklisted=lambda node_id: node_id in world.blacklist,
         clock=world.clock,
     ) as world.address:
@@ -77,7 +77,7 @@ def _refusals(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [r.getMessage() for r in caplog.records if r.levelname == "WARNING" and "call refused" in r.getMessage()]
 
 
-async def test_a_caller_is_who_its_certificate_says(world: World):
+async def test_the_caller_is_identified_by_its_certificate(world: World):
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         assert await renew(channel) == "m1:w1"
     caller = world.last_caller
@@ -197,7 +197,7 @@ async def test_a_stream_that_a_removed_manager_passes_on_ends_whoever_asked_for_
             await listening
 
 
-async def test_what_a_removed_node_says_on_a_stream_it_has_open_is_refused(world: World):
+async def test_messages_of_a_removed_node_on_an_open_stream_are_rejected(world: World):
     async def said() -> AsyncIterator[logs_pb2.PublishLogsMessage]:
         yield logs_pb2.PublishLogsMessage(subscription_id="a")
         await world.greeter.entered.wait()
@@ -218,7 +218,7 @@ def _forwarded(caller: Any) -> tuple[tuple[str, Any], ...]:
     return ((FORWARDED_KEY, "1"), (CALLER_KEY, encoded))
 
 
-async def test_a_manager_may_say_for_whom_it_calls(world: World):
+async def test_a_manager_may_forward_a_callers_identity(world: World):
     original = Caller("w7", Role.WORKER, "ours", peer="ipv4:10.0.0.7:1")
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
         assert await renew(channel, metadata=_forwarded(original)) == "m1:w7"
@@ -230,7 +230,7 @@ async def test_a_manager_may_say_for_whom_it_calls(world: World):
         assert world.last_caller.is_local
 
 
-async def test_a_worker_cannot_pose_as_somebody_else(world: World):
+async def test_a_worker_cannot_impersonate_another_caller(world: World):
     posed = Caller("m2", Role.MANAGER, "ours", is_local=True)
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         assert await renew(channel, metadata=_forwarded(posed)) == "m1:w1"
@@ -259,9 +259,7 @@ async def test_a_forwarded_caller_is_refused(
 # -- the other listeners
 
 
-async def test_the_bootstrap_door_serves_strangers_what_is_for_strangers_and_nothing_else(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-):
+async def test_the_bootstrap_listener_serves_only_anonymous_methods(tmp_path: Path, caplog: pytest.LogCaptureFixture):
     ca = ClusterCA()
     certificates = ca.issue(tmp_path / "m1", "m1", Role.MANAGER)
     async with serving(certificates, Greeter("m1"), door=Door.BOOTSTRAP) as address:

@@ -78,14 +78,14 @@ def daemon(ours: Path) -> Iterator[Daemon]:
     running.close()
 
 
-def _attempt(port: int, context: ssl.SSLContext | None, say: bytes) -> tuple[str, bytes]:
+def _attempt(port: int, context: ssl.SSLContext | None, data: bytes) -> tuple[str, bytes]:
     """Connect and say something; return our own address and what came back."""
     with socket.create_connection(("127.0.0.1", port), timeout=20) as plain:
         plain.settimeout(20)
         own = "{}:{}".format(*plain.getsockname())
         try:
             stream = context.wrap_socket(plain) if context is not None else plain
-            stream.sendall(say)
+            stream.sendall(data)
             return own, stream.recv(100)
         except (ssl.SSLError, ConnectionError):
             return own, b""
@@ -110,8 +110,8 @@ def test_every_refused_handshake_is_logged_with_the_peer_and_the_cause(daemon: D
         "its certificate is not of this cluster": (_tls(foreign), b"PRI"),
         "it does not offer TLS 1.3": (_tls(ours, at_most=ssl.TLSVersion.TLSv1_2), b"PRI"),
     }
-    for reason, (context, say) in attempts.items():
-        own, answer = _attempt(daemon.port, context, say)
+    for reason, (context, data) in attempts.items():
+        own, answer = _attempt(daemon.port, context, data)
         assert answer == b""
         log = daemon.log_until(f"peer={own} ")
         assert len(log) == 1
@@ -123,12 +123,12 @@ def test_every_refused_handshake_is_logged_with_the_peer_and_the_cause(daemon: D
 def test_a_probe_that_hangs_up_is_no_refusal(daemon: Daemon):
     with socket.create_connection(("127.0.0.1", daemon.port)) as probe:
         own = "{}:{}".format(*probe.getsockname())
-    told = daemon.log_until(f"peer={own} ")[-1]
-    assert "INFO" in told
-    assert "handshake abandoned" in told
+    line = daemon.log_until(f"peer={own} ")[-1]
+    assert "INFO" in line
+    assert "handshake abandoned" in line
 
 
-def test_a_member_of_the_cluster_gets_in_over_tls_1_3_and_nothing_is_said(daemon: Daemon, ours: Path):
+def test_a_cluster_member_connects_over_tls_1_3_and_nothing_is_logged(daemon: Daemon, ours: Path):
     with (
         socket.create_connection(("127.0.0.1", daemon.port), timeout=20) as plain,
         _tls(ours).wrap_socket(plain) as stream,

@@ -13,7 +13,7 @@ from lib.ports import free_port
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.worker.layers.door import LayersDoor
+from pyswarm.worker.layers.door import LayersServicer
 
 
 def is_open(address: str, port: int) -> bool:
@@ -40,12 +40,14 @@ async def test_what_listens_on_every_ipv4_address_is_closed_on_ipv6(listen: str,
 async def test_the_port_for_images_is_closed_on_ipv6_as_those_of_managers_are(tmp_path: Path):
     certificates, port = CertificateMaker().issue(tmp_path, "w1"), free_port()
     async with open_unix_channel(tmp_path / "runtime") as runtime:
-        door = LayersDoor(runtime, certificates, lambda _: False, 0)
-        await door.open(NodeRecord(node_id="w1", cluster_id="c1", role=Role.WORKER).listen_addr, port, cluster_id="c1")
+        listener = LayersServicer(runtime, certificates, lambda _: False, 0)
+        await listener.open(
+            NodeRecord(node_id="w1", cluster_id="c1", role=Role.WORKER).listen_addr, port, cluster_id="c1"
+        )
         try:
             assert [is_open(address, port) for address in ("127.0.0.1", "::1")] == [True, False]
         finally:
-            await door.close()
+            await listener.close()
 
 
 async def test_connections_that_a_manager_before_had_over_ipv6_change_nothing(tmp_path: Path):

@@ -107,7 +107,7 @@ def _pair_fits(certificates: tuple[bytes, bytes, bytes]) -> bool:
     )
 
 
-def test_whoever_reads_during_renewals_gets_a_key_and_its_own_certificate(ca: ClusterCA, tmp_path: Path):
+def test_a_reader_during_renewals_gets_a_matching_key_and_certificate(ca: ClusterCA, tmp_path: Path):
     directory = ca.issue(tmp_path / "certificates", "m1", Role.MANAGER)
     done = threading.Event()
 
@@ -142,7 +142,7 @@ def test_between_the_two_renames_the_former_certificate_is_read(ca: ClusterCA, t
     recover(directory)
 
 
-def test_a_node_without_certificates_is_told_how_to_get_some(tmp_path: Path):
+def test_missing_certificates_raise_an_error_with_a_remedy(tmp_path: Path):
     with pytest.raises(FailedPrecondition, match="no certificate") as refused:
         read_certificates(tmp_path / "certificates")
     assert "pyswarm join" in refused.value.remedy

@@ -39,7 +39,7 @@ def refusal(body: str, **environment: str) -> InvalidStackFile:
         ('"no"', RestartPolicy(condition=RestartCondition.NONE)),
     ],
 )
-def test_restart_counts_where_deploy_says_nothing(restart: str, policy: RestartPolicy) -> None:
+def test_restart_applies_without_a_restart_policy(restart: str, policy: RestartPolicy) -> None:
     found, warnings = service(f"restart: {restart}")
     assert (found.task_template.restart_policy, warnings) == (policy, ())
 

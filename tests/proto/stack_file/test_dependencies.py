@@ -40,7 +40,7 @@ def of_web(found: StackFile) -> tuple[Dependency, ...]:
         ("[]", []),
     ],
 )
-def test_every_spelling_says_what_is_awaited(text: str, expected: list[Any]) -> None:
+def test_every_syntax_gives_the_dependencies(text: str, expected: list[Any]) -> None:
     found = parsed(web(text))
     assert of_web(found) == tuple(Dependency(*each) for each in expected)
     assert found.warnings == ()
@@ -80,7 +80,7 @@ def test_what_can_never_be_is_refused_where_it_stands(text: str, place: str, mes
         ),
     ],
 )
-def test_a_file_that_docker_deploys_is_deployed_and_told_what_is_wrong(text: str, warning: str) -> None:
+def test_a_file_that_docker_deploys_is_deployed_with_a_warning(text: str, warning: str) -> None:
     found = parsed(web(text))
     assert found.warnings == (warning,)
     assert [each.service for each in of_web(found)] == ["s_db"]
@@ -90,9 +90,9 @@ def test_services_that_wait_for_each_other_are_named_in_their_order() -> None:
     circle = {"a": "b", "b": "c", "c": "a", "d": "a"}
     text = "services:\n" + "".join(f"  {n}:\n    image: i\n    depends_on: [{o}]\n" for n, o in circle.items())
     found = parsed(text)
-    (told,) = found.warnings
+    (warning,) = found.warnings
     ways = ("a waits for b waits for c waits for a", "b waits for c waits for a waits for b")
-    assert any(way in told for way in (*ways, "c waits for a waits for b waits for c")), told
+    assert any(way in warning for way in (*ways, "c waits for a waits for b waits for c")), warning
     assert [len(spec.depends_on) for spec in found.services] == [0, 0, 0, 1], "who only waits for the circle still does"
 
 

@@ -31,7 +31,7 @@ def test_files_of_variables_add_up(later: str) -> None:
     assert merged("env_file: a.env", later).env == ("A=1", "B=2")
 
 
-def test_name_servers_add_up_in_either_spelling() -> None:
+def test_dns_servers_add_up_in_either_syntax() -> None:
     found = merged("dns: 10.0.0.1", "dns: [10.0.0.2]", "dns_search: a.example", "dns_search: b.example")
     assert (found.dns_servers, found.dns_search) == (("10.0.0.1", "10.0.0.2"), ("a.example", "b.example"))
 
@@ -55,6 +55,6 @@ def test_a_later_file_disables_a_check() -> None:
     assert kept.healthcheck == HealthConfig(("CMD-SHELL", "."))
 
 
-def test_a_later_file_says_what_a_secret_is_at_a_path() -> None:
+def test_a_later_file_overrides_the_secret_at_a_path() -> None:
     found = merged("secrets: [{source: key, mode: 0400}]", "secrets: [{source: new, target: key, mode: 0440}]")
     assert [(s.secret_name, s.file.name, s.file.mode) for s in found.secrets] == [("new", "key", 0o440)]

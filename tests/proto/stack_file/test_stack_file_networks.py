@@ -29,13 +29,13 @@ def names(found: StackFile) -> list[dict[str, list[str]]]:
 @pytest.mark.parametrize(
     ("web", "top"), [("", ""), ("networks: []", "[]"), ("networks: {}", "{}"), ("networks: ", "~")]
 )
-def test_a_file_that_says_nothing_of_networks_implies_the_default_one(web: str, top: str) -> None:
+def test_a_file_without_networks_implies_the_default_one(web: str, top: str) -> None:
     found = parse(file(web, top))
     assert (names(found), found.networks, found.warnings) == ([{"s_default": ["web"]}], (DEFAULT,), ())
     assert found.implies_networks
 
 
-def test_only_networks_that_a_service_is_on_are_made_and_judged() -> None:
+def test_only_networks_in_use_are_created_and_validated() -> None:
     found = parse(file("networks: [front, back]", "{back: , front: {name: edge}, lan: {driver: macvlan}}"))
     assert [spec.name for spec in found.networks] == ["s_back", "edge"]
     assert list(names(found)[0].items()) == [("edge", ["web"]), ("s_back", ["web"])]
@@ -65,7 +65,7 @@ EVERYTHING = """{default: {
     {subnet: 10.5.0.0/16, ip_range: 10.5.1.0/24, gateway: 10.5.0.254, aux_addresses: {nas: 10.5.1.9}}]}}}"""
 
 
-def test_all_that_can_be_said_of_a_network_is_carried_out() -> None:
+def test_every_network_option_is_applied() -> None:
     found = parse(
         file("networks: {default: {aliases: [www, web], driver_opts: {k: 1}}}", EVERYTHING), NAME="n", IS="on"
     )

@@ -185,7 +185,7 @@ def test_a_mistake_in_a_service_is_named_where_it_stands(body: str, place: str, 
         ("mem_limit: 5m", "Use deploy.resources.limits.memory."),
     ],
 )
-def test_the_remedy_says_what_to_write_instead(body: str, remedy: str) -> None:
+def test_the_remedy_shows_what_to_write_instead(body: str, remedy: str) -> None:
     assert refusal(in_service(body)).remedy == remedy
 
 
@@ -311,19 +311,19 @@ TREES = st.recursive(
 )
 
 
-def accepts_or_tells_the_line(text: str) -> None:
+def accepts_or_names_the_line(text: str) -> None:
     try:
         parsed = parse_stack([("web.yaml", text)], stack="s", environment={"A": "x"})
-        told = ""
+        message = ""
     except InvalidStackFile as error:
-        told = error.message
-    assert PLACE.match(told) if told else parsed.services, told
+        message = error.message
+    assert PLACE.match(message) if message else parsed.services, message
 
 
 @given(st.one_of(st.text(), YAMLISH))
 @settings(max_examples=300, deadline=None)
 def test_any_text_is_either_a_stack_or_refused_with_its_line(text: str) -> None:
-    accepts_or_tells_the_line(text)
+    accepts_or_names_the_line(text)
 
 
 @given(st.dictionaries(WORDS, TREES, max_size=5))
@@ -331,7 +331,7 @@ def test_any_text_is_either_a_stack_or_refused_with_its_line(text: str) -> None:
 def test_any_tree_in_a_service_is_either_a_spec_or_refused_with_its_line(tree: dict[str, object]) -> None:
     import yaml
 
-    accepts_or_tells_the_line(yaml.safe_dump({"services": {"web": {"image": "web:1", **tree}}}))
+    accepts_or_names_the_line(yaml.safe_dump({"services": {"web": {"image": "web:1", **tree}}}))
 
 
 @pytest.mark.parametrize(
@@ -359,7 +359,7 @@ def test_a_file_of_variables_that_cannot_be_read_is_named_where_it_stands(
     assert message in raised.value.message
 
 
-def test_all_that_is_not_carried_out_is_told_at_once() -> None:
+def test_all_unsupported_keys_are_reported_at_once() -> None:
     text = """services:
   web:
     image: web:1

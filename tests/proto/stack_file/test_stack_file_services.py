@@ -161,7 +161,7 @@ def test_a_port_in_its_long_spelling() -> None:
     )
 
 
-def test_volumes_have_the_stacks_name_before_their_own_unless_the_file_says_otherwise() -> None:
+def test_volume_names_are_prefixed_with_the_stack_unless_named_explicitly() -> None:
     text = """
 services:
   db:
@@ -189,7 +189,7 @@ volumes:
     assert not found.warnings
 
 
-def test_volumes_are_what_their_options_say_and_may_be_one_for_each_task() -> None:
+def test_volumes_follow_their_options_and_may_be_per_task() -> None:
     text = """
 services:
   db:

@@ -20,7 +20,7 @@ def web(*lines: str) -> ContainerSpec:
 
 
 @pytest.mark.parametrize("written", ["dns: 10.0.0.53", "dns: [10.0.0.53]"])
-def test_one_name_server_may_stand_alone(written: str):
+def test_a_single_dns_server_needs_no_list(written: str):
     assert web(written, "dns_search: [a.org, b.org]", "dns_opt: [ndots:2]").dns_servers == ("10.0.0.53",)
 
 

@@ -78,7 +78,7 @@ async def test_what_a_container_writes_is_on_the_server_and_stays_when_the_volum
 @pytest.mark.parametrize(
     ("kind", "device", "o"), [("nfs4", "localhost:/open", ""), ("cifs", "//localhost/private", f"{LOGIN},mfsymlinks")]
 )
-async def test_an_empty_one_begins_with_what_the_image_has(host: RuntimeHost, kind: str, device: str, o: str) -> None:
+async def test_an_empty_volume_is_populated_from_the_image(host: RuntimeHost, kind: str, device: str, o: str) -> None:
     found = await host.shell("cat /seeded/link; ls -A /seeded", mounts=volume(kind, device, o, "/seeded"))
     assert found == (0, ["seed", "below", "link"])
 
@@ -87,7 +87,7 @@ async def test_an_empty_one_begins_with_what_the_image_has(host: RuntimeHost, ki
     ("kind", "device", "o"),
     [("nfs4", "localhost:/squashed", ""), ("nfs4", "localhost:/closed", ""), ("cifs", "//localhost/private", LOGIN)],
 )
-async def test_one_that_cannot_begin_so_is_left_empty_and_says_what_helps(
+async def test_a_volume_that_cannot_be_populated_stays_empty_and_gives_a_remedy(
     host: RuntimeHost, kind: str, device: str, o: str
 ) -> None:
     assert await host.shell("ls -A /empty", mounts=volume(kind, device, o, "/empty")) == (0, [])
@@ -99,7 +99,7 @@ async def test_one_that_cannot_begin_so_is_left_empty_and_says_what_helps(
 
 
 @pytest.mark.parametrize(("device", "o"), [("localhost:/readonly", ""), ("localhost:/open", "ro")])
-async def test_one_that_nobody_may_write_to_stays_empty(host: RuntimeHost, device: str, o: str) -> None:
+async def test_an_unwritable_volume_stays_empty(host: RuntimeHost, device: str, o: str) -> None:
     assert await host.shell("ls -A /seeded", mounts=volume("nfs4", device, o, "/seeded")) == (0, [])
 
 
@@ -117,7 +117,7 @@ async def test_one_that_nobody_may_write_to_stays_empty(host: RuntimeHost, devic
         ("cifs", "//localhost/private", "credentials=/etc/nothing", "no file of credentials"),
     ],
 )
-async def test_a_refusal_says_what_helps_and_no_password(
+async def test_a_mount_error_gives_a_remedy_and_no_password(
     host: RuntimeHost, kind: str, device: str, o: str, told: str
 ) -> None:
     with pytest.raises(FailedPrecondition, match=told) as refused:
@@ -125,7 +125,7 @@ async def test_a_refusal_says_what_helps_and_no_password(
     assert "s3cret" not in refused.value.message + host.log()
 
 
-async def test_a_server_that_is_gone_holds_up_nobody_else(host: RuntimeHost) -> None:
+async def test_an_unreachable_server_blocks_nothing_else(host: RuntimeHost) -> None:
     await host.start("user", "sleep", "1000", mounts=volume("nfs4", "localhost:/open", ""))
     subprocess.run(["rpc.nfsd", "0"], check=True)
     try:
@@ -140,7 +140,7 @@ async def test_a_server_that_is_gone_holds_up_nobody_else(host: RuntimeHost) -> 
         subprocess.run(["rpc.nfsd", "2"], check=True)
 
 
-async def test_containers_that_wait_for_such_a_server_keep_no_other_from_starting(host: RuntimeHost) -> None:
+async def test_containers_waiting_for_an_unreachable_server_do_not_block_other_starts(host: RuntimeHost) -> None:
     """The kernel answers `stat` from its cache for a while, as if the server were there."""
     shared = volume("nfs4", "localhost:/open", "actimeo=600")
     await host.start("user", "sh", "-c", "echo x > /data/x; stat /data; echo wrote; sleep 1000", mounts=shared)
@@ -154,7 +154,7 @@ async def test_containers_that_wait_for_such_a_server_keep_no_other_from_startin
             await asyncio.wait(starts, timeout=3)
             async with asyncio.timeout(15):
                 assert await host.shell("echo free") == (0, ["free"])
-            assert all("was not mounted within" in told for told in await asyncio.gather(*starts))
+            assert all("was not mounted within" in error for error in await asyncio.gather(*starts))
         finally:
             subprocess.run(["rpc.nfsd", "2"], check=True)
 

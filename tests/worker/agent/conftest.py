@@ -4,11 +4,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.driven_task import Driven
+from lib.driven_task import TaskHarness
 
 
 @pytest.fixture
-async def driven(tmp_path: Path) -> AsyncIterator[Driven]:
-    made = Driven(tmp_path)
+async def driven(tmp_path: Path) -> AsyncIterator[TaskHarness]:
+    made = TaskHarness(tmp_path)
     yield made
     await made.stop()

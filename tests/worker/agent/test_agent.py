@@ -28,9 +28,7 @@ async def test_a_container_has_its_hook_run_before_it_is_signalled(node: Node):
 
 
 @pytest.mark.parametrize("how", ["shut down", "removed", "the machine goes down"])
-async def test_nobody_waits_for_the_image_of_a_task_that_is_wanted_no_more(
-    node: Node, how: str, monkeypatch: pytest.MonkeyPatch
-):
+async def test_the_image_pull_of_an_unwanted_task_is_cancelled(node: Node, how: str, monkeypatch: pytest.MonkeyPatch):
     is_over = asyncio.Event()
 
     async def pull(reference: str) -> AsyncIterator[pb.PullProgress]:
@@ -58,7 +56,7 @@ async def test_nobody_waits_for_the_image_of_a_task_that_is_wanted_no_more(
     assert node.runtime.kept == {}
 
 
-async def test_a_task_that_managers_have_given_up_is_stopped_in_order_too(node: Node):
+async def test_a_task_that_managers_have_dropped_is_stopped_gracefully_too(node: Node):
     """As one that ran on while its node was cut off, or whose node leaves."""
     node.agent.assign(assigned("t1", pre_stop=("flush",)))
     await node.until("t1", TaskState.RUNNING)

@@ -7,28 +7,28 @@ from typing import Any
 from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.proto.errors import PermissionDenied, SwarmError, Unreachable
-from pyswarm.worker.agent.contact import AGAIN_SECONDS, LASTING_SECONDS, Contact
+from pyswarm.worker.agent.contact import LASTING_SECONDS, REPEAT_SECONDS, Contact
 
 GONE = Unreachable("m1 does not answer")
 
 
-def told_in(story: Callable[[Contact], Coroutine[Any, Any, None]]) -> list[str]:
+def reported_in(scenario: Callable[[Contact], Coroutine[Any, Any, None]]) -> list[str]:
     """Run a scenario on a virtual clock and return what was reported."""
-    told: list[str] = []
+    reported: list[str] = []
 
-    async def tell(trouble: SwarmError | None) -> None:
-        told.append("" if trouble is None else trouble.message)
+    async def report(problem: SwarmError | None) -> None:
+        reported.append("" if problem is None else problem.message)
 
     async def play() -> None:
         contact = Contact()
-        telling = asyncio.create_task(contact.run(tell))
-        await story(contact)
-        telling.cancel()
+        reporting = asyncio.create_task(contact.run(report))
+        await scenario(contact)
+        reporting.cancel()
 
     loop = VirtualLoop()
     loop.run_until_complete(play())
     loop.close()
-    return told
+    return reported
 
 
 async def after(seconds: float) -> None:
@@ -37,24 +37,24 @@ async def after(seconds: float) -> None:
     await come
 
 
-def test_a_blip_is_no_trouble():
-    async def story(contact: Contact) -> None:
+def test_a_short_outage_is_not_reported():
+    async def scenario(contact: Contact) -> None:
         contact.made()
         contact.failed(GONE)
         await after(LASTING_SECONDS - 0.1)
         contact.made()
-        await after(10 * AGAIN_SECONDS)
+        await after(10 * REPEAT_SECONDS)
 
-    assert told_in(story) == []
+    assert reported_in(scenario) == []
 
 
-def test_what_lasts_is_told_until_it_is_over():
-    async def story(contact: Contact) -> None:
+def test_a_lasting_problem_is_reported_until_it_is_over():
+    async def scenario(contact: Contact) -> None:
         contact.failed(GONE)
         await after(LASTING_SECONDS + 0.1)
         contact.failed(PermissionDenied("the node was removed"))
         await after(LASTING_SECONDS)
         contact.made()
-        await after(AGAIN_SECONDS)
+        await after(REPEAT_SECONDS)
 
-    assert told_in(story) == [GONE.message, "the node was removed", ""]
+    assert reported_in(scenario) == [GONE.message, "the node was removed", ""]

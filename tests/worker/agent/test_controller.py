@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from lib.driven_task import WEB, Driven
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.driven_task import WEB, TaskHarness
+from lib.patience import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import AlreadyExists, NotFound, Unavailable
@@ -27,7 +27,7 @@ from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.secrets.files import SecretFiles
 
 
-async def test_a_task_is_prepared_started_and_each_state_is_told_once(driven: Driven):
+async def test_a_task_is_prepared_and_started_and_each_state_is_reported_once(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     states = [status.state for status in driven.reports]
@@ -37,14 +37,14 @@ async def test_a_task_is_prepared_started_and_each_state_is_told_once(driven: Dr
     assert driven.network.attached == {"t1"}
 
 
-async def test_a_container_that_ends_before_its_start_is_answered_is_seen_to_have_ended(driven: Driven):
+async def test_a_container_that_ends_before_its_start_is_answered_is_seen_to_have_ended(driven: TaskHarness):
     driven.runtime.on_start = lambda id: driven.runtime.change(id, pb.STOPPED, exit_code=3) and None
     driven.start()
     ended = await driven.until(TaskState.COMPLETE)
     assert (ended.state, ended.err) == (TaskState.FAILED, "task: non-zero exit (3)")
 
 
-async def test_a_container_that_ends_well_completes_its_task_and_gives_back_its_network(driven: Driven):
+async def test_a_container_that_ends_well_completes_its_task_and_gives_back_its_network(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     driven.runtime.change("t1", pb.STOPPED)
@@ -55,7 +55,7 @@ async def test_a_container_that_ends_well_completes_its_task_and_gives_back_its_
     assert (driven.network.attached, driven.runtime.kept, driven.journal.load()) == (set(), {}, [])
 
 
-async def test_a_tasks_container_has_the_log_and_the_terminal_that_the_service_asks_for(driven: Driven):
+async def test_a_tasks_container_has_the_log_and_the_terminal_that_the_service_asks_for(driven: TaskHarness):
     wanted, asked = LogDriver("local", {"max-size": "1m"}), driven.accepted.spec
     container = replace(asked.container_spec, tty=True, open_stdin=True)
     driven.accepted = replace(driven.accepted, spec=replace(asked, log_driver=wanted, container_spec=container))
@@ -67,7 +67,7 @@ async def test_a_tasks_container_has_the_log_and_the_terminal_that_the_service_a
     assert (config.tty, config.open_stdin) == (True, True)
 
 
-async def test_a_replacement_waits_until_it_may_run(driven: Driven):
+async def test_a_replacement_waits_until_it_may_run(driven: TaskHarness):
     driven.accepted = replace(driven.accepted, task=replace(driven.accepted.task, desired_state=TaskState.READY))
     driven.controller = driven.make()
     driven.start()
@@ -77,7 +77,7 @@ async def test_a_replacement_waits_until_it_may_run(driven: Driven):
     await driven.until(TaskState.RUNNING)
 
 
-async def test_a_task_of_a_job_runs_to_completion(driven: Driven):
+async def test_a_task_of_a_job_runs_to_completion(driven: TaskHarness):
     driven.accepted = replace(driven.accepted, task=replace(driven.accepted.task, desired_state=TaskState.COMPLETE))
     driven.controller = driven.make()
     driven.start()
@@ -86,7 +86,7 @@ async def test_a_task_of_a_job_runs_to_completion(driven: Driven):
     assert (await driven.until(TaskState.COMPLETE)).state is TaskState.COMPLETE
 
 
-async def test_a_container_is_told_who_it_is_where_its_spec_asks_for_it(driven: Driven):
+async def test_template_placeholders_in_the_spec_are_filled_in(driven: TaskHarness):
     container = replace(
         WEB.spec.task_template.container_spec,
         env=("NAME={{.Service.Name}}.{{ .Task.Slot }}", "WHERE={{.Node.Hostname}}", "PLAIN={}"),
@@ -107,7 +107,7 @@ async def test_a_container_is_told_who_it_is_where_its_spec_asks_for_it(driven: 
     assert config.mounts[1].volume.options == {"device": "nas:/1"}
 
 
-async def test_a_container_finds_its_address_by_its_own_name(driven: Driven):
+async def test_a_container_finds_its_address_by_its_own_name(driven: TaskHarness):
     container = replace(WEB.spec.task_template.container_spec, extra_hosts=("db:10.0.0.7",))
     driven.accepted = replace(driven.accepted, spec=replace(WEB.spec.task_template, container_spec=container))
     driven.controller = driven.make()
@@ -117,7 +117,7 @@ async def test_a_container_finds_its_address_by_its_own_name(driven: Driven):
     assert list(config.extra_hosts) == ["db:10.0.0.7", f"{config.hostname}:172.30.0.2"]
 
 
-async def test_a_task_that_is_told_to_stop_was_shut_down_not_failed(driven: Driven):
+async def test_a_task_that_is_stopped_is_shutdown_not_failed(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     driven.desire(TaskState.SHUTDOWN)
@@ -125,7 +125,7 @@ async def test_a_task_that_is_told_to_stop_was_shut_down_not_failed(driven: Driv
     assert driven.network.published == {}
 
 
-async def test_an_image_that_cannot_be_had_rejects_the_task_with_the_cause(driven: Driven):
+async def test_an_image_that_cannot_be_had_rejects_the_task_with_the_cause(driven: TaskHarness):
     driven.runtime.failures["pull"] = NotFound("no such image: web:9")
     driven.start()
     rejected = await driven.until(TaskState.COMPLETE)
@@ -134,7 +134,7 @@ async def test_an_image_that_cannot_be_had_rejects_the_task_with_the_cause(drive
 
 @pytest.mark.parametrize("step", ["create", "start"])
 async def test_a_runtime_that_restarts_in_the_middle_is_waited_for(
-    driven: Driven, step: str, monkeypatch: pytest.MonkeyPatch
+    driven: TaskHarness, step: str, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     driven.runtime.failures[step] = Unavailable("the runtime does not answer")
@@ -143,16 +143,18 @@ async def test_a_runtime_that_restarts_in_the_middle_is_waited_for(
     assert driven.runtime.calls.count(step) == 2
 
 
-async def test_a_task_whose_registry_is_away_says_what_it_waits_for(driven: Driven, monkeypatch: pytest.MonkeyPatch):
+async def test_a_task_whose_registry_is_down_reports_what_it_waits_for(
+    driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     driven.runtime.failures["pull"] = Unavailable("registry r.example does not answer")
     driven.start()
     assert (await driven.until(TaskState.RUNNING)).err == ""
-    told = [(status.state, status.err) for status in driven.reports if status.err]
-    assert told == [(TaskState.PREPARING, "registry r.example does not answer")]
+    reported = [(status.state, status.err) for status in driven.reports if status.err]
+    assert reported == [(TaskState.PREPARING, "registry r.example does not answer")]
 
 
-async def test_a_container_that_is_gone_fails_its_task(driven: Driven):
+async def test_a_container_that_is_gone_fails_its_task(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     driven.controller.observe(None)
@@ -160,7 +162,7 @@ async def test_a_container_that_is_gone_fails_its_task(driven: Driven):
     assert (lost.state, lost.err) == (TaskState.FAILED, "the container is gone")
 
 
-async def test_a_container_that_is_removed_right_after_its_end_has_ended_as_it_did(driven: Driven):
+async def test_a_container_that_is_removed_right_after_its_end_has_ended_as_it_did(driven: TaskHarness):
     """The agent died of it: `container rm` came while the task's ports were being closed."""
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -175,7 +177,7 @@ async def test_a_container_that_is_removed_right_after_its_end_has_ended_as_it_d
     assert (await driven.until(TaskState.COMPLETE)).err == "task: non-zero exit (3)"
 
 
-async def test_after_a_restart_of_the_agent_a_task_goes_on_where_it_was(driven: Driven):
+async def test_after_a_restart_of_the_agent_a_task_goes_on_where_it_was(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     await driven.stop()
@@ -188,7 +190,7 @@ async def test_after_a_restart_of_the_agent_a_task_goes_on_where_it_was(driven: 
     assert driven.runtime.calls.count("start") == 1
 
 
-async def test_a_wish_that_arrives_late_does_not_call_a_task_back(driven: Driven):
+async def test_a_late_desired_state_does_not_move_a_task_back(driven: TaskHarness):
     """Swarm mistake 1: of two desired states the later one counts, in whichever order they arrive."""
     driven.desire(TaskState.SHUTDOWN)
     driven.desire(TaskState.RUNNING)
@@ -213,14 +215,14 @@ class Files(SecretFiles):
         return ("SIGHUP",) if is_new else ()
 
 
-def with_key(driven: Driven, id: str) -> Accepted:
+def with_key(driven: TaskHarness, id: str) -> Accepted:
     file = FileTarget("key", in_place=True, signal="SIGHUP")
     container = ContainerSpec(image="web:1", secrets=(SecretReference(id, "key", file),))
     return replace(driven.accepted, spec=replace(driven.accepted.spec, container_spec=container))
 
 
-async def test_a_container_hears_of_new_files_though_the_runtime_was_away(
-    driven: Driven, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_container_is_signalled_for_new_files_although_the_runtime_was_down(
+    driven: TaskHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     driven.secrets = Files(tmp_path)
@@ -233,7 +235,7 @@ async def test_a_container_hears_of_new_files_though_the_runtime_was_away(
     await eventually(lambda: driven.runtime.calls.count("kill SIGHUP") == 2)
 
 
-async def test_new_versions_of_files_reach_the_container_and_outlive_the_agent(driven: Driven, tmp_path: Path):
+async def test_new_versions_of_files_reach_the_container_and_outlive_the_agent(driven: TaskHarness, tmp_path: Path):
     driven.secrets = files = Files(tmp_path)
     driven.accepted = with_key(driven, "s1")
     driven.controller = driven.make()
@@ -241,7 +243,7 @@ async def test_new_versions_of_files_reach_the_container_and_outlive_the_agent(d
     await driven.until(TaskState.RUNNING)
     driven.controller.assign(with_key(driven, "s2"))
     driven.controller.assign(with_key(driven, "s2"))
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while driven.runtime.calls[-1] != "kill SIGHUP":
             await driven.runtime.called.wait()
             driven.runtime.called.clear()
@@ -251,27 +253,27 @@ async def test_new_versions_of_files_reach_the_container_and_outlive_the_agent(d
     assert kept.spec.container_spec.secrets[0].secret_id == "s2"
 
 
-async def test_a_task_whose_machine_goes_down_is_stopped_in_order_and_remembered_as_that(driven: Driven):
+async def test_a_task_whose_machine_goes_down_is_stopped_in_order_and_remembered_as_that(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await driven.controller.end()
     assert driven.runtime.calls[-1] == "stop"
     assert [each.status.state for each in driven.journal.load()] == [TaskState.SHUTDOWN]
 
 
-async def test_a_task_that_never_ran_is_not_waited_for_when_the_machine_goes_down_and_never_will(driven: Driven):
+async def test_a_task_that_never_ran_is_not_waited_for_when_the_machine_goes_down_and_never_will(driven: TaskHarness):
     driven.accepted = replace(driven.accepted, task=replace(driven.accepted.task, desired_state=TaskState.READY))
     driven.controller = driven.make()
     driven.start()
     await driven.until(TaskState.READY)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await driven.controller.end()
     assert (await driven.until(TaskState.SHUTDOWN)).state is TaskState.SHUTDOWN
     assert "start" not in driven.runtime.calls
 
 
-async def test_what_cannot_be_removed_is_tried_again_at_intervals(driven: Driven, monkeypatch: pytest.MonkeyPatch):
+async def test_what_cannot_be_removed_is_tried_again_at_intervals(driven: TaskHarness, monkeypatch: pytest.MonkeyPatch):
     attempts = 0
 
     async def refuse(task_id: str) -> None:
@@ -290,7 +292,7 @@ async def test_what_cannot_be_removed_is_tried_again_at_intervals(driven: Driven
 
 
 async def test_nothing_of_a_failed_task_runs_on_when_the_runtime_was_away_as_it_failed(
-    driven: Driven, monkeypatch: pytest.MonkeyPatch
+    driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
 

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.driven_task import Driven
+from lib.driven_task import TaskHarness
 from lib.patience import eventually
 from msgspec.structs import replace
 
@@ -24,14 +24,14 @@ OFTEN = HealthConfig(
 ILL = Executed(1, b"no answer")
 
 
-def with_spec(driven: Driven, **container: object) -> None:
+def with_spec(driven: TaskHarness, **container: object) -> None:
     spec = replace(driven.accepted.spec.container_spec, **container)
     task_spec = replace(driven.accepted.spec, container_spec=spec)
     driven.accepted = replace(driven.accepted, spec=task_spec, ports=(PortConfig(published_port=8080, target_port=80),))
     driven.controller = driven.make()
 
 
-async def test_a_task_gets_connections_and_runs_only_once_it_is_healthy(driven: Driven):
+async def test_a_task_gets_connections_and_runs_only_once_it_is_healthy(driven: TaskHarness):
     """Swarm mistake 57."""
     with_spec(driven, healthcheck=replace(OFTEN, interval_seconds=60, retries=3))
     driven.runtime.exec_answer = ILL
@@ -44,18 +44,20 @@ async def test_a_task_gets_connections_and_runs_only_once_it_is_healthy(driven: 
     assert list(driven.network.published) == ["t1"]
 
 
-async def test_a_task_that_starts_says_what_its_check_complains_of(driven: Driven):
+async def test_a_starting_task_reports_the_output_of_its_failing_check(driven: TaskHarness):
     with_spec(driven, healthcheck=replace(OFTEN, retries=100_000))
     driven.runtime.exec_answer = ILL
     driven.start()
     complaint = "its health check fails: no answer"
-    await eventually(lambda: (TaskState.STARTING, complaint) in [(told.state, told.err) for told in driven.reports])
+    await eventually(
+        lambda: (TaskState.STARTING, complaint) in [(status.state, status.err) for status in driven.reports]
+    )
     await eventually(lambda: driven.runtime.kept["t1"].health.output == "no answer")
     driven.runtime.exec_answer = Executed(0)
     assert (await driven.until(TaskState.RUNNING)).err == ""
 
 
-async def test_a_task_that_never_gets_well_fails_with_what_its_check_wrote(driven: Driven):
+async def test_a_task_that_never_becomes_healthy_fails_with_the_output_of_its_check(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.runtime.exec_answer = ILL
     driven.start()
@@ -64,7 +66,7 @@ async def test_a_task_that_never_gets_well_fails_with_what_its_check_wrote(drive
     assert driven.runtime.kept["t1"].state == pb.STOPPED
 
 
-async def test_a_running_task_that_falls_ill_is_stopped_and_fails(driven: Driven):
+async def test_a_running_task_that_becomes_unhealthy_is_stopped_and_fails(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -73,13 +75,13 @@ async def test_a_running_task_that_falls_ill_is_stopped_and_fails(driven: Driven
     assert (driven.runtime.kept["t1"].state, driven.network.published) == (pb.STOPPED, {})
 
 
-async def test_the_images_health_check_counts_unless_the_service_forbids_it(driven: Driven, tmp_path: Path):
+async def test_the_images_health_check_counts_unless_the_service_forbids_it(driven: TaskHarness, tmp_path: Path):
     driven.runtime.image_health = types_pb2.HealthConfig(test=["CMD", "check"], interval_seconds=0.01, retries=1)
     driven.runtime.exec_answer = ILL
     driven.start()
     assert "unhealthy" in (await driven.until(TaskState.COMPLETE)).err
     await driven.stop()
-    forbidding = Driven(tmp_path / "other")
+    forbidding = TaskHarness(tmp_path / "other")
     forbidding.runtime.image_health = driven.runtime.image_health
     with_spec(forbidding, healthcheck=HealthConfig(test=("NONE",)))
     forbidding.start()
@@ -88,7 +90,7 @@ async def test_the_images_health_check_counts_unless_the_service_forbids_it(driv
     await forbidding.stop()
 
 
-async def test_a_task_that_is_not_ready_is_left_running_without_new_connections(driven: Driven):
+async def test_a_task_that_is_not_ready_is_left_running_without_new_connections(driven: TaskHarness):
     with_spec(driven, readiness=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -101,8 +103,8 @@ async def test_a_task_that_is_not_ready_is_left_running_without_new_connections(
     await eventually(lambda: driven.reports[-1].message == "ready again")
 
 
-async def test_a_paused_container_and_a_restarting_runtime_are_no_illness(
-    driven: Driven,
+async def test_a_paused_container_and_a_restarting_runtime_do_not_count_as_unhealthy(
+    driven: TaskHarness,
     monkeypatch: pytest.MonkeyPatch,
 ):
     monkeypatch.setattr(probes, "RETRY_SECONDS", 0.001)
@@ -129,7 +131,7 @@ async def test_a_paused_container_and_a_restarting_runtime_are_no_illness(
     assert driven.reports[-1].state is TaskState.RUNNING
 
 
-async def test_after_a_restart_of_the_agent_a_healthy_task_stays_running_and_is_watched(driven: Driven):
+async def test_after_a_restart_of_the_agent_a_healthy_task_stays_running_and_is_watched(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -142,7 +144,7 @@ async def test_after_a_restart_of_the_agent_a_healthy_task_stays_running_and_is_
     assert "unhealthy" in (await driven.until(TaskState.COMPLETE)).err
 
 
-async def test_after_a_restart_of_the_agent_a_task_that_is_not_ready_gets_connections_once_it_is(driven: Driven):
+async def test_after_a_restart_of_the_agent_a_task_that_is_not_ready_gets_connections_once_it_is(driven: TaskHarness):
     with_spec(driven, readiness=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -163,7 +165,7 @@ async def test_after_a_restart_of_the_agent_a_task_that_is_not_ready_gets_connec
 
 
 async def test_a_task_leaves_the_load_balancer_waits_runs_its_hook_and_only_then_is_signalled(
-    driven: Driven,
+    driven: TaskHarness,
     monkeypatch: pytest.MonkeyPatch,
 ):
     """Swarm mistake 58."""
@@ -198,7 +200,7 @@ async def test_a_task_leaves_the_load_balancer_waits_runs_its_hook_and_only_then
     assert driven.runtime.executed == [("flush", "--all")]
 
 
-async def test_a_container_that_ends_while_it_drains_is_not_waited_for(driven: Driven):
+async def test_a_container_that_ends_while_it_drains_is_not_waited_for(driven: TaskHarness):
     with_spec(driven, drain_delay_seconds=3600)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -208,7 +210,7 @@ async def test_a_container_that_ends_while_it_drains_is_not_waited_for(driven: D
     assert (await driven.until(TaskState.COMPLETE)).state is TaskState.SHUTDOWN
 
 
-async def test_a_hook_that_fails_keeps_nobody_from_stopping(driven: Driven):
+async def test_a_failing_hook_does_not_prevent_the_stop(driven: TaskHarness):
     with_spec(driven, pre_stop=("flush",))
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -217,7 +219,7 @@ async def test_a_hook_that_fails_keeps_nobody_from_stopping(driven: Driven):
     assert (await driven.until(TaskState.COMPLETE)).state is TaskState.SHUTDOWN
 
 
-async def test_the_runtime_hears_of_health_once_each_and_of_being_ill_before_the_end(driven: Driven):
+async def test_each_health_status_is_reported_to_the_runtime_once_and_unhealthy_before_the_stop(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -229,7 +231,7 @@ async def test_the_runtime_hears_of_health_once_each_and_of_being_ill_before_the
     assert calls.index("stop") > max(at for at, call in enumerate(calls) if call == "report_health")
 
 
-async def test_a_restarted_runtime_hears_of_health_again(driven: Driven):
+async def test_health_is_reported_again_to_a_restarted_runtime(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -239,21 +241,21 @@ async def test_a_restarted_runtime_hears_of_health_again(driven: Driven):
     await eventually(lambda: [health.status for health in driven.runtime.reported][2:] == ["healthy"])
 
 
-async def test_a_runtime_that_takes_no_report_of_health_costs_a_task_nothing(driven: Driven):
+async def test_a_runtime_that_takes_no_report_of_health_costs_a_task_nothing(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.runtime.failures["report_health"] = FailedPrecondition("container t1 is not running", remedy="")
     driven.start()
     await driven.until(TaskState.RUNNING)
 
 
-async def test_without_a_health_check_there_is_none_to_report(driven: Driven):
+async def test_without_a_health_check_there_is_none_to_report(driven: TaskHarness):
     with_spec(driven, readiness=OFTEN)
     driven.start()
     await driven.until(TaskState.RUNNING)
     assert driven.runtime.reported == []
 
 
-async def test_a_container_that_has_ended_is_probed_no_more(driven: Driven):
+async def test_a_container_that_has_ended_is_probed_no_more(driven: TaskHarness):
     """Dead tasks are kept for the history: each would have looked every second whether it runs."""
     with_spec(driven, healthcheck=OFTEN)
     driven.start()

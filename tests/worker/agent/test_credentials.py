@@ -9,7 +9,7 @@ from cryptography import x509
 from lib.builders import FakeClock, a_node
 from lib.ca_manager import CAManager
 from lib.cluster_ca import DAY, ClusterCA
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -17,7 +17,7 @@ from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import NotFound, ResourceExhausted
 from pyswarm.proto.identity import NodeIdentity
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import EARLIEST, LATEST, renewal_moment
+from pyswarm.proto.renewal import EARLIEST, LATEST, renewal_time
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.tls import channel_credentials, read_certificates
 from pyswarm.worker.agent.contact import Contact
@@ -89,7 +89,7 @@ async def test_a_removed_node_gets_no_certificate_and_keeps_what_it_has(manager:
     assert read_certificates(node.directory) == before
 
 
-async def test_a_manager_without_a_quorum_certifies_nobody(manager: CAManager, node: Node):
+async def test_a_manager_without_a_quorum_issues_no_certificate(manager: CAManager, node: Node):
     manager.consensus.lose_quorum()
     before = read_certificates(node.directory)
     with pytest.raises(Exception, match=r"quorum|leader|reach"):
@@ -106,22 +106,20 @@ async def test_a_certificate_that_cannot_be_written_leaves_the_old_pair(node: No
     assert read_certificates(node.directory) == before
 
 
-async def test_a_certificate_past_its_moment_is_renewed_without_being_asked(node: Node):
+async def test_a_certificate_past_its_renewal_time_is_renewed_automatically(node: Node):
     node.clock.advance(LATEST * DAY + 3600)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         async with asyncio.TaskGroup() as group:
             running = group.create_task(node.credentials.run())
             await node.pool.renewed.wait()
             running.cancel()
 
 
-async def test_a_certificate_that_has_expired_is_renewed_and_whoever_waits_for_that_goes_on(
-    tmp_path: Path, manager: CAManager
-):
+async def test_an_expired_certificate_is_renewed_and_waiters_continue(tmp_path: Path, manager: CAManager):
     node = Node(tmp_path, manager)
     node.pool.update([manager.remote])
     node.clock.advance(3 * DAY)
-    async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
         running = group.create_task(node.credentials.run())
         await node.credentials.until_valid()
         running.cancel()
@@ -131,18 +129,18 @@ async def test_a_certificate_that_has_expired_is_renewed_and_whoever_waits_for_t
 
 async def test_an_agent_that_waits_for_a_renewal_goes_on_when_its_clock_is_corrected(node: Node):
     node.clock.advance(100 * DAY)
-    async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
         waiting = group.create_task(node.credentials.until_valid())
         await asyncio.sleep(0)
         assert not waiting.done()
         node.clock.advance(-100 * DAY)
 
 
-def test_the_moment_lies_in_the_second_half_of_the_validity_and_differs_from_node_to_node(tmp_path: Path):
+def test_the_renewal_time_lies_in_the_second_half_of_the_validity_and_differs_from_node_to_node(tmp_path: Path):
     ca = ClusterCA()
     certificate = x509.load_pem_x509_certificate(read_certificates(ca.issue(tmp_path / "c", "w1"))[1])
-    moments = [renewal_moment(certificate, SeededEntropy(seed).uniform(EARLIEST, LATEST)) for seed in range(100)]
+    renewal_times = [renewal_time(certificate, SeededEntropy(seed).uniform(EARLIEST, LATEST)) for seed in range(100)]
     whole = DAY + 3600
     begin = certificate.not_valid_before_utc.timestamp()
-    assert all(EARLIEST <= (moment - begin) / whole <= LATEST for moment in moments)
-    assert len(set(moments)) == 100
+    assert all(EARLIEST <= (moment - begin) / whole <= LATEST for moment in renewal_times)
+    assert len(set(renewal_times)) == 100

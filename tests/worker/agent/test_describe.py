@@ -12,16 +12,16 @@ from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.network.networks import Joined
 
 
-def test_a_node_tells_the_labels_and_resources_of_its_configuration():
+def test_a_node_reports_the_labels_and_resources_of_its_configuration():
     given = {"labels": ["disk=ssd", "edge"], "node-generic-resources": ["gpu=g2", "gpu=g1", "licence=3"]}
-    told = describe_node(declared_in(settings_of(given)))
-    assert told.engine_labels == {"disk": "ssd", "edge": ""}
-    assert told.resources.generic == (
+    description = describe_node(declared_in(settings_of(given)))
+    assert description.engine_labels == {"disk": "ssd", "edge": ""}
+    assert description.resources.generic == (
         GenericResource("gpu", name="g1"),
         GenericResource("gpu", name="g2"),
         GenericResource("licence", 3),
     )
-    assert told.resources.pids > 100
+    assert description.resources.pids > 100
 
 
 def test_the_reserve_is_taken_from_the_allocatable_resources_and_not_from_the_total():
@@ -59,10 +59,10 @@ def test_a_container_has_the_labels_by_which_docker_finds_those_of_a_service():
     }
 
 
-def test_a_container_is_told_which_pieces_its_task_got():
+def test_a_container_gets_variables_for_its_generic_resources():
     train = a_service("train", reserve_generic={"gpu": 2, "licence": 1})
-    pieces = (GenericResource("gpu", name="g1"), GenericResource("gpu", name="g4"), GenericResource("licence", 1))
-    task = replace(a_task("t", service=train), assigned_generic=pieces)
+    resources = (GenericResource("gpu", name="g1"), GenericResource("gpu", name="g4"), GenericResource("licence", 1))
+    task = replace(a_task("t", service=train), assigned_generic=resources)
     accepted = Accepted(task, train.spec.task_template, service_name="train")
     config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
     assert list(config.env) == ["DOCKER_RESOURCE_GPU=g1,g4", "DOCKER_RESOURCE_LICENCE=1"]

@@ -152,7 +152,7 @@ async def test_an_unreachable_manager_is_named_with_the_ports_to_open(paths: Nod
     assert not paths.state.exists()
 
 
-async def test_something_that_is_not_a_manager_is_told_from_one_that_is_down(paths: NodePaths):
+async def test_something_that_is_not_a_manager_is_distinguished_from_one_that_is_down(paths: NodePaths):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
 
@@ -214,7 +214,7 @@ async def test_a_manager_too_busy_to_finish_a_handshake_is_asked_again(manager: 
     assert [node.id for node in manager.store.view.nodes()] == [made["node_id"]]
 
 
-async def test_a_manager_that_never_finishes_a_handshake_is_given_up_after_attempts_that_are_told(paths: NodePaths):
+async def test_a_manager_that_never_finishes_a_handshake_fails_with_the_number_of_attempts(paths: NodePaths):
     busy = BusyManager(0, hang_up=1000)
     server, remote = await busy.serving()
     async with server:
@@ -226,7 +226,7 @@ async def test_a_manager_that_never_finishes_a_handshake_is_given_up_after_attem
 
 
 @pytest.mark.parametrize("refusal", [NoLeader("the cluster has no leader"), NotLeader()])
-async def test_a_join_that_nobody_led_to_write_down_is_tried_again(
+async def test_a_join_without_a_leader_is_retried(
     manager: CAManager, paths: NodePaths, monkeypatch: pytest.MonkeyPatch, refusal: SwarmError
 ):
     refusals = [refusal] * (ATTEMPTS - 1)

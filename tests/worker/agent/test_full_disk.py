@@ -34,7 +34,7 @@ class Disk:
         with self._filler.open("ab", buffering=0) as file:
             refused(lambda _: file.write(bytes(4096)))
 
-    def make_room(self) -> None:
+    def free_space(self) -> None:
         self._filler.unlink()
 
 
@@ -45,7 +45,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
 
 
-async def test_tasks_that_run_go_on_and_new_ones_are_refused_until_there_is_room(disk: Disk):
+async def test_running_tasks_continue_and_new_ones_are_rejected_until_there_is_free_space(disk: Disk):
     async with running_agent(disk.path) as node:
         node.agent.assign(assigned("old"))
         await node.until("old", TaskState.RUNNING)
@@ -59,7 +59,7 @@ async def test_tasks_that_run_go_on_and_new_ones_are_refused_until_there_is_room
         node.agent.assign(assigned("t0", TaskState.SHUTDOWN))
         node.agent.forget("old")
         await eventually(lambda: "old" not in node.agent.statuses())
-        disk.make_room()
+        disk.free_space()
         node.agent.assign(assigned("new"))
         await node.until("new", TaskState.RUNNING)
     assert "new" in {accepted.task.id for accepted in Journal(disk.path / "tasks").load()}
@@ -72,17 +72,17 @@ async def test_an_agent_that_is_restarted_goes_on_with_its_tasks(disk: Disk):
     disk.fill()
     async with running_agent(disk.path, before.runtime) as after:
         assert after.agent.statuses()["t1"].state is TaskState.RUNNING
-        disk.make_room()
+        disk.free_space()
         after.agent.assign(assigned("t2"))
         await after.until("t2", TaskState.RUNNING)
     assert [accepted.task.id for accepted in Journal(disk.path / "tasks").load()] == ["t1", "t2"]
 
 
-def test_a_line_of_the_journal_that_found_no_room_costs_no_other(disk: Disk):
+def test_a_journal_line_that_did_not_fit_corrupts_no_other(disk: Disk):
     journal = Journal(disk.path)
     disk.fill()
     refused(lambda number: journal.write(assigned(f"t{number}")))
-    disk.make_room()
+    disk.free_space()
     journal.write(assigned("last"))
     held = [accepted.task.id for accepted in journal.load()]
     assert "last" in held
@@ -92,10 +92,10 @@ def test_a_line_of_the_journal_that_found_no_room_costs_no_other(disk: Disk):
 def test_addresses_are_kept_and_taken_back(disk: Disk):
     file = disk.path / "network.json"
     addresses = Addresses(file)
-    addresses.give("t1", "172.30.0.2")
-    addresses.give("t2", "172.30.0.3")
+    addresses.assign("t1", "172.30.0.2")
+    addresses.assign("t2", "172.30.0.3")
     disk.fill()
-    refused(lambda number: addresses.give(f"u{number}", "172.30.0.4"))
-    addresses.take_back("t1")
+    refused(lambda number: addresses.assign(f"u{number}", "172.30.0.4"))
+    addresses.release("t1")
     assert "t1" not in addresses.held
     assert Addresses(file).held["t2"] == "172.30.0.3"

@@ -9,10 +9,10 @@ from pyswarm.worker.agent.health import (
     Health,
     HealthState,
     after_probe,
-    begun,
     effective,
-    is_news,
+    initial_health,
     pause_before_probe,
+    should_report,
 )
 
 CONFIG = HealthConfig(test=("CMD", "true"), interval_seconds=10, timeout_seconds=1, retries=3, start_interval_seconds=2)
@@ -22,7 +22,7 @@ PATIENT = HealthConfig(
 
 
 def after(config: HealthConfig, *probes: tuple[float, bool], was_passing: bool = False) -> Health:
-    health = begun(0.0, was_passing=was_passing)
+    health = initial_health(0.0, was_passing=was_passing)
     for now, passed in probes:
         health = after_probe(health, config, passed=passed, output="no\n answer", now=now)
     return health
@@ -55,13 +55,13 @@ def test_what_a_failing_probe_wrote_is_kept_on_one_line():
     assert after(CONFIG, (1, False)).output == "no answer"
 
 
-def test_others_hear_of_the_first_failure_of_one_that_starts_and_of_those_that_count():
-    told, health = [], begun(0.0, was_passing=False)
+def test_the_first_failure_of_a_starting_container_and_the_counted_ones_are_reported():
+    reported, health = [], initial_health(0.0, was_passing=False)
     for now in range(1, 25, 2):
         before, health = health, after_probe(health, CONFIG, passed=False, output=f"tried at {now}", now=now)
-        if is_news(before, health):
-            told.append(now)
-    assert told == [1, 11, 21]
+        if should_report(before, health):
+            reported.append(now)
+    assert reported == [1, 11, 21]
 
 
 def test_a_container_known_to_be_well_is_not_probed_as_one_that_starts():
@@ -72,7 +72,7 @@ def test_a_container_known_to_be_well_is_not_probed_as_one_that_starts():
 @given(st.lists(st.tuples(st.floats(0.1, 40), st.booleans()), max_size=40))
 def test_no_container_is_given_up_earlier_than_docker_would(steps):
     """Docker probes once an interval: it needs `retries` whole intervals to give up one that starts."""
-    now, health, failed_since_pass = 0.0, begun(0.0, was_passing=False), 0
+    now, health, failed_since_pass = 0.0, initial_health(0.0, was_passing=False), 0
     for pause, passed in steps:
         now += pause
         health = after_probe(health, CONFIG, passed=passed, output="", now=now)

@@ -8,7 +8,7 @@ from typing import Any, cast
 import grpc
 import grpc.aio
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.scale.lines import SettableClock
 from lib.sim.virtual_time import VirtualLoop
 
@@ -17,12 +17,12 @@ from pyswarm.proto.model.conditions import DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
-from pyswarm.proto.silence import LATE_SECONDS
+from pyswarm.proto.silence import STALL_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc
 from pyswarm.worker.agent import session as module
 from pyswarm.worker.agent.agent import Agent
-from pyswarm.worker.agent.assignments import Told
+from pyswarm.worker.agent.assignments import AssignmentUpdate
 from pyswarm.worker.agent.contact import Contact
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.session import Sessions
@@ -113,14 +113,14 @@ class NoTasks:
     """What a session needs of an agent that holds nothing."""
 
     def __init__(self) -> None:
-        self.taken: list[Told] = []
+        self.taken: list[AssignmentUpdate] = []
 
     async def resumed(self) -> None:
         """There is nothing to wait for."""
 
-    def take(self, told: Told) -> None:
-        assert not told.tasks
-        self.taken.append(told)
+    def take(self, update: AssignmentUpdate) -> None:
+        assert not update.tasks
+        self.taken.append(update)
 
     def statuses(self) -> dict[str, TaskStatus]:
         return {}
@@ -138,13 +138,13 @@ class Node:
             entropy=SYSTEM_ENTROPY,
             describe=NodeDescription,
             addr="",
-            on_message=self._told,
+            on_message=self._on_message,
             contact=Contact(),
             conditions=lambda: self.conditions,
             clock=self.clock,
         )
 
-    async def _told(self, message: pb.SessionMessage) -> None: ...
+    async def _on_message(self, message: pb.SessionMessage) -> None: ...
 
 
 @pytest.fixture
@@ -163,19 +163,19 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 async def test_a_session_beats_for_as_long_as_it_is_answered(node: Node):
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         beats = [await node.dispatcher.beats.get() for _ in range(5)]
     assert beats == ["session1"] * 5
     assert node.pool.moves == 0
 
 
 async def test_changed_conditions_are_sent_before_a_heartbeat_is_due_and_again_in_the_next_session(node: Node):
-    node.dispatcher.period = 10 * PATIENCE_SECONDS
+    node.dispatcher.period = 10 * TIMEOUT_SECONDS
     await eventually(lambda: getattr(node.pool, "period", 0) == node.dispatcher.period)
     node.conditions = (NodeCondition(DISK_FULL),)
     await eventually(lambda: bool(node.dispatcher.conditions))
     node.dispatcher.must_end_on_report = True
-    node.reporter.give_back({"t1": TaskStatus(state=TaskState.RUNNING)})
+    node.reporter.requeue({"t1": TaskStatus(state=TaskState.RUNNING)})
     await eventually(lambda: node.dispatcher.reports.qsize() == 2)
     node.conditions = ()
     await eventually(lambda: len(node.dispatcher.conditions) == 3)
@@ -205,8 +205,8 @@ async def test_unchanged_conditions_are_not_sent_again(node: Node):
 
 
 async def test_an_unanswered_heartbeat_makes_the_agent_ask_another_manager(node: Node, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(module, "answer_seconds", lambda period, unanswered: 0.1)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    monkeypatch.setattr(module, "heartbeat_timeout_seconds", lambda period, unanswered: 0.1)
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await node.dispatcher.beats.get()
         node.dispatcher.is_silent = True
         while (beat := await node.dispatcher.beats.get()) == "session1":
@@ -221,9 +221,9 @@ async def test_a_node_that_was_removed_asks_ever_more_rarely(node: Node, monkeyp
     class Pauses:
         def delay_seconds(self, attempt: int, draw: float) -> float:
             asked.append(attempt)
-            return 0.0 if attempt < 5 else PATIENCE_SECONDS
+            return 0.0 if attempt < 5 else TIMEOUT_SECONDS
 
-    monkeypatch.setattr(module, "REFUSED_PAUSES", Pauses())
+    monkeypatch.setattr(module, "REFUSED_BACKOFF", Pauses())
     node.dispatcher.refuses = True
     await eventually(lambda: bool(asked) and asked[-1] == 5)
     assert asked == [1, 2, 3, 4, 5]
@@ -231,7 +231,7 @@ async def test_a_node_that_was_removed_asks_ever_more_rarely(node: Node, monkeyp
 
 async def test_a_node_whose_reports_are_answered_need_not_beat(node: Node):
     node.dispatcher.period = 1.0
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await node.dispatcher.beats.get()  # tells the period of a second
         while not node.dispatcher.beats.empty():
             node.dispatcher.beats.get_nowait()
@@ -247,10 +247,10 @@ async def test_a_node_whose_reports_are_answered_need_not_beat(node: Node):
         await node.dispatcher.beats.get()
 
 
-async def test_the_next_report_waits_as_long_as_the_managers_say_for_more_to_tell(node: Node):
+async def test_the_next_report_waits_as_long_as_the_managers_request(node: Node):
     node.dispatcher.apart = 0.3
     now = asyncio.get_running_loop().time
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         node.reporter.report("t1", TaskStatus(state=TaskState.RUNNING))
         _, first = await node.dispatcher.reports.get()
         began = now()
@@ -263,16 +263,16 @@ async def test_the_next_report_waits_as_long_as_the_managers_say_for_more_to_tel
     assert [report.task_id for report in second.reports] == ["t1", "t2"]
 
 
-async def test_reports_that_were_not_answered_are_told_again_in_the_next_session(node: Node):
+async def test_unanswered_reports_are_sent_again_in_the_next_session(node: Node):
     node.dispatcher.must_end_on_report = True
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         node.reporter.report("t1", TaskStatus(state=TaskState.RUNNING))
-        told = [await node.dispatcher.reports.get() for _ in range(2)]
-    assert [session_id for session_id, _ in told] == ["session1", "session2"]
-    assert told[0][1] == told[1][1]
+        reports = [await node.dispatcher.reports.get() for _ in range(2)]
+    assert [session_id for session_id, _ in reports] == ["session1", "session2"]
+    assert reports[0][1] == reports[1][1]
 
 
-async def test_an_agent_that_did_not_run_itself_blames_nobody_and_waits_anew():
+async def test_an_agent_that_was_frozen_restarts_its_timeout():
     """Frozen, or starved of processors: the answer may have come meanwhile."""
     loop = asyncio.get_running_loop()
     answered = asyncio.Event()
@@ -282,7 +282,7 @@ async def test_an_agent_that_did_not_run_itself_blames_nobody_and_waits_anew():
         return "answer"
 
     def hold_up() -> None:
-        until = loop.time() + 0.1 + 2 * LATE_SECONDS
+        until = loop.time() + 0.1 + 2 * STALL_SECONDS
         while loop.time() < until:
             pass
         loop.call_soon(answered.set)
@@ -291,15 +291,15 @@ async def test_an_agent_that_did_not_run_itself_blames_nobody_and_waits_anew():
     assert await module._within(0.1, answer(), lambda: 0.0) == "answer"
 
 
-def test_a_manager_that_tells_other_things_meanwhile_is_slow_and_its_line_is_sound():
+def test_other_messages_from_a_slow_manager_extend_the_timeout():
     """Were it left for another one, it and the next had one more handshake and session to pay for."""
     loop = VirtualLoop()
-    told: list[float] = []
+    received_at: list[float] = []
 
     async def answer() -> str:
         for _ in range(4):
             await at(loop.time() + 0.9)
-            told.append(loop.time())
+            received_at.append(loop.time())
         await at(loop.time() + 0.9)
         return "answer"
 
@@ -313,9 +313,9 @@ def test_a_manager_that_tells_other_things_meanwhile_is_slow_and_its_line_is_sou
         await come
 
     async def story() -> None:
-        assert await module._within(1.0, answer(), lambda: max(told, default=0.0)) == "answer"
+        assert await module._within(1.0, answer(), lambda: max(received_at, default=0.0)) == "answer"
         with pytest.raises(TimeoutError):
-            await module._within(1.0, silence(), lambda: max(told, default=0.0))
+            await module._within(1.0, silence(), lambda: max(received_at, default=0.0))
 
     loop.run_until_complete(story())
     loop.close()

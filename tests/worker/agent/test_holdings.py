@@ -4,15 +4,15 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from lib.driven_task import Driven
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.driven_task import TaskHarness
+from lib.patience import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.holdings import Given, Holding
+from pyswarm.worker.agent.holdings import Prepared, TaskResource
 from pyswarm.worker.agent.journal import Accepted
 
 NAMES = ("image", "network", "files", "container")
@@ -29,7 +29,7 @@ class Traced:
         self._trace = trace
         self._prepares = prepares
 
-    async def prepare(self, task: Accepted, given: Given) -> Given:
+    async def prepare(self, task: Accepted, given: Prepared) -> Prepared:
         self._trace.append(self._name)
         if self._prepares() == "never":
             await asyncio.Event().wait()
@@ -43,7 +43,7 @@ def nothing() -> None:
     """Go on."""
 
 
-def traced(trace: list[str], at: str = "", how: Callable[[], object] = nothing) -> tuple[Holding, ...]:
+def traced(trace: list[str], at: str = "", how: Callable[[], object] = nothing) -> tuple[TaskResource, ...]:
     """Return resources of which the one called `at` is prepared by `how`."""
     return tuple(Traced(name, trace, how if name == at else nothing) for name in NAMES)
 
@@ -52,7 +52,7 @@ def refuse() -> None:
     raise NotFound("it cannot be had")
 
 
-async def test_a_task_that_ends_keeps_its_container_until_it_is_forgotten(driven: Driven):
+async def test_a_task_that_ends_keeps_its_container_until_it_is_forgotten(driven: TaskHarness):
     trace: list[str] = []
     driven.accepted = replace(driven.accepted, task=replace(driven.accepted.task, desired_state=TaskState.READY))
     driven.controller = driven.make(traced(trace))
@@ -62,7 +62,7 @@ async def test_a_task_that_ends_keeps_its_container_until_it_is_forgotten(driven
     driven.desire(TaskState.SHUTDOWN)
     await eventually(lambda: trace[4:] == ["no files", "no network"])
     driven.controller.unassign()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert driven.running is not None
         await driven.running
     assert trace[6:] == ["no container", "no files", "no network", "no image"]
@@ -77,7 +77,9 @@ async def test_a_task_that_ends_keeps_its_container_until_it_is_forgotten(driven
         pytest.param("container", ["no files", "no network"], id="container"),
     ],
 )
-async def test_a_task_that_fails_halfway_gives_back_what_it_may_have_got(driven: Driven, at: str, released: list[str]):
+async def test_a_task_that_fails_halfway_gives_back_what_it_may_have_got(
+    driven: TaskHarness, at: str, released: list[str]
+):
     trace: list[str] = []
     driven.controller = driven.make(traced(trace, at, refuse))
     driven.start()
@@ -88,7 +90,7 @@ async def test_a_task_that_fails_halfway_gives_back_what_it_may_have_got(driven:
 
 @pytest.mark.parametrize("at", NAMES)
 async def test_an_agent_that_dies_halfway_is_followed_by_one_that_prepares_all_of_it_or_gives_all_back(
-    driven: Driven, at: str
+    driven: TaskHarness, at: str
 ):
     trace: list[str] = []
     driven.controller = driven.make(traced(trace, at, lambda: "never"))
@@ -110,7 +112,7 @@ async def test_an_agent_that_dies_halfway_is_followed_by_one_that_prepares_all_o
     await eventually(lambda: trace == ["no files", "no network"])
 
 
-async def test_what_the_node_does_not_allow_is_rejected_whatever_a_manager_sends(driven: Driven):
+async def test_what_the_node_does_not_allow_is_rejected_whatever_a_manager_sends(driven: TaskHarness):
     spec = driven.accepted.spec
     container = replace(spec.container_spec, confinement=Confinement(privileged=True))
     driven.accepted = replace(driven.accepted, spec=replace(spec, container_spec=container))

@@ -60,7 +60,7 @@ async def test_the_image_that_is_here_will_do_when_the_registry_is_away(name: st
     assert (await Images(runtime).pull("web:1")).id == "sha256:2"
 
 
-async def test_why_an_image_cannot_be_had_is_told():
+async def test_a_failed_pull_raises_its_cause():
     runtime = SlowRegistry()
     runtime.failures["pull"] = Unavailable("the registry does not answer")
     with pytest.raises(Unavailable, match="the registry does not answer"):

@@ -41,7 +41,7 @@ def test_a_journal_opened_again_holds_each_task_as_it_was_last(tmp_path: Path):
     assert Journal(tmp_path).load() == [stopping]
 
 
-def test_a_task_that_is_gone_and_accepted_again_starts_anew(tmp_path: Path):
+def test_a_task_that_is_removed_and_accepted_again_starts_afresh(tmp_path: Path):
     journal = Journal(tmp_path)
     journal.write(accepted("t1", TaskState.RUNNING))
     journal.remove("t1")
@@ -104,9 +104,7 @@ async def test_tasks_that_start_together_wait_for_the_disk_together(tmp_path: Pa
     assert 1 <= len(syncs) <= 2
 
 
-async def test_the_file_is_written_anew_when_it_holds_mostly_what_does_not_count(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
+async def test_the_file_is_compacted_when_it_is_mostly_garbage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(module, "GARBAGE_BYTES_MAX", 20_000)
     journal = Journal(tmp_path)
     kept = accepted("kept", TaskState.RUNNING)

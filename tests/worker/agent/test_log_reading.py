@@ -5,27 +5,27 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.fake_runtime import FakeRuntime
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.proto.v1.types_pb2 import LogPiece
 from pyswarm.worker.agent import log_reading
-from pyswarm.worker.agent.log_reading import Arrivals, read_log
+from pyswarm.worker.agent.log_reading import ContainerWaiter, read_log
 
 FOLLOW = pb.LogOptions(follow=True, tail=-1)
 
 
 async def read(runtime: FakeRuntime, options: pb.LogOptions) -> list[str]:
-    arrivals = Arrivals(runtime)
+    arrivals = ContainerWaiter(runtime)
     running = asyncio.create_task(arrivals.run())
     try:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             messages = [message async for message in read_log(runtime, arrivals, "t", options)]
     finally:
         running.cancel()
-    return [message.note or "+".join(piece.data.decode() for piece in message.pieces) for message in messages]
+    return [message.note or "+".join(chunk.data.decode() for chunk in message.pieces) for message in messages]
 
 
 async def test_a_container_that_is_about_to_be_created_is_waited_for():
@@ -37,7 +37,7 @@ async def test_a_container_that_is_about_to_be_created_is_waited_for():
     assert await reading == ["a line"]
 
 
-async def test_who_reads_what_there_is_is_told_that_there_is_nothing():
+async def test_reading_without_follow_reports_a_missing_container():
     assert await read(FakeRuntime(), pb.LogOptions(tail=-1)) == ["logs of task t: no such container: t. "]
 
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 from lib.builders import a_service, a_task
-from lib.driven_task import Driven
+from lib.driven_task import TaskHarness
 from lib.patience import eventually
 from msgspec.structs import replace
 
@@ -18,9 +18,9 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent import listening
 from pyswarm.worker.agent.container_config import container_config
 from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.agent.network_wish import expected_ports, published_ports, wish_of
+from pyswarm.worker.agent.network_wish import expected_ports, network_request_of, published_ports
 from pyswarm.worker.network.networks import Joined
-from pyswarm.worker.network.wiring import Place
+from pyswarm.worker.network.wiring import NetworkAddress
 
 WEB = PortConfig(target_port=80, published_port=8080)
 
@@ -32,8 +32,11 @@ def on(*networks: str, addresses: tuple[str, ...] = (), ports: tuple[PortConfig,
 
 
 def test_a_task_has_one_address_on_each_of_its_networks():
-    wish = wish_of(on("back", "front", addresses=("10.0.0.2", "10.0.16.2")))
-    assert wish.places == (Place("id-back", "back", "10.0.0.2"), Place("id-front", "front", "10.0.16.2"))
+    request = network_request_of(on("back", "front", addresses=("10.0.0.2", "10.0.16.2")))
+    assert request.addresses == (
+        NetworkAddress("id-back", "back", "10.0.0.2"),
+        NetworkAddress("id-front", "front", "10.0.16.2"),
+    )
 
 
 def test_ports_mean_nothing_on_the_machines_network():
@@ -55,12 +58,12 @@ def test_where_a_task_is_expected_to_listen(task: Accepted, ports: set[int]):
     assert expected_ports(task, exposed=[5432]) == ports
 
 
-def test_a_container_on_a_network_asks_the_nodes_name_server_and_its_own_name_means_its_first_address():
+def test_a_container_on_a_network_uses_the_nodes_dns_server_and_its_hostname_is_its_first_address():
     task = on("a", addresses=("10.0.0.2",), dns_servers=("9.9.9.9",), hostname="db")
     joined = Joined("/netns", "10.0.0.2", "172.30.0.1", has_names=True)
     config = container_config(task, node_id="n1", node=NodeDescription(), joined=joined)
     assert (list(config.dns_servers), list(config.extra_hosts)) == (["127.0.0.11"], ["db:10.0.0.2"])
-    assert wish_of(task).dns_servers == ("9.9.9.9",)
+    assert network_request_of(task).dns_servers == ("9.9.9.9",)
 
 
 def test_a_container_on_the_machines_network_has_the_machines_name():
@@ -70,7 +73,7 @@ def test_a_container_on_the_machines_network_has_the_machines_name():
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6], ids=["IPv4", "IPv6"])
 async def test_a_task_gets_no_connection_before_its_program_listens(
-    driven: Driven, family: socket.AddressFamily, monkeypatch: pytest.MonkeyPatch
+    driven: TaskHarness, family: socket.AddressFamily, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 3600)
     looks: list[object] = []
@@ -86,13 +89,13 @@ async def test_a_task_gets_no_connection_before_its_program_listens(
     assert list(driven.network.published) == ["t1"]
 
 
-async def test_a_program_that_never_listens_runs_all_the_same(driven: Driven, monkeypatch: pytest.MonkeyPatch):
+async def test_a_program_that_never_listens_runs_all_the_same(driven: TaskHarness, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 0.01)
     _publishing(driven, 1)
     assert (await driven.until(TaskState.RUNNING)).state is TaskState.RUNNING
 
 
-async def test_a_task_that_is_to_stop_waits_for_no_listener(driven: Driven, monkeypatch: pytest.MonkeyPatch):
+async def test_a_task_that_is_to_stop_waits_for_no_listener(driven: TaskHarness, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(listening, "WAIT_SECONDS_MAX", 3600)
     _publishing(driven, 1)
     await eventually(lambda: "start" in driven.runtime.calls)
@@ -101,7 +104,7 @@ async def test_a_task_that_is_to_stop_waits_for_no_listener(driven: Driven, monk
     assert (await driven.until(TaskState.COMPLETE)).state is TaskState.SHUTDOWN
 
 
-def _publishing(driven: Driven, port: int) -> None:
+def _publishing(driven: TaskHarness, port: int) -> None:
     """Start a task that publishes a port, and whose container is this very process."""
 
     def is_this_process(container: pb.Container) -> None:
@@ -109,5 +112,5 @@ def _publishing(driven: Driven, port: int) -> None:
 
     driven.accepted = replace(driven.accepted, ports=(replace(WEB, target_port=port),))
     driven.controller = driven.make()
-    driven.runtime.told.insert(0, is_this_process)
+    driven.runtime.observers.insert(0, is_this_process)
     driven.start()

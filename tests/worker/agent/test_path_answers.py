@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.worker.agent import path_answers
-from pyswarm.worker.agent.path_answers import LOOKS_AT_ONCE_MAX, PathAnswers
+from pyswarm.worker.agent.path_answers import CONCURRENT_CHECKS_MAX, PathQueryHandler
 
 
 class Managers:
@@ -25,7 +25,7 @@ async def test_missing_is_what_a_mount_would_not_find(tmp_path: Path) -> None:
     (tmp_path / "dangling").symlink_to("nothing")
     missing = [str(tmp_path / name) for name in ("nothing", "dangling", "file/below")]
     managers: Any = Managers()
-    await PathAnswers().answer(pb.PathQuestion(id="q", paths=[str(tmp_path / "file"), "/\0", *missing]), managers)
+    await PathQueryHandler().answer(pb.PathQuestion(id="q", paths=[str(tmp_path / "file"), "/\0", *missing]), managers)
     assert managers.answers == [pb.PathAnswer(question_id="q", missing=missing)]
 
 
@@ -34,14 +34,14 @@ async def test_a_server_that_is_gone_keeps_few_threads_and_no_answer_waiting(mon
     monkeypatch.setattr(os, "stat", lambda path, **how: is_back.wait() if path == "/nfs" else stat(path, **how))
     monkeypatch.setattr(path_answers, "ANSWER_SECONDS", 0.001)
     managers: Any = Managers()
-    answers = PathAnswers()
-    for _ in range(2 * LOOKS_AT_ONCE_MAX):
+    answers = PathQueryHandler()
+    for _ in range(2 * CONCURRENT_CHECKS_MAX):
         await answers.answer(pb.PathQuestion(id="q", paths=["/nfs"]), managers)
     waiting = {thread for thread in set(threading.enumerate()) - before if thread.name == "look at paths"}
     is_back.set()
     for thread in waiting:
         thread.join()
-    assert (len(waiting), managers.answers) == (LOOKS_AT_ONCE_MAX, [])
+    assert (len(waiting), managers.answers) == (CONCURRENT_CHECKS_MAX, [])
     monkeypatch.setattr(path_answers, "ANSWER_SECONDS", 60)
     await answers.answer(pb.PathQuestion(id="q", paths=["/nfs"]), managers)
     assert len(managers.answers) == 1

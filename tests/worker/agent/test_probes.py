@@ -68,11 +68,11 @@ async def test_a_server_that_does_not_answer_in_time_fails(server: Server):
     assert outcome == ProbeResult(passed=False, output="no answer within 0.05 s")
 
 
-async def test_a_tcp_port_passes_while_somebody_listens(server: Server):
+async def test_a_tcp_probe_passes_while_the_port_has_a_listener(server: Server):
     assert await probe("TCP", str(server.port)) == ProbeResult(passed=True)
 
 
-async def test_a_port_nobody_listens_on_fails_with_the_cause():
+async def test_a_port_without_a_listener_fails_with_the_cause():
     outcome = await probe("TCP", "1")
     assert outcome is not None
     assert not outcome.passed
@@ -97,7 +97,7 @@ async def test_a_command_that_takes_too_long_fails_whatever_it_answers():
     assert (outcome.passed, outcome.output) == (False, "health check exceeded its timeout of 5 s")
 
 
-async def test_a_runtime_that_is_away_says_nothing_about_the_container():
+async def test_a_runtime_that_is_down_yields_no_probe_result():
     runtime = FakeRuntime()
     runtime.failures["execute"] = Unavailable("it restarts")
     assert await probe("CMD", "true", runtime=runtime) is None

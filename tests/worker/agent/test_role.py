@@ -4,24 +4,24 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.model.states import Role
-from pyswarm.worker.agent.role import NodeRole, RoleStanding
+from pyswarm.worker.agent.role import NodeRole, RoleState
 
-WORKER, MANAGER, AGAIN = RoleStanding(Role.WORKER), RoleStanding(Role.MANAGER, 1), RoleStanding(Role.MANAGER, 2)
+WORKER, MANAGER, AGAIN = RoleState(Role.WORKER), RoleState(Role.MANAGER, 1), RoleState(Role.MANAGER, 2)
 
 
 class Pyswarmd:
     """Gives scripted responses."""
 
     def __init__(self) -> None:
-        self.asked: asyncio.Queue[RoleStanding] = asyncio.Queue()
+        self.asked: asyncio.Queue[RoleState] = asyncio.Queue()
         self.answers: asyncio.Queue[bool] = asyncio.Queue()
 
-    async def settle(self, standing: RoleStanding) -> bool:
-        self.asked.put_nowait(standing)
+    async def settle(self, state: RoleState) -> bool:
+        self.asked.put_nowait(state)
         return await self.answers.get()
 
 
@@ -35,7 +35,7 @@ async def role(pyswarmd: Pyswarmd) -> AsyncIterator[NodeRole]:
     """A worker's."""
     role = NodeRole(WORKER, settle=pyswarmd.settle, entropy=SeededEntropy(1))
     running = asyncio.create_task(role.run())
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         yield role
     running.cancel()
     await asyncio.wait({running})
@@ -48,7 +48,7 @@ async def test_pyswarmd_is_asked_again_until_it_has_answered(role: NodeRole, pys
     assert await pyswarmd.asked.get() == MANAGER
 
 
-async def test_a_wish_that_changed_before_the_answer_follows_it(role: NodeRole, pyswarmd: Pyswarmd):
+async def test_a_desired_role_that_changed_before_the_response_is_applied_next(role: NodeRole, pyswarmd: Pyswarmd):
     role.want(MANAGER)
     await pyswarmd.asked.get()
     role.want(WORKER)
@@ -70,7 +70,7 @@ async def test_what_was_asked_for_may_be_done_though_no_answer_came(role: NodeRo
 async def test_a_demotion_that_was_taken_back_unheard_is_seen_by_the_number_of_promotions(
     role: NodeRole, pyswarmd: Pyswarmd
 ):
-    for standing in (MANAGER, AGAIN):
-        role.want(standing)
-        assert await pyswarmd.asked.get() == standing
+    for state in (MANAGER, AGAIN):
+        role.want(state)
+        assert await pyswarmd.asked.get() == state
         pyswarmd.answers.put_nowait(True)

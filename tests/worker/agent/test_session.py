@@ -12,7 +12,7 @@ import pytest
 from lib.builders import FakeClock, a_service, a_task
 from lib.fake_runtime import FakeNetwork, FakeRuntime
 from lib.merged import merged
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.codec.messages import to_message
@@ -71,10 +71,10 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             yield pb.SessionResponse(session=pb.SessionMessage())
         opened = pb.SessionMessage(session_id=str(self.sessions), heartbeat_period_seconds=self.period)
         yield pb.SessionResponse(session=opened)
-        async for message in merged(self._told(script), self._answers(requests)):
+        async for message in merged(self._scripted(script), self._answers(requests)):
             yield message
 
-    async def _told(self, script: Script) -> AsyncIterator[pb.SessionResponse]:
+    async def _scripted(self, script: Script) -> AsyncIterator[pb.SessionResponse]:
         while (message := await script.get()) is not None:
             await self._notify()
             if isinstance(message, pb.SessionMessage):
@@ -99,7 +99,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             self._changed.notify_all()
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS), self._changed:
+        async with asyncio.timeout(TIMEOUT_SECONDS), self._changed:
             await self._changed.wait_for(holds)
 
 
@@ -172,7 +172,7 @@ class World:
         self.reporter = reporter = Reporter()
         self.journal = Journal(directory / "tasks")
         self.network = QuietNetwork()
-        self.troubles: tuple[NetworkTrouble, ...] = ()
+        self.problems: tuple[NetworkTrouble, ...] = ()
         self.agent = TracedAgent(
             runtime=self.runtime,
             network=self.network,  # type: ignore[arg-type]
@@ -196,7 +196,7 @@ class World:
             addr="10.0.0.1",
             on_message=self._heard,
             contact=Contact(),
-            troubles=lambda: self.troubles,
+            troubles=lambda: self.problems,
         )
 
     async def _heard(self, message: pb.SessionMessage) -> None:
@@ -213,7 +213,7 @@ async def world(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> AsyncIterator[World]:
     """Its runtime is up from the beginning, unless the test's parameter says otherwise."""
-    monkeypatch.setattr(module, "pauses", lambda period: Backoff(first_seconds=0.01, cap_seconds=0.4))
+    monkeypatch.setattr(module, "reconnect_backoff", lambda period: Backoff(first_seconds=0.01, cap_seconds=0.4))
     dispatcher = Dispatcher()
     server = grpc.aio.server()
     dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
@@ -293,22 +293,22 @@ async def test_after_a_gap_the_agent_asks_for_the_whole_set_and_takes_nothing_of
     assert "assign t3" not in world.trace
 
 
-async def test_what_a_complete_set_does_not_name_goes_also_a_container_that_nobody_remembers(world: World):
+async def test_what_a_complete_set_omits_is_removed_including_an_unknown_container(world: World):
     """Swarm mistake 45."""
     config = runtime_pb2.ContainerConfig(labels={"pyswarm.task": "leftover"})
     leftover = runtime_pb2.Container(id="leftover", config=config, state=runtime_pb2.CONTAINER_RUNNING)
     other = runtime_pb2.Container(id="operators", state=runtime_pb2.CONTAINER_RUNNING)
     world.runtime.kept |= {"leftover": leftover, "operators": other}
     for container in (leftover, other):
-        for tell in world.runtime.told:
-            tell(container)
+        for notify in world.runtime.observers:
+            notify(container)
     world.dispatcher.say[1].put_nowait(complete("t1", "t2"))
     await world.until_reported("t1", TaskState.RUNNING)
     await world.until_reported("t2", TaskState.RUNNING)
     world.dispatcher.say[1].put_nowait(None)
     world.dispatcher.say[2].put_nowait(complete("t2", "t3"))
     await world.until_reported("t3", TaskState.RUNNING)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert {await world.runtime.gone.get() for _ in range(2)} == {"leftover", "t1"}
     assert set(world.runtime.kept) == {"t2", "t3", "operators"}
 
@@ -410,9 +410,9 @@ async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world
     world.dispatcher.say[1].put_nowait(complete("t1"))
     world.dispatcher.say[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
-    world.sessions.open_no_more()
+    world.sessions.stop_reconnecting()
     world.dispatcher.say[1].put_nowait(None)  # what the managers do when a node has said goodbye
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await world.running
         await world.agent.remove_everything()
     assert world.dispatcher.sessions == 1
@@ -424,8 +424,8 @@ async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_an
     world.dispatcher.say[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     world.dispatcher.reports.clear()
-    world.reporter.fall_silent()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    world.reporter.mute()
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await world.agent.end_tasks()
     assert world.runtime.kept["t1"].state == runtime_pb2.STOPPED
     other = a_task("t2", service=WEB, node="n1", state=TaskState.ASSIGNED)
@@ -437,7 +437,7 @@ async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_an
     assert world.dispatcher.reports == [{"t1": TaskState.SHUTDOWN}]
 
 
-async def test_a_node_that_stands_in_line_keeps_its_place(world: World):
+async def test_a_queued_node_keeps_its_place(world: World):
     """Reconnecting would cost it its place, and a busy leader another connection."""
     world.dispatcher.in_line = 4
     world.dispatcher.say[1].put_nowait(None)
@@ -446,35 +446,35 @@ async def test_a_node_that_stands_in_line_keeps_its_place(world: World):
     assert world.dispatcher.sessions == 2
 
 
-async def test_a_receipt_is_given_once_news_are_in_force_and_no_task_waits_for_that(world: World):
+async def test_a_receipt_is_sent_once_updates_are_applied_and_no_task_waits_for_that(world: World):
     world.dispatcher.is_older = True  # messages go as they are written here
     world.network.is_in_force.clear()
-    news = incremental(1, assigned=[pb.Assignment(network=networks_pb2.NetworkNews(id="front"))], wants_receipt=True)
-    for message in (complete(), news, incremental(2, "t1")):
+    update = incremental(1, assigned=[pb.Assignment(network=networks_pb2.NetworkNews(id="front"))], wants_receipt=True)
+    for message in (complete(), update, incremental(2, "t1")):
         world.dispatcher.say[1].put_nowait(message)
     await world.until_reported("t1", TaskState.RUNNING)
-    assert [told.id for each in world.network.news for told in each.networks] == ["front"]
+    assert [network.id for each in world.network.news for network in each.networks] == ["front"]
     assert world.dispatcher.mentioned == []
     world.network.is_in_force.set()
     await world.dispatcher.until(lambda: bool(world.dispatcher.mentioned))
     assert world.dispatcher.mentioned == [pb.SessionRequest(receipt=pb.Receipt(sequence=2))]
 
 
-async def test_troubles_are_told_when_they_change_and_only_to_managers_that_know_networks(
+async def test_network_problems_are_reported_when_they_change_and_only_to_managers_that_know_networks(
     world: World, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(network_talk, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(network_talk, "POLL_SECONDS", 0.001)
     world.dispatcher.is_older = True
-    world.troubles = (NetworkTrouble("w1 does not hear m1"),)
+    world.problems = (NetworkTrouble("w1 does not hear m1"),)
     world.dispatcher.say[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     assert world.dispatcher.mentioned == []
     world.dispatcher.say[1].put_nowait(incremental(1, assigned=[pb.Assignment(place=networks_pb2.OwnPlace(number=1))]))
     await eventually(lambda: len(world.dispatcher.mentioned) == 1)
-    world.troubles = ()
+    world.problems = ()
     await eventually(lambda: len(world.dispatcher.mentioned) == 2)
-    told = [[trouble.what for trouble in said.troubles.troubles] for said in world.dispatcher.mentioned]
-    assert told == [["w1 does not hear m1"], []]
+    reported = [[problem.what for problem in request.troubles.troubles] for request in world.dispatcher.mentioned]
+    assert reported == [["w1 does not hear m1"], []]
 
 
 @pytest.mark.parametrize("turns", range(8))
@@ -493,5 +493,5 @@ async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: Wor
     for _ in range(turns):
         await asyncio.sleep(0)
     world.running.cancel()
-    await asyncio.wait({world.running}, timeout=PATIENCE_SECONDS)
+    await asyncio.wait({world.running}, timeout=TIMEOUT_SECONDS)
     assert world.running.cancelled()

@@ -54,7 +54,7 @@ V = HealthState
         pytest.param(S.RUNNING, V.PASSING, True, False, Step.OPEN, id="and gets them again"),
     ],
 )
-def test_what_the_probes_say_decides(state, health, is_ready, is_open, step):
+def test_probe_results_decide_the_step(state, health, is_ready, is_open, step):
     assert (
         next_step(S.RUNNING, state, RUNS, must_release=True, health=health, is_ready=is_ready, is_open=is_open) is step
     )
@@ -68,7 +68,7 @@ def test_an_ended_task_that_holds_nothing_waits_to_be_forgotten():
     assert next_step(S.REMOVE, S.FAILED, None, must_release=False) is Step.WAIT
 
 
-def test_how_an_end_is_told():
+def test_the_final_status_of_an_exited_container():
     assert final_status(pb.Container(exit_code=0), was_asked=False)[0] is S.COMPLETE
     assert final_status(pb.Container(exit_code=137), was_asked=True)[0] is S.SHUTDOWN
     state, _, err = final_status(pb.Container(exit_code=137, oom_killed=True), was_asked=False)

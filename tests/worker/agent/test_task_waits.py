@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 import pytest
-from lib.driven_task import Driven
+from lib.driven_task import TaskHarness
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
@@ -28,8 +28,10 @@ LOCAL = pb.Image(id="sha256:local", references=[IMAGE])
 Pull = Callable[[str], AsyncIterator[pb.PullProgress]]
 
 
-def a_task(directory: Path, pull: Pull | None = None, local: Sequence[pb.Image] = (), **container: object) -> Driven:
-    driven = Driven(directory)
+def a_task(
+    directory: Path, pull: Pull | None = None, local: Sequence[pb.Image] = (), **container: object
+) -> TaskHarness:
+    driven = TaskHarness(directory)
     spec = replace(driven.accepted.spec.container_spec, image=IMAGE, **container)
     driven.accepted = replace(driven.accepted, spec=replace(driven.accepted.spec, container_spec=spec))
 
@@ -71,7 +73,7 @@ async def forever(*_: object, **__: object) -> None:
     await asyncio.Event().wait()
 
 
-def messages(driven: Driven) -> list[str]:
+def messages(driven: TaskHarness) -> list[str]:
     return [status.message for status in driven.reports]
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from pyswarm.worker.agent.turns import SharedTurns
+from pyswarm.worker.agent.turns import Coalescer
 
 
 class Work:
@@ -24,15 +24,15 @@ class Work:
         return number
 
 
-async def asked(turns: SharedTurns[int], times: int) -> list[asyncio.Task[int]]:
+async def asked(turns: Coalescer[int], times: int) -> list[asyncio.Task[int]]:
     tasks = [asyncio.create_task(turns.outcome()) for _ in range(times)]
     await asyncio.sleep(0)
     return tasks
 
 
-async def test_those_who_ask_during_a_turn_share_the_next_one():
+async def test_callers_during_a_run_share_the_next_one():
     work = Work()
-    turns = SharedTurns(work)
+    turns = Coalescer(work)
     first = await asked(turns, 1)
     others = await asked(turns, 3)
     for _ in range(5):
@@ -41,9 +41,9 @@ async def test_those_who_ask_during_a_turn_share_the_next_one():
     assert work.turns == 2
 
 
-async def test_a_failure_is_told_to_all_who_asked_for_that_turn_and_the_next_turn_is_tried():
+async def test_a_failure_is_raised_to_all_callers_of_that_run_and_the_next_run_is_tried():
     work = Work()
-    turns = SharedTurns(work)
+    turns = Coalescer(work)
     first = await asked(turns, 1)
     others = await asked(turns, 2)
     work.go_on.release()
@@ -57,9 +57,9 @@ async def test_a_failure_is_told_to_all_who_asked_for_that_turn_and_the_next_tur
     assert await turns.outcome() == 3
 
 
-async def test_the_next_in_line_takes_a_turn_of_its_own_when_an_asker_is_cancelled():
+async def test_the_next_caller_starts_its_own_run_when_one_is_cancelled():
     work = Work()
-    turns = SharedTurns(work)
+    turns = Coalescer(work)
     (first,) = await asked(turns, 1)
     (second,) = await asked(turns, 1)
     first.cancel()

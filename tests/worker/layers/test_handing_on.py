@@ -13,7 +13,7 @@ from lib.certificates import CertificateMaker
 from lib.faulty_registry import FaultyRegistry, faulty_registry
 from lib.layer_nodes import LayerNode, assigned, layer_node
 from lib.oci_images import digest_of, entry, layer_tar, make_image, make_index
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.ports import free_port
 
 from pyswarm.agent_runtime.image import layers
@@ -40,7 +40,7 @@ Nodes = Callable[..., Awaitable[LayerNode]]
 def _no_haste(monkeypatch: pytest.MonkeyPatch) -> None:
     """All nodes share one event loop, which a busy machine stops for longer than a source is given."""
     for name in ("source.KNOCK_SECONDS", "source.OPENING_SECONDS", "speed.WINDOW_SECONDS"):
-        monkeypatch.setattr(f"pyswarm.worker.layers.{name}", PATIENCE_SECONDS)
+        monkeypatch.setattr(f"pyswarm.worker.layers.{name}", TIMEOUT_SECONDS)
 
 
 @pytest.fixture
@@ -81,8 +81,8 @@ def stalled_layers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def fetch(reader: LayerNode, registry: FaultyRegistry, *sources: LayerNode, of_cluster: bool = False) -> str:
     reference = f"{registry.reference}@{IMAGE.digest}"
-    told = assigned(MAKER, reader.name, reference, [each.as_source for each in sources], of_cluster=of_cluster)
-    remark = await reader.fetch(told)
+    assignment = assigned(MAKER, reader.name, reference, [each.as_source for each in sources], of_cluster=of_cluster)
+    remark = await reader.fetch(assignment)
     assert ((await reader.store.resolve(reference)).layers[1] / "top").read_bytes() == b"top"
     return remark
 
@@ -91,9 +91,9 @@ def layers_sent(registry: FaultyRegistry) -> int:
     return sum(registry.seen[200, f"/v2/web/blobs/{digest_of(layer)}"] for layer in IMAGE.layers)
 
 
-def source_for(reader: LayerNode, told: pb.ImageSource, ticket_of: str = "") -> Source:
+def source_for(reader: LayerNode, peer: pb.ImageSource, ticket_of: str = "") -> Source:
     ticket = assigned(MAKER, ticket_of or reader.name, f"x@{IMAGE.digest}", ()).ticket
-    return Source(told, reader.paths.certificates, lambda: pb.AskForImage(digest=IMAGE.digest, ticket=ticket))
+    return Source(peer, reader.paths.certificates, lambda: pb.AskForImage(digest=IMAGE.digest, ticket=ticket))
 
 
 async def nowhere_else() -> bool:
@@ -106,15 +106,15 @@ async def test_one_pull_serves_a_chain_of_nodes_that_begin_together(node: Nodes,
     assert layers_sent(registry) == len(IMAGE.layers)
 
 
-async def test_a_source_whose_door_is_open_already_is_waited_for_until_it_begins(
+async def test_a_source_that_is_already_serving_is_waited_for_until_it_begins(
     node: Nodes, registry: FaultyRegistry
 ) -> None:
     a, b = await node("a"), await node("b")
     await a.load("other:1", make_image(layer_tar(entry("other", b""))))
     source = source_for(b, a.as_source)
     with pytest.raises(NotFound):
-        await source.documents(seconds=PATIENCE_SECONDS)
-    a.part.told.take({IMAGE.digest: assigned(MAKER, "a", f"{registry.reference}@{IMAGE.digest}", ())})
+        await source.documents(seconds=TIMEOUT_SECONDS)
+    a.part.assigned.take({IMAGE.digest: assigned(MAKER, "a", f"{registry.reference}@{IMAGE.digest}", ())})
     with pytest.raises(Unreachable, match="in time"):
         await source.documents(seconds=0.2)
     await source.close()
@@ -127,17 +127,17 @@ async def test_a_layer_is_handed_on_while_it_comes_and_its_reader_hears_of_a_bre
     a, b = await node("a"), await node("b")
     pulling = asyncio.create_task(fetch(a, registry))
     source = source_for(b, a.as_source)
-    pieces = source.layer(digest_of(BASE), is_patient=True, is_whole_elsewhere=nowhere_else)
-    first = await anext(piece async for piece in pieces if piece.data)
+    chunks = source.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else)
+    first = await anext(chunk async for chunk in chunks if chunk.data)
     assert IMAGE.layers[0].startswith(first.data)
     pulling.cancel()
     with pytest.raises(OutOfSequence):
-        _ = [piece async for piece in pieces]
+        _ = [chunk async for chunk in chunks]
     await source.close()
 
 
 @pytest.mark.usefixtures("stalled_layers")
-async def test_a_slow_registry_holds_up_nobody_who_gets_the_layers_elsewhere(
+async def test_a_slow_registry_does_not_block_a_node_that_gets_the_layers_from_peers(
     node: Nodes, registry: FaultyRegistry
 ) -> None:
     a, b = await node("a", has_it=True), await node("b")
@@ -145,7 +145,7 @@ async def test_a_slow_registry_holds_up_nobody_who_gets_the_layers_elsewhere(
     slow = asyncio.create_task(b.store.pull(registry.reference, lambda step: has_begun.set() if step.layer else None))
     await has_begun.wait()
     await fetch(b, registry, a)
-    assert (await asyncio.wait_for(slow, PATIENCE_SECONDS)).id == IMAGE.id
+    assert (await asyncio.wait_for(slow, TIMEOUT_SECONDS)).id == IMAGE.id
 
 
 async def test_an_image_that_is_known_by_its_index_is_handed_on(
@@ -248,11 +248,11 @@ async def test_a_layer_that_is_removed_while_it_is_read_ends_as_not_found(node: 
     a, image = await node("a"), make_image(layer_tar(*(entry(f"f{n}", bytes(1 << 20)) for n in range(3))))
     await a.load("big:1", image)
     (layer,) = (await a.store.resolve("big:1")).layers
-    pieces = a.store.exchange.read_layer(image.digest, f"sha256:{layer.name}", 0)
-    await anext(pieces)
+    chunks = a.store.exchange.read_layer(image.digest, f"sha256:{layer.name}", 0)
+    await anext(chunks)
     shutil.rmtree(layer)
     with pytest.raises(NotFound, match="removed meanwhile"):
-        _ = [piece async for piece in pieces]
+        _ = [chunk async for chunk in chunks]
 
 
 @pytest.mark.parametrize("has_registry", [True, False])
@@ -266,32 +266,32 @@ async def test_a_slow_source_is_left_unless_there_is_no_other(
     assert layers_sent(registry) == (len(IMAGE.layers) if has_registry else 0)
 
 
-async def test_the_door_wants_the_callers_own_ticket_and_is_the_node_that_was_named(
+async def test_the_servicer_requires_the_callers_ticket_and_must_be_the_named_node(
     node: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = await node("a", has_it=True), await node("b")
     borrowed, own = source_for(b, a.as_source, ticket_of="c"), source_for(b, a.as_source)
     mistaken = source_for(b, pb.ImageSource(node_id="c", name="c", host="127.0.0.1", port=a.as_source.port))
     with pytest.raises(PermissionDenied, match="another node"):
-        await borrowed.documents(seconds=PATIENCE_SECONDS)
+        await borrowed.documents(seconds=TIMEOUT_SECONDS)
     with pytest.raises(PermissionDenied, match="another node"):
-        await anext(borrowed.layer(digest_of(BASE), is_patient=True, is_whole_elsewhere=nowhere_else))
+        await anext(borrowed.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else))
     with pytest.raises(Unreachable):
-        await mistaken.documents(seconds=PATIENCE_SECONDS)
+        await mistaken.documents(seconds=TIMEOUT_SECONDS)
     secret = layer_tar(entry("secret", b""))
     await a.load("private:1", make_image(secret))
     with pytest.raises(NotFound, match="has no layer"):
-        await anext(own.layer(digest_of(secret), is_patient=True, is_whole_elsewhere=nowhere_else))
+        await anext(own.layer(digest_of(secret), accepts_slow=True, is_whole_elsewhere=nowhere_else))
     monkeypatch.setattr(door, "READERS_MAX", 0)
     with pytest.raises(ResourceExhausted, match="busy"):
-        await anext(own.layer(digest_of(BASE), is_patient=True, is_whole_elsewhere=nowhere_else))
+        await anext(own.layer(digest_of(BASE), accepts_slow=True, is_whole_elsewhere=nowhere_else))
     for source in (borrowed, own, mistaken):
         await source.close()
 
 
 async def test_a_transfer_from_a_node_reports_its_bytes_and_its_source(node: Nodes, registry: FaultyRegistry):
-    keeper, reader = await node("keeper", has_it=True), await node("reader")
+    holder, reader = await node("keeper", has_it=True), await node("reader")
     reference = f"{registry.reference}@{IMAGE.digest}"
     status = PullStatus(reference)
-    await reader.fetch(assigned(MAKER, reader.name, reference, [keeper.as_source]), status)
+    await reader.fetch(assigned(MAKER, reader.name, reference, [holder.as_source]), status)
     assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from keeper", status.reason())

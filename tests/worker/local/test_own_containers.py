@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import islice, permutations
 
 import pytest
-from lib.own_containers import STAYS, Own, a_spec, own_containers
-from lib.own_node import IMAGE, OwnNode, busybox_image
-from lib.patience import PATIENCE_SECONDS
+from lib.own_containers import STAYS, StandaloneClient, a_spec, own_containers
+from lib.own_node import IMAGE, StandaloneNode, busybox_image
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.model.confinement import Confinement
@@ -22,19 +22,19 @@ pytestmark = pytest.mark.kernel
 
 
 @pytest.fixture
-async def own(own_node: OwnNode) -> AsyncIterator[Own]:
+async def own(own_node: StandaloneNode) -> AsyncIterator[StandaloneClient]:
     async with own_containers(own_node) as containers:
         yield containers
 
 
-async def ended(own: Own, id: str) -> int:
+async def ended(own: StandaloneClient, id: str) -> int:
     """Start it, and return its exit code."""
     end = await own.waiting(id, "next-exit")
     await own.start(id)
     return await end
 
 
-async def test_a_container_lives_again_with_its_files_and_goes_by_id_name_and_beginning(own: Own):
+async def test_a_container_restarts_with_its_files_and_is_found_by_id_name_and_prefix(own: StandaloneClient):
     id = await own.create(a_spec("hostname; echo x >> /n; exit $(wc -l < /n)", name="/counter"))
     assert [await ended(own, name) for name in (id, "counter", id[:8])] == [1, 2, 3]
     assert await own.output(id) == [id[:12]] * 3
@@ -45,7 +45,9 @@ async def test_a_container_lives_again_with_its_files_and_goes_by_id_name_and_be
         await own.get("counter")
 
 
-async def test_a_password_in_the_environment_leaves_the_node_with_its_container(own: Own, own_node: OwnNode):
+async def test_a_password_in_the_environment_leaves_the_node_with_its_container(
+    own: StandaloneClient, own_node: StandaloneNode
+):
     def files_with_it() -> str:
         return own_node.host.run("grep", "-rlsD", "skip", "open-sesame", str(own_node.host.state), check=False).stdout
 
@@ -55,18 +57,18 @@ async def test_a_password_in_the_environment_leaves_the_node_with_its_container(
     own_node.until(lambda: not files_with_it(), "the password to be in no file")
 
 
-async def test_a_name_is_one_containers_until_it_is_renamed(own: Own):
+async def test_a_name_is_one_containers_until_it_is_renamed(own: StandaloneClient):
     first, nameless = await own.create(a_spec(name="taken")), await own.create(a_spec())
     assert "_" in (await own.get(nameless)).spec.name
     with pytest.raises(AlreadyExists, match=f'"/taken" is already in use by container "{first}"'):
         await own.local.RenameOwnContainer(pb.RenameOwnContainerRequest(container=nameless, name="taken"))
     await own.local.RenameOwnContainer(pb.RenameOwnContainerRequest(container="taken", name="other"))
-    assert (await own.seen(first)).config.name == "other"
+    assert (await own.runtime_container(first)).config.name == "other"
     made = await asyncio.gather(*(own.create(a_spec(name="taken")) for _ in range(3)), return_exceptions=True)
     assert sorted(type(each).__name__ for each in made) == ["AlreadyExists", "AlreadyExists", "str"]
 
 
-async def test_a_container_that_cannot_be_created_leaves_nothing(own: Own):
+async def test_a_container_that_cannot_be_created_leaves_nothing(own: StandaloneClient):
     before = await own.ids()
     with pytest.raises(NotFound, match=r"^No such image: absent:latest"):
         await own.create(a_spec(container={"image": "absent"}, name="again"))
@@ -76,7 +78,7 @@ async def test_a_container_that_cannot_be_created_leaves_nothing(own: Own):
     await own.create(a_spec(name="again"))
 
 
-async def test_a_running_container_is_removed_by_force_alone(own: Own):
+async def test_a_running_container_is_removed_by_force_alone(own: StandaloneClient):
     id = await own.run(a_spec())
     assert (await own.start(id)).nothing_to_do
     await own.runtime.PauseContainer(runtime_pb2.ContainerId(id=id))
@@ -88,13 +90,13 @@ async def test_a_running_container_is_removed_by_force_alone(own: Own):
     await own.remove(id, force=True)
     assert [await end for end in ends] == [137] * 3
     with pytest.raises(NotFound):
-        await own.seen(id)
+        await own.runtime_container(id)
 
 
-async def test_auto_remove_takes_it_with_its_volumes_after_its_end_and_after_a_failed_start(own: Own):
+async def test_auto_remove_takes_it_with_its_volumes_after_its_end_and_after_a_failed_start(own: StandaloneClient):
     volume = {"mounts": (Mount(MountType.VOLUME, target="/data"),)}
     id = await own.create(a_spec("exit 7", container=volume, auto_remove=True))
-    name = (await own.seen(id)).mounts[0].mount.source
+    name = (await own.runtime_container(id)).mounts[0].mount.source
     end = await own.waiting(id, "removed")
     await own.start(id)
     assert await end == 7
@@ -108,14 +110,14 @@ async def test_auto_remove_takes_it_with_its_volumes_after_its_end_and_after_a_f
     assert (await own.ids()).isdisjoint({id, failing})
 
 
-async def test_a_start_that_fails_leaves_it_created_whatever_its_policy(own: Own):
+async def test_a_start_that_fails_leaves_it_created_whatever_its_policy(own: StandaloneClient):
     id = await own.create(a_spec(restart="always", container={"args": ("absent",)}))
     with pytest.raises(FailedPrecondition):
         await own.start(id)
-    assert ((await own.seen(id)).state, (await own.get(id)).is_restarting) == (runtime_pb2.CREATED, False)
+    assert ((await own.runtime_container(id)).state, (await own.get(id)).is_restarting) == (runtime_pb2.CREATED, False)
 
 
-async def test_on_failure_gives_up_after_its_attempts(own: Own):
+async def test_on_failure_gives_up_after_its_attempts(own: StandaloneClient):
     id = await own.run(a_spec("echo tried; exit 1", restart="on-failure:2"))
     await own.until(lambda: own.output(id), lambda lines: len(lines) == 3)
     assert await (await own.waiting(id)) == 1
@@ -123,16 +125,16 @@ async def test_on_failure_gives_up_after_its_attempts(own: Own):
     assert (found.restart_count, found.is_restarting) == (2, False)
 
 
-async def test_it_is_said_to_be_restarting_until_its_last_life_has_begun(own: Own):
+async def test_it_is_restarting_until_its_last_run_has_begun(own: StandaloneClient):
     id = await own.run(a_spec("echo tried; exit 1", restart="on-failure:1"))
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while not (found := await own.get(id)).restart_count or found.is_restarting:
             pass
-    seen = await own.seen(id)
+    seen = await own.runtime_container(id)
     assert seen.state == runtime_pb2.CONTAINER_RUNNING or await own.output(id) == ["tried"] * 2
 
 
-async def test_a_link_tells_the_others_ports_and_variables_anew_at_each_start(own: Own):
+async def test_link_variables_are_recomputed_at_each_start(own: StandaloneClient):
     await own.run(a_spec(name="db", exposed_ports=("5432/tcp",), container={"env": ("WORD=hush", "HOME=/db")}))
     address = (await own.get("db")).links[0].address.partition("/")[0]
     linked = OwnEndpoint("bridge", links=("db:my-db",))
@@ -145,10 +147,10 @@ async def test_a_link_tells_the_others_ports_and_variables_anew_at_each_start(ow
 
 
 @pytest.mark.parametrize("how", ["stop", "kill", "kill TERM", "stop past the worker"])
-async def test_a_policy_outlives_other_signals_and_ends_with(own: Own, how: str):
+async def test_a_policy_outlives_other_signals_and_ends_with(own: StandaloneClient, how: str):
     id = await own.run(a_spec(restart="always"))
     await own.kill(id, "USR1")
-    await own.until_lives(id, 2)
+    await own.until_runs(id, 2)
     end = await own.waiting(id)
     if how == "stop past the worker":
         await own.runtime.StopContainer(runtime_pb2.StopContainerRequest(id=id, use_default_grace=True))
@@ -161,12 +163,12 @@ async def test_a_policy_outlives_other_signals_and_ends_with(own: Own, how: str)
         await own.kill(id)
 
 
-async def test_a_restart_keeps_a_container_with_auto_remove_and_is_told(own: Own):
+async def test_a_restart_keeps_a_container_with_auto_remove_and_emits_an_event(own: StandaloneClient):
     id, since = await own.run(a_spec(auto_remove=True)), time.time()
     await own.local.RestartOwnContainer(pb.StopOwnContainerRequest(container=id))
-    await own.until_lives(id, 2)
-    told = own.runtime.WatchEvents(runtime_pb2.WatchEventsRequest(since=since, until=time.time(), all_kinds=True))
-    actions = [event.action async for event in told if id in (event.id, event.attributes.get("container"))]
+    await own.until_runs(id, 2)
+    events = own.runtime.WatchEvents(runtime_pb2.WatchEventsRequest(since=since, until=time.time(), all_kinds=True))
+    actions = [event.action async for event in events if id in (event.id, event.attributes.get("container"))]
     assert [action for action in actions if action != "stop"] == [
         "kill",
         "die",
@@ -177,7 +179,7 @@ async def test_a_restart_keeps_a_container_with_auto_remove_and_is_told(own: Own
     ]
 
 
-async def test_one_that_is_removed_past_the_worker_is_forgotten(own: Own):
+async def test_one_that_is_removed_past_the_worker_is_forgotten(own: StandaloneClient):
     id = await own.run(a_spec(restart="always", name="doomed"))
     end = await own.waiting(id, "removed")
     await own.runtime.RemoveContainer(runtime_pb2.RemoveContainerRequest(id=id, force=True))
@@ -185,7 +187,7 @@ async def test_one_that_is_removed_past_the_worker_is_forgotten(own: Own):
     await own.create(a_spec(name="doomed"))
 
 
-async def test_many_callers_at_once_leave_worker_runtime_and_network_agreed(own: Own):
+async def test_many_callers_at_once_leave_worker_runtime_and_network_agreed(own: StandaloneClient):
     id = await own.create(a_spec("sleep 1000", restart="always", container={"stop_grace_period_seconds": 0}))
     restart = pb.StopOwnContainerRequest(container=id)
     calls = [
@@ -197,7 +199,7 @@ async def test_many_callers_at_once_leave_worker_runtime_and_network_agreed(own:
     for order in islice(permutations(calls), 0, None, 4):
         for outcome in await asyncio.gather(*(awaited(call) for call in order), return_exceptions=True):
             assert not isinstance(outcome, Exception) or "is not running" in str(outcome)
-        runs = (await own.seen(id)).state == runtime_pb2.CONTAINER_RUNNING
+        runs = (await own.runtime_container(id)).state == runtime_pb2.CONTAINER_RUNNING
         assert bool((await own.get(id)).links[0].address) == runs
         assert (await own.stop(id)).nothing_to_do != runs
 
@@ -206,7 +208,7 @@ async def awaited(call: Callable[[], Awaitable[object]]) -> object:
     return await call()
 
 
-async def test_an_update_changes_what_it_names(own: Own):
+async def test_an_update_changes_what_it_names(own: StandaloneClient):
     id = await own.run(a_spec())
     limits, restart = types_pb2.Resources(pids=50), pb.OwnRestart(name="always")
     await own.local.UpdateOwnContainer(pb.UpdateOwnContainerRequest(container=id, limits=limits))
@@ -214,11 +216,11 @@ async def test_an_update_changes_what_it_names(own: Own):
     with pytest.raises(InvalidArgument, match="Minimum memory limit"):
         await own.local.UpdateOwnContainer(pb.UpdateOwnContainerRequest(container=id, limits={"memory_bytes": 5}))
     await own.kill(id, "USR1")
-    await own.until_lives(id, 2)
-    assert ((await own.get(id)).spec.limits, (await own.seen(id)).limits) == (limits, limits)
+    await own.until_runs(id, 2)
+    assert ((await own.get(id)).spec.limits, (await own.runtime_container(id)).limits) == (limits, limits)
 
 
-async def test_volumes_and_namespaces_are_shared_with_a_container_whatever_it_is_called_later(own: Own):
+async def test_volumes_and_namespaces_are_shared_with_a_container_whatever_it_is_called_later(own: StandaloneClient):
     volume = {"mounts": (Mount(MountType.VOLUME, target="/data"),)}
     await own.run(a_spec(f"echo kept > /data/file; {STAYS}", container=volume, name="owner"))
     shares = {"confinement": Confinement(pid_namespace="container:owner")}
@@ -228,7 +230,9 @@ async def test_volumes_and_namespaces_are_shared_with_a_container_whatever_it_is
     assert (await ended(own, id), (await own.output(id))[0]) == (0, "kept")
 
 
-async def test_health_is_known_from_the_start_and_follows_the_images_check(own: Own, own_node: OwnNode):
+async def test_health_is_known_from_the_start_and_follows_the_images_check(
+    own: StandaloneClient, own_node: StandaloneNode
+):
     own_node.load(busybox_image(Healthcheck={"Test": ["CMD-SHELL", "echo asked; mkdir /once"]}), "checked:1")
     check = HealthConfig(interval_seconds=0.05, retries=2)
     id, since = (
@@ -236,45 +240,47 @@ async def test_health_is_known_from_the_start_and_follows_the_images_check(own: 
         time.time(),
     )
     await own.start(id)
-    assert (await own.seen(id)).health.status
+    assert (await own.runtime_container(id)).health.status
 
     async def actions() -> list[str]:
-        told = own.runtime.WatchEvents(runtime_pb2.WatchEventsRequest(since=since, until=time.time()))
-        return [event.action async for event in told if event.id == id]
+        events = own.runtime.WatchEvents(runtime_pb2.WatchEventsRequest(since=since, until=time.time()))
+        return [event.action async for event in events if event.id == id]
 
     # Probes may fail before the file is there, too.
-    await own.until(actions, lambda told: "health_status: healthy" in told)
+    await own.until(actions, lambda events: "health_status: healthy" in events)
     await own.until(
-        lambda: own.seen(id),
+        lambda: own.runtime_container(id),
         lambda seen: seen.health.status == "unhealthy" and seen.health.probes[-1].output.startswith("asked\n"),
     )
     restarted = time.time()
     await own.local.RestartOwnContainer(pb.StopOwnContainerRequest(container=id, grace_seconds=0))
-    assert all(probe.started_at > restarted for probe in (await own.seen(id)).health.probes)
+    assert all(probe.started_at > restarted for probe in (await own.runtime_container(id)).health.probes)
     await own.remove(id, force=True)
     own_node.pyswarm("image", "rm", "checked:1")
 
 
-async def test_a_start_that_fails_in_the_network_is_remembered_until_the_next(own: Own):
+async def test_a_start_that_fails_in_the_network_is_remembered_until_the_next(own: StandaloneClient):
     spec = a_spec(ports=(PortBinding("tcp", 80, host_port=8079),))
     first, second = await own.run(spec), await own.create(spec)
     with pytest.raises(SwarmError, match="port is already allocated"):
         await own.start(second)
-    seen = await own.seen(second)
+    seen = await own.runtime_container(second)
     assert (seen.state, seen.exit_code, "port is already allocated" in seen.error) == (runtime_pb2.CREATED, 128, True)
     await own.stop(first)
     await own.start(second)
-    seen = await own.seen(second)
+    seen = await own.runtime_container(second)
     assert (seen.state, seen.exit_code, seen.error) == (runtime_pb2.CONTAINER_RUNNING, 0, "")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("check", ["--health-http=80/group", "--health-tcp=80"])
 @pytest.mark.parametrize("network", ["bridge", "none"])
-async def test_a_page_or_a_port_tells_how_it_is(own: Own, own_node: OwnNode, check: str, network: str):
+async def test_http_and_tcp_checks_report_its_health(
+    own: StandaloneClient, own_node: StandaloneNode, check: str, network: str
+):
     flags = ("-d", "--network", network, check, "--health-interval=50ms", "--health-retries=1")
     id = own_node.pyswarm("run", *flags, IMAGE, "sh", "-c", "httpd -h /etc; exec sleep 1000").strip()
     own.made.append(id)
-    await own.until(lambda: own.seen(id), lambda seen: seen.health.status == "healthy")
+    await own.until(lambda: own.runtime_container(id), lambda seen: seen.health.status == "healthy")
     own_node.pyswarm("exec", id, "killall", "httpd")
-    await own.until(lambda: own.seen(id), lambda seen: seen.health.status == "unhealthy")
+    await own.until(lambda: own.runtime_container(id), lambda seen: seen.health.status == "unhealthy")

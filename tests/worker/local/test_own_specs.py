@@ -9,7 +9,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec
 from pyswarm.proto.model.spec import HealthConfig, SecretReference
 from pyswarm.worker.local.config import hostname_of, hosts_of, runtime_config
-from pyswarm.worker.local.names import checked_name, made_up_name
+from pyswarm.worker.local.names import checked_name, generate_name
 from pyswarm.worker.local.validation import validate
 
 
@@ -20,9 +20,9 @@ def test_a_name_against_dockers_rule_is_refused(name: str):
 
 
 @given(st.binary(min_size=32, max_size=32))
-def test_a_made_up_name_keeps_the_rule_and_is_free(id: bytes):
-    first = made_up_name(id.hex(), ())
-    second = made_up_name(id.hex(), {first})
+def test_a_generated_name_is_valid_and_free(id: bytes):
+    first = generate_name(id.hex(), ())
+    second = generate_name(id.hex(), {first})
     assert checked_name(first) == first != second == checked_name(second)
 
 
@@ -68,7 +68,7 @@ def test_its_hostname_is_that_of_whose_network_it_has(spec: OwnSpec, of_owner: s
     assert hostname_of("0123456789abcdef", spec, of_node="node", of_owner=of_owner) == hostname
 
 
-def test_its_own_name_and_the_nodes_stand_for_the_addresses_of_this_life():
+def test_its_hostname_and_the_nodes_name_resolve_to_the_addresses_of_this_run():
     spec = a_spec(container={"extra_hosts": ("node:host-gateway", "six:::1")})
     assert hosts_of(spec, "h", address="10.0.0.2", gateway="10.0.0.1") == ["node:10.0.0.1", "six:::1", "h:10.0.0.2"]
     assert hosts_of(spec, "h", address="", gateway="") == ["six:::1"]

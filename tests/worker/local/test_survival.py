@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.own_containers import STAYS, a_spec, own_containers
-from lib.own_node import IMAGE, OwnNode, busybox_image, own_node
+from lib.own_node import IMAGE, StandaloneNode, busybox_image, own_node
 from msgspec.structs import replace
 
 from pyswarm.deploy.lab import images
@@ -40,24 +40,24 @@ asyncio.run(main())
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnNode]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StandaloneNode]:
     with own_node(tmp_path_factory.mktemp("s"), with_registry=True) as node:
         yield node
 
 
-def page(node: OwnNode) -> str:
+def page(node: StandaloneNode) -> str:
     """Return what a neighbour of the node gets at its port."""
     words = node.lab.switch.command("busybox", "wget", "-qO-", f"http://{node.host.address}:{PORT}/")
     return subprocess.run(words, capture_output=True, text=True, timeout=20, check=False).stdout.strip()
 
 
-def init(node: OwnNode) -> None:
+def init(node: StandaloneNode) -> None:
     """A boot rewrites config.toml, so `init` restarts the runtime: the next command finds the new one."""
     node.pyswarm("init", "--advertise-addr", node.host.address)
     node.pyswarm("image", "ls")
 
 
-def test_a_node_without_a_cluster_and_without_containers_sets_up_nothing(node: OwnNode):
+def test_a_node_without_a_cluster_and_without_containers_sets_up_nothing(node: StandaloneNode):
     assert [
         line.split()[0].partition("@")[0]
         for line in node.host.run("ip", "-br", "link", "show", "up").stdout.splitlines()
@@ -67,30 +67,30 @@ def test_a_node_without_a_cluster_and_without_containers_sets_up_nothing(node: O
     assert node.socket("worker.sock").stat().st_mode & 0o777 == 0o600
 
 
-async def test_ends_policies_checks_and_ports_outlive_the_death_of_every_daemon(node: OwnNode):
+async def test_ends_policies_checks_and_ports_outlive_the_death_of_every_daemon(node: StandaloneNode):
     async with own_containers(node) as own:
         check = {"healthcheck": HealthConfig(test=("CMD-SHELL", "! test -e /ill"), interval_seconds=0.1, retries=1)}
         serves, checked = await own.run(SERVES), await own.run(a_spec(container=check))
         plain, again, brief = [
             await own.run(spec) for spec in (a_spec(), a_spec(restart="on-failure"), a_spec(auto_remove=True))
         ]
-        pids = {id: str((await own.seen(id)).pid) for id in own.made}
+        pids = {id: str((await own.runtime_container(id)).pid) for id in own.made}
         supervisor = node.host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split()
         node.host.run("kill", "-KILL", *supervisor, str(node.pid_of("worker")), str(node.pid_of("runtime")))
         node.host.run("kill", "-USR1", pids[plain], pids[again], pids[brief])
         assert page(node) == "page"
 
-        await own.until_lives(again, 2)
+        await own.until_runs(again, 2)
         await own.until(own.ids, lambda ids: brief not in ids)
         assert await (await own.waiting(plain)) == 4
-        assert (page(node), str((await own.seen(serves)).pid)) == ("page", pids[serves])
-        await own.until(lambda: own.seen(checked), lambda seen: seen.health.status == "healthy")
+        assert (page(node), str((await own.runtime_container(serves)).pid)) == ("page", pids[serves])
+        await own.until(lambda: own.runtime_container(checked), lambda seen: seen.health.status == "healthy")
         node.pyswarm("exec", checked, "touch", "/ill")
-        await own.until(lambda: own.seen(checked), lambda seen: seen.health.status == "unhealthy")
+        await own.until(lambda: own.runtime_container(checked), lambda seen: seen.health.status == "unhealthy")
 
 
 @pytest.mark.parametrize("event", ["shut_down", "cut_power"])
-async def test_after_a_boot_those_run_whose_policy_says_so(node: OwnNode, event: str):
+async def test_after_a_boot_containers_run_according_to_their_policy(node: StandaloneNode, event: str):
     async with own_containers(node, kept=True) as own:
         ids = {policy: await own.run(a_spec(restart=policy)) for policy in ("no", "on-failure", "unless-stopped")}
         ids |= {"always": await own.run(SERVES), "never started": await own.create(a_spec(restart="always"))}
@@ -104,21 +104,21 @@ async def test_after_a_boot_those_run_whose_policy_says_so(node: OwnNode, event:
         own.made += ids.values()
         running = {"always", "always, stopped", "unless-stopped"}
         for name in running:
-            await own.until_lives(ids[name], 2)
+            await own.until_runs(ids[name], 2)
         await own.until(own.ids, lambda found: found == set(ids.values()))
-        seen = {name: await own.seen(id) for name, id in ids.items()}
+        seen = {name: await own.runtime_container(id) for name, id in ids.items()}
         assert {name for name in ids if seen[name].state == runtime_pb2.CONTAINER_RUNNING} == running
         assert not any([(await own.get(ids[name])).is_restarting for name in ids.keys() - running])
         assert seen["no"].exit_code == (3 if event == "shut_down" else 255)
         assert page(node) == "page"
 
 
-async def test_a_cluster_comes_and_goes_unnoticed(node: OwnNode):
+async def test_a_cluster_comes_and_goes_unnoticed(node: StandaloneNode):
     image = f"{REGISTRY}/busybox:1"
     node.load(busybox_image(), image)
     async with own_containers(node) as own:
         id = await own.run(SERVES)
-        before = (node.pid_of("worker"), (await own.seen(id)).pid, await own.get(id))
+        before = (node.pid_of("worker"), (await own.runtime_container(id)).pid, await own.get(id))
         end = await own.waiting(id)
         for _ in range(2):
             init(node)
@@ -131,15 +131,15 @@ async def test_a_cluster_comes_and_goes_unnoticed(node: OwnNode):
             node.pyswarm("leave", "--force")
             assert len((await own.runtime.ListContainers(runtime_pb2.ListContainersRequest())).containers) == 1
             assert page(node) == "page"
-        assert (node.pid_of("worker"), (await own.seen(id)).pid, await own.get(id)) == before
+        assert (node.pid_of("worker"), (await own.runtime_container(id)).pid, await own.get(id)) == before
 
         await own.kill(id, "USR1")
         assert await end == 4
-        await own.until_lives(id, 2)
+        await own.until_runs(id, 2)
         assert page(node) == "page"
 
 
-async def test_a_node_that_leaves_keeps_their_networks_and_names_also_without_its_worker(node: OwnNode):
+async def test_a_node_that_leaves_keeps_their_networks_and_names_also_without_its_worker(node: StandaloneNode):
     async with own_containers(node) as own:
         node.pyswarm("network", "create", "--driver", "bridge", "mine")
         id = await own.run(replace(SERVES, name="server", endpoints=(OwnEndpoint("mine"),)))
@@ -155,7 +155,7 @@ async def test_a_node_that_leaves_keeps_their_networks_and_names_also_without_it
             assert (page(node), await own.output(id)) == ("page", ["up"])
 
 
-async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: OwnNode):
+async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: StandaloneNode):
     async with own_containers(node) as own:
         await own.run(a_spec())
         id = await own.create(SERVES)
@@ -163,7 +163,7 @@ async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: OwnNode)
         node.host.run("kill", "-STOP", spawner)
         try:
             starting = asyncio.ensure_future(own.start(id))
-            await own.until(lambda: own.seen(id), lambda seen: bool(seen.config.network_namespace))
+            await own.until(lambda: own.runtime_container(id), lambda seen: bool(seen.config.network_namespace))
             node.host.run("kill", "-KILL", str(node.pid_of("worker")))
             with pytest.raises(Unavailable):
                 await starting
@@ -172,11 +172,13 @@ async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: OwnNode)
             await own.remove(await own.create(a_spec()))
         finally:
             node.host.run("kill", "-CONT", spawner)
-        await own.until_lives(id, 1)
+        await own.until_runs(id, 1)
         assert page(node) == "page"
 
 
-def test_what_brings_something_onto_a_machine_starts_its_daemons_and_a_list_does_not(node: OwnNode, tmp_path: Path):
+def test_what_brings_something_onto_a_machine_starts_its_daemons_and_a_list_does_not(
+    node: StandaloneNode, tmp_path: Path
+):
     """All that a script starts ends with it."""
     root = node.lab.directory  # short enough for sockets
     config = (node.host.state / "etc/pyswarm/config.toml").read_text()
@@ -195,6 +197,6 @@ def test_what_brings_something_onto_a_machine_starts_its_daemons_and_a_list_does
     assert on_a_cold_machine("c", f"pyswarm run --rm {IMAGE} echo hello") == "hello\n"
 
 
-def test_the_command_waits_for_a_worker_that_was_killed(node: OwnNode):
+def test_the_command_waits_for_a_worker_that_was_killed(node: StandaloneNode):
     node.host.run("kill", "-KILL", str(node.pid_of("worker")))
     assert node.host.run(sys.executable, "-c", LISTS).stdout == "0\n"

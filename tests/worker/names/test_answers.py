@@ -45,10 +45,10 @@ def zone_of(*more: Record) -> Zone:
     return zone
 
 
-def told(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = None) -> list[str] | int | None:
+def resolved(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = None) -> list[str] | int | None:
     """Return the values, a code other than NOERROR, or None for a query that is forwarded."""
     question = wire.read_question(dns.message.make_query(name, kind).to_wire())
-    asker = (zone or zone_of()).asker(to)
+    asker = (zone or zone_of()).client(to)
     assert asker is not None
     decided = answers.decide(asker, question.name, question.kind)
     if decided is None or decided.code:
@@ -75,35 +75,35 @@ def told(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = None
     ],
 )
 def test_names_mean_what_they_mean_with_docker(name: str, addresses: list[str], behind: str) -> None:
-    assert told(name + behind) == addresses
-    assert told(name + behind, "AAAA") == [f"fd00:2::{int(each.rpartition('.')[2]):x}" for each in addresses]
+    assert resolved(name + behind) == addresses
+    assert resolved(name + behind, "AAAA") == [f"fd00:2::{int(each.rpartition('.')[2]):x}" for each in addresses]
 
 
 def test_names_do_not_differ_by_case() -> None:
-    assert told("mySql.SHOP_default") == ["10.2.0.251"]
-    assert told("TOOL.a.shared") == [STRANGER]
+    assert resolved("mySql.SHOP_default") == ["10.2.0.251"]
+    assert resolved("TOOL.a.shared") == [STRANGER]
 
 
-def test_whoever_asks_gets_its_own_stacks_service_first() -> None:
-    assert told("db") == ["10.2.0.251"]
-    assert told("db", to=BLOG) == told("db.a.shared") == ["10.1.0.252"]
-    assert (told("web"), told("web", to=BLOG)) == (["10.1.0.250"], ["10.1.0.251"])
-    assert told("web", to=STRANGER) == ["10.1.0.250", "10.1.0.251"]
+def test_a_client_gets_its_own_stacks_service_first() -> None:
+    assert resolved("db") == ["10.2.0.251"]
+    assert resolved("db", to=BLOG) == resolved("db.a.shared") == ["10.1.0.252"]
+    assert (resolved("web"), resolved("web", to=BLOG)) == (["10.1.0.250"], ["10.1.0.251"])
+    assert resolved("web", to=STRANGER) == ["10.1.0.250", "10.1.0.251"]
 
 
-def test_a_service_of_ones_own_stack_without_tasks_is_not_taken_for_anothers() -> None:
+def test_a_service_of_the_clients_stack_without_tasks_is_not_replaced_by_another_stacks() -> None:
     zone = zone_of(Service("shop", "sd", "shop_db", "shop", ["db"]), Gone("shop", address="10.2.0.3"))
-    assert told("db", zone=zone) == []
+    assert resolved("db", zone=zone) == []
 
 
 @pytest.mark.parametrize(("name", "kind"), [("tool", "AAAA"), ("db", "MX"), ("db", "HTTPS"), ("_sql._tcp.db", "SRV")])
 def test_a_name_that_exists_has_an_empty_answer_for_what_it_lacks(name: str, kind: str) -> None:
-    assert told(name, kind) == []
+    assert resolved(name, kind) == []
 
 
 @pytest.mark.parametrize("name", ["secret", "secret.apart", "db.apart", "tasks.tool", "tasks\\.db", "example.com", "."])
 def test_what_is_not_on_the_askers_networks_is_not_ours(name: str) -> None:
-    assert told(name) is None
+    assert resolved(name) is None
 
 
 @pytest.mark.parametrize(
@@ -119,22 +119,22 @@ def test_what_is_not_on_the_askers_networks_is_not_ours(name: str) -> None:
     ],
 )
 def test_an_address_leads_back_to_its_name(address: str, answer: list[str] | int | None) -> None:
-    assert told(str(dns.reversename.from_address(address)), "PTR") == answer
+    assert resolved(str(dns.reversename.from_address(address)), "PTR") == answer
 
 
 def test_a_network_that_is_connected_later_counts_at_once_and_until_it_is_left() -> None:
     zone = zone_of()
-    assert told("secret", zone=zone) is None
+    assert resolved("secret", zone=zone) is None
     zone.take(Endpoint("apart", "10.3.0.2", "shopweb", "shop_web.1.t"))
-    assert told("secret", zone=zone) == ["10.3.0.250"]
+    assert resolved("secret", zone=zone) == ["10.3.0.250"]
     zone.take(Gone("apart"))
-    assert told("secret", zone=zone) is None
+    assert resolved("secret", zone=zone) is None
 
 
 def test_a_container_that_the_managers_have_given_up_keeps_the_network_that_it_asks_from() -> None:
     zone = zone_of(Gone("shared", address=BLOG))
-    assert told("db", to=BLOG, zone=zone) == ["10.1.0.252"]
-    assert zone.asker("192.0.2.1") is None
+    assert resolved("db", to=BLOG, zone=zone) == ["10.1.0.252"]
+    assert zone.client("192.0.2.1") is None
 
 
 def test_tasks_with_one_host_name_come_and_go_at_a_cost_of_their_own() -> None:

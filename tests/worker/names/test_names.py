@@ -19,19 +19,19 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, NetworkSettings
 from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.names import Names
+from pyswarm.worker.names.names import DnsController
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.views import News, Views, after, as_news
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates, as_update
 from pyswarm.worker.supervisor import node_file
-from pyswarm.worker.supervisor.names_daemon import NamesDaemon
+from pyswarm.worker.supervisor.names_daemon import DnsDaemon
 
 pytestmark = pytest.mark.kernel
 
 RESOLVER = ("127.0.0.11", 53)
-VIEWS, _ = after(
+VIEWS, _ = apply_updates(
     Views(),
     [
-        News(
+        NetworkUpdate(
             networks=(
                 NetworkNews(
                     "n",
@@ -60,9 +60,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamesNode]:
 
 
 @pytest.fixture
-async def names(node: NamesNode) -> AsyncIterator[Names]:
+async def names(node: NamesNode) -> AsyncIterator[DnsController]:
     """Of a worker that has just started. Other names are forwarded to an address without a listener."""
-    made = Names(node.paths)
+    made = DnsController(node.paths)
     await made.converge(VIEWS)
     for name, address in CONTAINERS.items():
         await made.admit(name, node.containers[name], address=address, dns_servers=["127.0.0.2"])
@@ -85,22 +85,24 @@ def ask(node: NamesNode, name: str, *, server: tuple[str, int] = RESOLVER, who: 
         return [str(value) for records in heard(asker).answer for value in records]
 
 
-def said_in(namespace: Path, *command: str) -> str:
+def output_in(namespace: Path, *command: str) -> str:
     return namespaces.within(namespace, lambda: subprocess.check_output(command, text=True))
 
 
-async def test_what_follow_has_returned_from_is_what_the_next_question_sees(node: NamesNode, names: Names) -> None:
+async def test_what_follow_has_returned_from_is_what_the_next_question_sees(
+    node: NamesNode, names: DnsController
+) -> None:
     views = VIEWS
     for last in range(200, 220):
         moved = NetworkService("s", "db", virtual_address=f"10.0.15.{last}")
-        views, changes = after(views, [News(networks=(NetworkNews("n", services=(moved,)),))])
+        views, changes = apply_updates(views, [NetworkUpdate(networks=(NetworkNews("n", services=(moved,)),))])
         await names.follow(views, changes)
 
         assert ask(node, "db") == [moved.virtual_address]
 
 
 @pytest.mark.usefixtures("names")
-def test_more_addresses_than_fit_are_truncated_and_all_told_over_tcp(node: NamesNode) -> None:
+def test_more_addresses_than_fit_are_truncated_and_all_returned_over_tcp(node: NamesNode) -> None:
     with node.socket_in("a") as asker:
         asker.sendto(question("tasks.db"), RESOLVER)
         short = heard(asker)
@@ -119,29 +121,31 @@ def test_more_addresses_than_fit_are_truncated_and_all_told_over_tcp(node: Names
 @pytest.mark.parametrize("firewall", ["", "policy drop; ct state established accept;"])
 def test_two_questions_from_one_port_are_both_answered(node: NamesNode, firewall: str) -> None:
     container = node.containers["a"]
-    assert said_in(container, "nft", "list", "ruleset") == "", "nothing is translated, so nothing can race for an entry"
-    said_in(container, "nft", f"table ip own {{ chain in {{ type filter hook input priority 0; {firewall} }}; }}")
+    assert output_in(container, "nft", "list", "ruleset") == "", (
+        "nothing is translated, so nothing can race for an entry"
+    )
+    output_in(container, "nft", f"table ip own {{ chain in {{ type filter hook input priority 0; {firewall} }}; }}")
     with node.socket_in("a") as asker:
         asker.connect(RESOLVER)
         for _ in range(200):
             asker.send(question("db", "A"))
             asker.send(question("db", "AAAA"))
             assert [len(heard(asker).answer) for _ in range(2)] == [1, 0]
-    said_in(container, "nft", "delete table ip own")
+    output_in(container, "nft", "delete table ip own")
 
 
 @pytest.mark.usefixtures("names")
 def test_the_machines_firewall_and_its_own_port_53_do_not_matter(node: NamesNode) -> None:
-    said_in(node.machine, "nft", "table ip own { chain in { type filter hook input priority 0; policy drop; }; }")
+    output_in(node.machine, "nft", "table ip own { chain in { type filter hook input priority 0; policy drop; }; }")
     with node.socket_in("machine") as other_server:
         other_server.bind(("0.0.0.0", 53))
         assert ask(node, "db") == ["10.0.15.254"]
-    said_in(node.machine, "nft", "delete table ip own")
+    output_in(node.machine, "nft", "delete table ip own")
 
 
 @pytest.mark.usefixtures("names")
-def test_an_answer_that_comes_in_pieces_is_heard(node: NamesNode) -> None:
-    said_in(node.paths.overlay_namespace, "ip", "link", "set", "to-b", "mtu", "576")
+def test_a_fragmented_answer_arrives(node: NamesNode) -> None:
+    output_in(node.paths.overlay_namespace, "ip", "link", "set", "to-b", "mtu", "576")
     with node.socket_in("b") as asker:
         asker.connect(RESOLVER)
         asker.send(dns.message.make_query("tasks.db", "A", payload=4096).to_wire())
@@ -150,7 +154,7 @@ def test_an_answer_that_comes_in_pieces_is_heard(node: NamesNode) -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.2", CONTAINERS["a"]])
 async def test_a_server_that_only_the_container_reaches_is_asked_from_within(
-    node: NamesNode, names: Names, address: str
+    node: NamesNode, names: DnsController, address: str
 ) -> None:
     await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=["127.0.0.11", address])
     with node.socket_in("a") as own_server, node.socket_in("a") as asker:
@@ -164,8 +168,8 @@ async def test_a_server_that_only_the_container_reaches_is_asked_from_within(
         assert heard(asker).answer == reply.answer
 
 
-async def test_a_container_that_began_without_a_network_is_answered_by_whom_it_asks(
-    node: NamesNode, names: Names
+async def test_a_container_that_started_without_a_network_is_answered_from_the_queried_address(
+    node: NamesNode, names: DnsController
 ) -> None:
     container, old = node.containers["b"], ["192.0.2.53", "192.0.2.54"]
     await names.admit("b", container, address=CONTAINERS["b"], dns_servers=[], redirects=[*old, "::1", "127.0.0.1"])
@@ -178,7 +182,7 @@ async def test_a_container_that_began_without_a_network_is_answered_by_whom_it_a
             dns.query.send_tcp(stream, question("db"))
             assert dns.query.receive_tcp(stream)[0].answer
     await names.dismiss("b")
-    assert said_in(container, "nft", "list", "ruleset") == ""
+    assert output_in(container, "nft", "list", "ruleset") == ""
 
 
 @pytest.mark.usefixtures("names")
@@ -189,7 +193,7 @@ def test_a_program_that_asks_from_its_own_address_is_answered(node: NamesNode) -
         assert heard(asker).answer
 
 
-async def test_a_server_that_is_no_address_is_refused(node: NamesNode, names: Names) -> None:
+async def test_a_server_that_is_no_address_is_refused(node: NamesNode, names: DnsController) -> None:
     with pytest.raises(InvalidArgument, match="is no IP address"):
         await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[], redirects=["} flush"])
 
@@ -276,16 +280,16 @@ def test_the_next_pyswarmd_starts_a_server_that_was_killed_with_the_last(node: N
 
 
 async def test_the_server_ends_a_while_after_the_last_network_and_comes_with_the_next_container(
-    node: NamesNode, names: Names
+    node: NamesNode, names: DnsController
 ) -> None:
-    server, (nothing, gone) = node.server(), after(VIEWS, [News(gone_networks=("n",))])
-    for turn in ((nothing, gone), after(nothing, [as_news(VIEWS)]), (nothing, gone)):
+    server, (nothing, gone) = node.server(), apply_updates(VIEWS, [NetworkUpdate(gone_networks=("n",))])
+    for turn in ((nothing, gone), apply_updates(nothing, [as_update(VIEWS)]), (nothing, gone)):
         await names.follow(*turn)
-        await names.look()
+        await names.stop_if_idle()
         assert node.server() == server
         assert not turn[0].networks or ask(node, "db") == ["10.0.15.254"]
 
-    await names.look()
+    await names.stop_if_idle()
 
     assert node.server() is None
     assert not list(node.paths.run.glob("*names*"))
@@ -296,7 +300,7 @@ async def test_the_server_ends_a_while_after_the_last_network_and_comes_with_the
 
 
 @pytest.mark.usefixtures("names")
-def test_leave_spares_the_server_while_containers_of_ones_own_have_names(node: NamesNode) -> None:
+def test_leave_spares_the_server_while_standalone_containers_use_it(node: NamesNode) -> None:
     node_file.write(node.paths.node_file, NodeRecord(node_id="n", cluster_id="c", role="worker"))
     server = node.server()
 
@@ -323,20 +327,20 @@ async def test_after_a_boot_the_server_is_not_started_for_files_that_are_left(tm
     paths.run.mkdir(parents=True)
     for file in (paths.names_file, paths.overlay_namespace, paths.names_socket):
         file.touch()
-    daemon = NamesDaemon(paths)
+    daemon = DnsDaemon(paths)
 
-    await daemon.look()
+    await daemon.sync()
 
-    assert not daemon.is_kept
+    assert not daemon.is_supervised
     assert not paths.names_socket.exists()
 
 
 @pytest.mark.usefixtures("names")
 async def test_a_new_worker_removes_everything_without_having_converged(node: NamesNode) -> None:
-    later = Names(node.paths)
+    later = DnsController(node.paths)
     await later.remove_everything()
     await later.close()
 
     until(lambda: node.server() is None)
     assert not list(node.paths.run.glob("*names*"))
-    assert "53" not in said_in(node.paths.overlay_namespace, "ss", "-Hlntu")
+    assert "53" not in output_in(node.paths.overlay_namespace, "ss", "-Hlntu")

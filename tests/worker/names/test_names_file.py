@@ -11,14 +11,14 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkServ
 from pyswarm.worker.names import answers, entries, names_file, records, wire
 from pyswarm.worker.names.names_file import Reader, Writer, admitted_in
 from pyswarm.worker.names.zone import Zone
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 SETTINGS = NetworkSettings("net", "10.0.0.0/24")
 WORDS = st.sampled_from(["a", "b", "c"])
 ADDRESSES = st.sampled_from(["10.0.0.2", "10.0.0.3", "10.0.0.4"])
 ENDPOINTS = st.builds(Endpoint, ADDRESSES, st.just(1), WORDS, WORDS, st.tuples(WORDS), WORDS, st.booleans())
 SERVICES = st.builds(NetworkService, WORDS, WORDS, st.just(""), st.tuples(WORDS), st.sampled_from(["", "10.0.0.9"]))
-TOLD = st.builds(
+NETWORK_UPDATES = st.builds(
     NetworkNews,
     st.just("n"),
     st.sampled_from([None, SETTINGS]),
@@ -27,13 +27,13 @@ TOLD = st.builds(
     gone_endpoints=st.tuples() | st.tuples(ADDRESSES),
     gone_services=st.tuples() | st.tuples(WORDS),
 )
-NEWS = st.builds(News, networks=st.tuples(TOLD)) | st.just(News(gone_networks=("n",)))
+UPDATES = st.builds(NetworkUpdate, networks=st.tuples(NETWORK_UPDATES)) | st.just(NetworkUpdate(gone_networks=("n",)))
 
 NETWORK = records.Network("n", "net", "10.0.0.0/24")
 
 
-def all_said(zone: Zone) -> dict[bytes, list[bytes]]:
-    asker = zone.asker("10.0.0.100")
+def all_answers(zone: Zone) -> dict[bytes, list[bytes]]:
+    asker = zone.client("10.0.0.100")
     names = [prefix + word for prefix in (b"", b"tasks.") for word in (b"a", b"b", b"c")]
     decided = {name: answers.decide(asker, name, wire.A) for name in names} if asker else {}
     return {name: sorted(answer.values) for name, answer in decided.items() if answer is not None}
@@ -44,21 +44,21 @@ def service(name: str, last: int) -> records.Service:
 
 
 @settings(max_examples=50)
-@given(st.lists(st.tuples(NEWS, st.booleans()), max_size=12))
-def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tuple[News, bool]]) -> None:
+@given(st.lists(st.tuples(UPDATES, st.booleans()), max_size=12))
+def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tuple[NetworkUpdate, bool]]) -> None:
     views = Views()
     with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
         patch.setattr(names_file, "SLACK_BYTES", 0)
         path = Path(folder, "names.log")
         writer, reader = Writer(path, lambda: entries.of_views(views)), Reader(path)
-        for news, is_asked in [*steps, (News(), True)]:
-            views, changes = after(views, [news])
+        for update, is_asked in [*steps, (NetworkUpdate(), True)]:
+            views, changes = apply_updates(views, [update])
             writer.append(entries.of_changes(changes))
             if is_asked:
                 fresh = Zone()
                 for record in entries.of_views(views):
                     fresh.take(record)
-                assert all_said(reader.zone()) == all_said(fresh)
+                assert all_answers(reader.zone()) == all_answers(fresh)
         writer.close()
         reader.close()
 
@@ -77,9 +77,9 @@ def test_a_change_costs_a_line_and_a_shorter_file_is_not_read_again(tmp_path: Pa
 
     assert sizes[1] - sizes[0] == len(records.to_lines([service("a", 1)]))
     assert sizes[-1] < max(sizes) < names_file.SLACK_BYTES + 500
-    assert all_said(zone)[b"a"] == [bytes([10, 0, 0, 199])]
+    assert all_answers(zone)[b"a"] == [bytes([10, 0, 0, 199])]
     writer.remove()
-    assert all_said(reader.zone()) == {}
+    assert all_answers(reader.zone()) == {}
 
 
 def test_a_line_counts_when_it_is_whole_and_a_damaged_one_spoils_no_other(tmp_path: Path) -> None:
@@ -91,8 +91,8 @@ def test_a_line_counts_when_it_is_whole_and_a_damaged_one_spoils_no_other(tmp_pa
 
     with path.open("ab", buffering=0) as file:
         file.write(b'{]\n["service","gone","x","x"]\n' + line[:20])
-        assert all_said(reader.zone()) == {}
+        assert all_answers(reader.zone()) == {}
         file.write(line[20:])
-        assert all_said(reader.zone())[b"a"] == [bytes([10, 0, 0, 7])]
+        assert all_answers(reader.zone())[b"a"] == [bytes([10, 0, 0, 7])]
     assert list(admitted_in(path)) == ["c"]
     reader.close()

@@ -16,14 +16,14 @@ import pytest
 
 from pyswarm.worker.names import records, server, wire
 from pyswarm.worker.names.names_file import Writer
-from pyswarm.worker.names.upstream import Patience
+from pyswarm.worker.names.upstream import ForwardPolicy
 from pyswarm.worker.network import namespaces, rtnetlink
 
 pytestmark = pytest.mark.kernel
 
 OURS = ("127.0.0.11", 53)
 FIRST, SECOND = "127.0.0.53", "127.0.0.54"
-USUAL, OTHER, OWN_SERVER, INTERNAL = "127.1.0.2", "127.1.0.3", "127.1.0.4", "127.2.0.2"
+DEFAULT_CLIENT, OTHER, OWN_SERVER, INTERNAL = "127.1.0.2", "127.1.0.3", "127.1.0.4", "127.2.0.2"
 RECORDS: list[records.Record] = [
     records.Network("n", "net", "127.1.0.0/24"),
     records.Network("i", "inner", "127.2.0.0/24", is_internal=True),
@@ -37,10 +37,10 @@ class Machine:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.namespace, self.resolver_file, self._stack = folder / "machine", folder / "resolv.conf", stack
         self.resolver_file.write_text(f"nameserver {FIRST}\nnameserver {SECOND}\nsearch corp.test\n")
-        with namespaces.furnish(self.namespace, rtnetlink.Door) as door:
+        with namespaces.create_and_run(self.namespace, rtnetlink.RtnetlinkSocket) as rtnl:
             stack.callback(namespaces.remove, self.namespace)
             index = rtnetlink.LOOPBACK_INDEX
-            door.ask([rtnetlink.link_up(index), rtnetlink.new_address(index, "192.0.2.53", 32)])
+            rtnl.ask([rtnetlink.link_up(index), rtnetlink.new_address(index, "192.0.2.53", 32)])
         self.first, self.second = self.socket_at((FIRST, 53)), self.socket_at((SECOND, 53))
 
     def socket_at(self, where: tuple[str, int], kind: int = socket.SOCK_DGRAM) -> socket.socket:
@@ -49,7 +49,7 @@ class Machine:
         made.settimeout(30)
         return made
 
-    def ask(self, name: str, kind: str = "A", *, source: str = USUAL) -> socket.socket:
+    def ask(self, name: str, kind: str = "A", *, source: str = DEFAULT_CLIENT) -> socket.socket:
         asker = self.socket_at((source, 0))
         asker.sendto(dns.message.make_query(name, kind, id=7).to_wire(), OURS)
         return asker
@@ -67,7 +67,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
         over: Future[None] = Future()
 
         async def serve() -> None:
-            names = server.NameServer(*sockets, names_file=tmp_path / "names.log", resolver_file=made.resolver_file)
+            names = server.DnsServer(*sockets, names_file=tmp_path / "names.log", resolver_file=made.resolver_file)
             async with asyncio.TaskGroup() as group:
                 running = group.create_task(names.run())
                 await asyncio.wrap_future(over)
@@ -134,8 +134,10 @@ def test_a_server_that_refuses_has_the_next_one_asked(machine: Machine, second: 
     assert heard(asker).rcode() == second
 
 
-def test_when_nobody_answers_the_asker_is_told_in_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "WITHOUT_DOT", Patience(0.01, 0.02, wire.SERVFAIL))
+def test_when_no_upstream_answers_the_client_gets_an_error_in_time(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "SINGLE_LABEL_POLICY", ForwardPolicy(0.01, 0.02, wire.SERVFAIL))
     assert heard(machine.ask("nobody")).rcode() == dns.rcode.SERVFAIL
 
 
@@ -179,13 +181,13 @@ def test_no_question_leaves_an_internal_network(machine: Machine) -> None:
     assert not any(map(was_asked, (own, machine.first, machine.second)))
 
 
-def test_a_resolver_that_goes_on_to_a_search_domain_after_an_empty_answer_asks_nobody(machine: Machine) -> None:
+def test_a_search_domain_query_after_an_empty_answer_is_not_forwarded(machine: Machine) -> None:
     assert not heard(machine.ask("db", "AAAA")).answer
     assert heard(machine.ask("db.corp.test", "AAAA")).rcode() == dns.rcode.NXDOMAIN
     assert not was_asked(machine.first)
 
 
-def test_our_name_in_a_search_domain_is_its_machines_if_there_is_one_and_else_soon_nobodys(machine: Machine) -> None:
+def test_our_name_in_a_search_domain_resolves_upstream_or_quickly_gets_nxdomain(machine: Machine) -> None:
     asker = machine.ask("db.corp.test")
     serve_one(machine.second)
     assert heard(asker).answer
@@ -196,7 +198,7 @@ def test_a_long_reply_is_truncated_and_passed_on_whole_over_tcp(machine: Machine
     asker = machine.ask("example.test")
     serve_one(machine.first, addresses=200)
     assert heard(asker).flags & dns.flags.TC
-    listener, stream = (machine.socket_at(at, socket.SOCK_STREAM) for at in ((FIRST, 53), (USUAL, 0)))
+    listener, stream = (machine.socket_at(at, socket.SOCK_STREAM) for at in ((FIRST, 53), (DEFAULT_CLIENT, 0)))
     listener.listen()
 
     stream.connect(OURS)
@@ -207,7 +209,7 @@ def test_a_long_reply_is_truncated_and_passed_on_whole_over_tcp(machine: Machine
     assert len(dns.query.receive_tcp(stream)[0].answer[0]) == 200
 
 
-def test_one_containers_open_questions_leave_room_for_anothers(machine: Machine) -> None:
+def test_one_containers_pending_queries_leave_capacity_for_anothers(machine: Machine) -> None:
     greedy, question = machine.socket_at((OTHER, 0)), dns.message.make_query("slow.test", "A", id=7).to_wire()
     for _ in range(256):
         greedy.sendto(question, OURS)

@@ -66,8 +66,8 @@ def test_clients_keep_an_address_for_five_seconds() -> None:
 @pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (1000, 1000), (4096, 1232)])
 def test_an_answer_is_as_long_as_the_asker_takes_it(payload: int | None, limit: int) -> None:
     question = wire.read_question(dns.message.make_query("db", "A", payload=payload).to_wire())
-    room = wire.room_for(question, 4, question.datagram_bytes)
-    assert limit - 16 < len(wire.answer(question, values=[bytes(4)] * room)) <= limit
+    capacity = wire.max_values(question, 4, question.datagram_bytes)
+    assert limit - 16 < len(wire.answer(question, values=[bytes(4)] * capacity)) <= limit
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_an_answer_is_as_long_as_the_asker_takes_it(payload: int | None, limit: 
         pytest.param(dns.message.make_query("db", "A", flags=dns.flags.QR).to_wire(), None, id="an answer"),
     ],
 )
-def test_what_is_no_question_is_told_so(message: bytes, code: int | None) -> None:
+def test_an_invalid_query_gets_the_right_error_code(message: bytes, code: int | None) -> None:
     with pytest.raises(wire.Unanswerable) as refused:
         wire.read_question(message)
     assert (dns.message.from_wire(refused.value.reply).rcode() if refused.value.reply else None) == code

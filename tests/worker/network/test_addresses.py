@@ -12,8 +12,8 @@ from pyswarm.worker.network.machine.joining import PLAIN, Joining
 def test_what_was_given_and_not_taken_back_is_held_again(tmp_path: Path):
     addresses = Addresses(tmp_path / "network.json")
     for number in (2, 3, 4):
-        addresses.give(f"t{number}", f"172.30.0.{number}")
-    addresses.take_back("t3")
+        addresses.assign(f"t{number}", f"172.30.0.{number}")
+    addresses.release("t3")
     # Not closed: killed processes do not close.
     assert Addresses(tmp_path / "network.json").held == {"t2": "172.30.0.2", "t4": "172.30.0.4"}
 
@@ -22,17 +22,17 @@ def test_a_file_of_one_object_is_read(tmp_path: Path):
     """As it was written when each change replaced it."""
     (tmp_path / "network.json").write_text('{"t1": "172.30.0.2", "t2": "172.30.0.3"}')
     addresses = Addresses(tmp_path / "network.json")
-    addresses.take_back("t1")
+    addresses.release("t1")
     assert Addresses(tmp_path / "network.json").held == {"t2": "172.30.0.3"}
 
 
 def test_a_line_that_was_cut_short_costs_only_itself(tmp_path: Path):
     file = tmp_path / "network.json"
     addresses = Addresses(file)
-    addresses.give("t1", "172.30.0.2")
+    addresses.assign("t1", "172.30.0.2")
     with file.open("a") as more:
         more.write('\n{"t2": "172.3')
-    addresses.give("t3", "172.30.0.4")
+    addresses.assign("t3", "172.30.0.4")
     assert Addresses(file).held == {"t1": "172.30.0.2", "t3": "172.30.0.4"}
 
 
@@ -40,10 +40,10 @@ def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(module, "LINES_MAX", 10)
     file = tmp_path / "network.json"
     addresses = Addresses(file)
-    addresses.give("kept", "172.30.0.2")
+    addresses.assign("kept", "172.30.0.2")
     for number in range(100):
-        addresses.give(f"t{number}", "172.30.0.3")
-        addresses.take_back(f"t{number}")
+        addresses.assign(f"t{number}", "172.30.0.3")
+        addresses.release(f"t{number}")
     assert len(file.read_text().splitlines()) <= 12
     assert Addresses(file).held == {"kept": "172.30.0.2"}
 
@@ -52,8 +52,8 @@ def test_how_tasks_are_joined_is_kept_beside_what_the_first_release_wrote(tmp_pa
     file = tmp_path / "network.json"
     file.write_text('{"t1": "172.30.0.2"}\n{"t2": "172.30.0.3"}\n{"t1": null}')
     addresses, apart, alone = Addresses(file), Joining(link="eth1", is_apart=True), Joining(link="")
-    addresses.give("t3", "172.30.0.2", apart)
-    addresses.give("t4", "", alone)
+    addresses.assign("t3", "172.30.0.2", apart)
+    addresses.assign("t4", "", alone)
     for again in (Addresses(file), Addresses(file)):
         assert again.held == {"t2": "172.30.0.3", "t3": "172.30.0.2", "t4": ""}
         assert [again.joining_of(task_id) for task_id in again.held] == [PLAIN, apart, alone]

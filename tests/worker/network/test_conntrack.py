@@ -26,9 +26,9 @@ def test_closed_connections_are_left_out_and_answered_ones_on_request(machine: M
         port = box.call(address, 80).getsockname()[1]
         box.call(address, 80, socket.SOCK_DGRAM).send(b"anybody?")
         family = listening.family
-        (found,) = conntrack.conversations(80, protocol="tcp", family=family)
+        (found,) = conntrack.entries(80, protocol="tcp", family=family)
         assert (found.source, found.source_port, found.is_answered) == (address, port, True)
-        assert conntrack.conversations(80, protocol="tcp", family=family, only_unanswered=True) == []
-        assert len(conntrack.conversations(0, family=family, only_unanswered=True)) == 1
-        conntrack.forget(found)
+        assert conntrack.entries(80, protocol="tcp", family=family, only_unanswered=True) == []
+        assert len(conntrack.entries(0, family=family, only_unanswered=True)) == 1
+        conntrack.delete(found)
         assert ([each.protocol for each in conntrack.marked(2, 2)], conntrack.marked(1, 1)) == (["udp"], [])

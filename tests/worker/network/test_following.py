@@ -12,9 +12,9 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network import following
-from pyswarm.worker.network.following import Following
+from pyswarm.worker.network.following import ViewSync
 from pyswarm.worker.network.view_file import ViewFile
-from pyswarm.worker.network.views import Changes, News, Views
+from pyswarm.worker.network.views import Changes, NetworkUpdate, Views
 
 
 class Part:
@@ -37,8 +37,8 @@ class Part:
 
 
 @asynccontextmanager
-async def followed_by(directory: Path, *parts: Part) -> AsyncIterator[Following]:
-    made = Following(ViewFile(directory / "networks.log"), parts)
+async def followed_by(directory: Path, *parts: Part) -> AsyncIterator[ViewSync]:
+    made = ViewSync(ViewFile(directory / "networks.log"), parts)
     await made.start()
     async with asyncio.TaskGroup() as group:
         running = group.create_task(made.run())
@@ -46,11 +46,11 @@ async def followed_by(directory: Path, *parts: Part) -> AsyncIterator[Following]
         running.cancel()
 
 
-def network(id: str) -> News:
-    return News(networks=(NetworkNews(id, NetworkSettings(id)),))
+def network(id: str) -> NetworkUpdate:
+    return NetworkUpdate(networks=(NetworkNews(id, NetworkSettings(id)),))
 
 
-async def test_a_worker_without_managers_goes_on_with_what_the_last_one_was_told(tmp_path: Path):
+async def test_a_worker_without_managers_resumes_from_the_stored_views(tmp_path: Path):
     first, second = Part(), Part()
     async with followed_by(tmp_path, first) as node:
         node.take(network("a"))
@@ -61,7 +61,7 @@ async def test_a_worker_without_managers_goes_on_with_what_the_last_one_was_told
         assert second.asked == ["all ab"]
 
 
-async def test_a_part_that_fails_says_why_and_compares_all_it_has_until_that_succeeds(
+async def test_a_failing_component_reports_why_and_resyncs_until_that_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(following, "RETRY_SECONDS", 0.001)
@@ -70,9 +70,9 @@ async def test_a_part_that_fails_says_why_and_compares_all_it_has_until_that_suc
         failing.failure = FailedPrecondition("no VXLAN", remedy="Load it.")
         node.take(network("a"))
         await node.in_force()
-        assert (other.asked, node.troubles()) == (["all ", "a"], (NetworkTrouble("no VXLAN", "Load it."),))
+        assert (other.asked, node.problems()) == (["all ", "a"], (NetworkTrouble("no VXLAN", "Load it."),))
         failing.failure = None
-        await eventually(lambda: not node.troubles())
+        await eventually(lambda: not node.problems())
     assert failing.asked == ["all ", "all a"]
 
 
@@ -80,13 +80,13 @@ async def test_a_part_with_a_fault_of_ours_does_not_end_the_worker(tmp_path: Pat
     broken = Part()
     broken.failure = KeyError("t1")
     async with followed_by(tmp_path, broken) as node:
-        assert node.troubles() == (
+        assert node.problems() == (
             NetworkTrouble("the node's network is broken: KeyError('t1')", following.BROKEN_REMEDY),
         )
 
 
-async def test_news_that_pile_up_are_made_one_and_none_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(following, "NEWS_WAITING_MAX", 2)
+async def test_updates_that_pile_up_are_merged_and_none_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(following, "PENDING_UPDATES_MAX", 2)
     part = Part()
     async with followed_by(tmp_path, part) as node:
         for id in "abcdefg":

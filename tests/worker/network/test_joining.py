@@ -191,22 +191,22 @@ def test_a_task_that_ends_waits_for_no_removal_and_may_begin_again_at_once(
         node.end_task("again")
         assert "psw-" in node.machine.ip("link")
         node.restart()
-        node.look()
+        node.resync()
         assert "psw-" not in node.machine.ip("link")
 
 
 @pytest.mark.parametrize(
     "flushed", ["table ip pyswarm", "chain ip6 pyswarm deal", "chain bridge pyswarm_fence to_gateway"]
 )
-def test_rules_that_somebody_has_flushed_are_restored_and_whole_ones_are_left_alone(machines: Machines, flushed: str):
+def test_flushed_rules_are_restored_and_intact_ones_are_left_alone(machines: Machines, flushed: str):
     node = machines.nodes[1]
     with closing(node.machine.run(PacketFilter)) as nft:
         before = nft.run(f"list {flushed}")
         nft.run(f"flush {flushed}")
-        node.look()
+        node.resync()
         assert sorted(re.split(r"[\s,]+", nft.run(f"list {flushed}"))) == sorted(re.split(r"[\s,]+", before))
         generation = nft.generation()
-        node.look()
+        node.resync()
         assert nft.generation() == generation
 
 
@@ -274,7 +274,7 @@ def test_a_comment_in_another_firewalls_rules_need_not_be_text(machines: Machine
         node.machine.nft("delete table inet firewalld")
 
 
-def test_a_fence_comes_and_goes_in_one_step_and_is_what_a_start_writes(machines: Machines):
+def test_isolation_rules_change_atomically_and_match_what_a_start_writes(machines: Machines):
     node = machines.nodes[1]
 
     def fences() -> list[str]:

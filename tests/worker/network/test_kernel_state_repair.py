@@ -16,9 +16,9 @@ from pyswarm.proto.model.network_views import MeshNews, NetworkNews, NetworkServ
 from pyswarm.proto.model.own_containers import PortBinding
 from pyswarm.worker.network import container_ends, namespaces
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Presence, Seat
-from pyswarm.worker.network.rtnetlink import Door
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.own.presence import Sandbox, SandboxAttachment
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 pytestmark = pytest.mark.kernel
 
@@ -41,15 +41,15 @@ class Scene:
             network = NetworkNews("front", NETWORKS["front"], endpoints, services, cluster.peers)
             cluster.announce(network, MeshNews(True, shares, cluster.peers))
             for number, node in enumerate(cluster.nodes, start=1):
-                place = Place("front", "front", endpoints[number - 1].address)
-                tasks.append(node.join(Wish(f"task{number}", (place,), publishes=True)))
+                place = NetworkAddress("front", "front", endpoints[number - 1].address)
+                tasks.append(node.join(NetworkRequest(f"task{number}", (place,), publishes=True)))
                 node.call(node.networks.publish(f"task{number}", [("tcp", 8080 + number, 80)]))
-            seat = Seat(OWN_NETWORK_ID, LOCAL_NETWORK, "172.20.0.2", "eth0")
+            seat = SandboxAttachment(OWN_NETWORK_ID, LOCAL_NETWORK, "172.20.0.2", "eth0")
             port = PortBinding(target_port=80, protocol="tcp", host_address="0.0.0.0", host_port=8083)
-            presence = Presence(OWN_ID, "own", joining=Joining("eth1", is_apart=True), seats=(seat,), ports=(port,))
-            self.node.call(self.node.networks.own.put(presence))
+            presence = Sandbox(OWN_ID, "own", joining=Joining("eth1", is_apart=True), seats=(seat,), ports=(port,))
+            self.node.call(self.node.networks.standalone.put(presence))
         standalone = Box(self.node.networks.machine.namespace_of(OWN_ID), cluster.stack)
-        cluster.stack.callback(lambda: self.node.call(self.node.networks.own.remove(OWN_ID)))
+        cluster.stack.callback(lambda: self.node.call(self.node.networks.standalone.remove(OWN_ID)))
         self.places = {"host": self.node.host, "overlay": self.node.overlay, "task": tasks[0], "standalone": standalone}
         for box in (*tasks, standalone, self.node.host, cluster.outside):
             listen_on_all_addresses(box, 80)
@@ -202,20 +202,20 @@ def test_an_intact_node_logs_no_repair_and_reads_no_container(
     scene: Scene, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, reads = scene.node, []
-    links, find_repairs = Door.links, container_ends.find_repairs
-    monkeypatch.setattr(Door, "links", lambda door: reads.append("links") or links(door))
+    links, find_repairs = RtnetlinkSocket.links, container_ends.find_repairs
+    monkeypatch.setattr(RtnetlinkSocket, "links", lambda door: reads.append("links") or links(door))
     monkeypatch.setattr(container_ends, "find_repairs", lambda *a, **k: reads.append("end") or find_repairs(*a, **k))
 
     def check_reads_nothing() -> bool:
         reads.clear()
-        node.call(node.networks.machine.look())
+        node.call(node.networks.machine.resync())
         return not reads
 
     with node.running():
         for number in range(3):
-            node.join(Wish(f"short{number}", publishes=True))
+            node.join(NetworkRequest(f"short{number}", publishes=True))
             node.call(node.networks.publish(f"short{number}", [("tcp", 9000, 80)]))
-            node.call(node.networks.machine.look())
+            node.call(node.networks.machine.resync())
         for number in range(3):
             node.call(node.networks.leave(f"short{number}"))
     assert wait_until(check_reads_nothing)
@@ -235,21 +235,21 @@ def _process_in(namespace: Path, *, has_net_admin: bool) -> Iterator[None]:
 @pytest.mark.parametrize("has_net_admin", [True, False])
 def test_only_a_container_with_net_admin_keeps_its_own_routes(scene: Scene, has_net_admin: bool) -> None:
     node = scene.node
-    box = node.join(Wish("vpn"))
+    box = node.join(NetworkRequest("vpn"))
     with _process_in(box.path, has_net_admin=has_net_admin):
         box.ip("route", "del", "default")
-        node.call(node.networks.machine.look())
+        node.call(node.networks.machine.resync())
     box.ip("link", "set", "lo", "mtu", "60000")  # the verdict outlasts the process, as when a VPN sidecar crashes
-    node.call(node.networks.machine.look())
+    node.call(node.networks.machine.resync())
     assert ("default" in box.ip("route")) != has_net_admin
     node.call(node.networks.leave("vpn"))
 
 
 def test_a_replaced_default_route_is_left_alone(scene: Scene) -> None:
     node = scene.node
-    box = node.join(Wish("routed"))
+    box = node.join(NetworkRequest("routed"))
     box.ip("route", "replace", "default", "via", "172.30.0.99")
-    node.call(node.networks.machine.look())
+    node.call(node.networks.machine.resync())
     assert "default via 172.30.0.99" in box.ip("route")
     node.call(node.networks.leave("routed"))
 
@@ -259,7 +259,7 @@ def test_the_namespace_of_a_running_container_is_mounted_again(scene: Scene) -> 
     inode = path.stat().st_ino
     with _process_in(path, has_net_admin=False):
         namespaces.remove(path)
-        scene.node.call(scene.node.networks.machine.look())
+        scene.node.call(scene.node.networks.machine.resync())
     assert path.stat().st_ino == inode
 
 

@@ -18,7 +18,7 @@ def _refuse() -> set[int]:
 
 
 @pytest.mark.parametrize("has_tcp_diag", [True, False])
-def test_who_listens_is_seen_and_who_only_calls_is_not(
+def test_listeners_are_found_and_client_sockets_are_not(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, has_tcp_diag: bool
 ):
     if not has_tcp_diag:

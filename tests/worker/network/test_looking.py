@@ -7,17 +7,17 @@ import pytest
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
 from pyswarm.worker.network.health import RepairFailures, network_conditions
-from pyswarm.worker.network.looking import keep_looking
+from pyswarm.worker.network.looking import run_periodically
 
 
-async def test_no_failure_of_a_look_ends_the_looking_and_only_cancelling_does() -> None:
+async def test_only_cancellation_ends_the_periodic_repair() -> None:
     ends = [KeyError("a fault of ours"), OSError("refused"), Internal("refused"), asyncio.CancelledError()]
 
     async def look() -> None:
         raise ends.pop(0)
 
     with pytest.raises(asyncio.CancelledError):
-        await keep_looking(look, seconds=0, at="the rules")
+        await run_periodically(look, seconds=0, at="the rules")
     assert not ends
 
 
@@ -32,6 +32,6 @@ async def test_a_failing_repair_is_a_node_condition_until_it_succeeds() -> None:
             raise error
 
     with pytest.raises(asyncio.CancelledError):
-        await keep_looking(repair, seconds=0, at="the rules", failures=failures)
+        await run_periodically(repair, seconds=0, at="the rules", failures=failures)
     condition = NodeCondition(NETWORK_UNAVAILABLE, "cannot restore the rules: nft failed", "Install nftables.")
     assert reported == [(), (condition,), ()]

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 from lib.network_machine import Machine
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import News
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 pytestmark = pytest.mark.kernel
 
@@ -21,29 +21,33 @@ SETTINGS = {
     "a": NetworkSettings("a", "10.0.0.0/20", "10.0.0.1"),
     "b": NetworkSettings("b", "10.0.16.0/20", "10.0.16.1"),
 }
-WISH = Wish("task", (Place("a", "a", "10.0.0.2"), Place("b", "b", "10.0.16.2")))
+WISH = NetworkRequest("task", (NetworkAddress("a", "a", "10.0.0.2"), NetworkAddress("b", "b", "10.0.16.2")))
 
 
 def test_a_link_that_was_deleted_while_no_worker_ran_comes_back(
     machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Demand, "make", lambda _: asyncio.sleep(0))  # there is no pyswarmd to start a name server
+    monkeypatch.setattr(
+        ServerActivation, "make", lambda _: asyncio.sleep(0)
+    )  # there is no pyswarmd to start a name server
     paths = NodePaths(tmp_path / "node")
 
     async def story() -> str:
-        first = Networks(paths, USUAL, DataPath())
+        first = Networks(paths, DEFAULT_SETTINGS, DataPath())
         await first.start({})
         async with asyncio.TaskGroup() as group:
-            keeping = group.create_task(first.keep())
-            first.take(News(place=OwnPlace(1, 4789), networks=tuple(NetworkNews(*each) for each in SETTINGS.items())))
+            keeping = group.create_task(first.run())
+            first.take(
+                NetworkUpdate(place=OwnPlace(1, 4789), networks=tuple(NetworkNews(*each) for each in SETTINGS.items()))
+            )
             inside = Path((await first.join(WISH)).namespace)
             keeping.cancel()
         await first.close()
         machine.ip("link", "del", "eth1", namespace=inside)
-        second = Networks(paths, USUAL, DataPath())
+        second = Networks(paths, DEFAULT_SETTINGS, DataPath())
         try:
-            await second.start({WISH: (), Wish("never-joined", (Place("a", "a", "10.0.0.3"),)): ()})
-            assert not second.troubles()
+            await second.start({WISH: (), NetworkRequest("never-joined", (NetworkAddress("a", "a", "10.0.0.3"),)): ()})
+            assert not second.problems()
             return machine.ip("route", namespace=inside)
         finally:
             await second.remove_everything()

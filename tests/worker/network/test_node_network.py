@@ -32,7 +32,7 @@ def wired(machine: Machine, tmp_path: Path) -> Iterator[dict[str, Path]]:
         links = Links()
         links.ensure_bridge(GATEWAY, 16)
         for address, path in [*found.items(), *found.items()]:
-            links.wire(f"psw{path.name}", path, address, 16, GATEWAY)
+            links.create_veth(f"psw{path.name}", path, address, 16, GATEWAY)
         links.close()
 
     machine.run(wire)
@@ -43,11 +43,11 @@ def wired(machine: Machine, tmp_path: Path) -> Iterator[dict[str, Path]]:
 
 def test_tasks_reach_each_other_and_the_node(machine: Machine, wired: dict[str, Path]):
     first, second = wired.values()
-    listening = namespaces.furnish(first, lambda: socket.create_server(("172.30.0.2", 80)))
+    listening = namespaces.create_and_run(first, lambda: socket.create_server(("172.30.0.2", 80)))
     gateway = machine.run(lambda: socket.create_server((GATEWAY, 80)))
     with listening, gateway:
         for address in ("172.30.0.2", GATEWAY):
-            namespaces.furnish(second, lambda to=address: socket.create_connection((to, 80), timeout=5).close())
+            namespaces.create_and_run(second, lambda to=address: socket.create_connection((to, 80), timeout=5).close())
 
 
 def test_a_tasks_namespace_has_a_loopback_one_link_and_a_way_out(machine: Machine, wired: dict[str, Path]):
@@ -62,11 +62,11 @@ def test_a_tasks_namespace_has_a_loopback_one_link_and_a_way_out(machine: Machin
     assert f"master {BRIDGE}" in machine.ip("link", "show", "pswtask2")
 
 
-def test_a_wire_that_is_cut_is_gone_at_both_ends_and_may_be_cut_again(machine: Machine, wired: dict[str, Path]):
+def test_a_deleted_veth_is_gone_at_both_ends_and_may_be_deleted_again(machine: Machine, wired: dict[str, Path]):
     def cut() -> None:
         links = Links()
-        links.cut("pswtask2")
-        links.cut("pswtask2")
+        links.delete("pswtask2")
+        links.delete("pswtask2")
         links.close()
 
     machine.run(cut)
@@ -81,17 +81,17 @@ def test_a_task_is_reached_at_once_at_an_address_that_another_had_before(machine
 
     def replace() -> None:
         links = Links()
-        links.cut("pswtask2")
+        links.delete("pswtask2")
         namespaces.remove(path)
-        links.wire("pswtask2", path, "172.30.0.2", 16, GATEWAY)
+        links.create_veth("pswtask2", path, "172.30.0.2", 16, GATEWAY)
         links.close()
 
     def serve_and_ask() -> None:
-        with namespaces.furnish(path, lambda: socket.create_server(("172.30.0.2", 80))):
+        with namespaces.create_and_run(path, lambda: socket.create_server(("172.30.0.2", 80))):
             for ask_from in (machine.path, neighbour):
                 # Less than the second after which a lost first packet is sent again.
                 ask = lambda: socket.create_connection(("172.30.0.2", 80), timeout=0.9).close()  # noqa: E731
-                namespaces.furnish(ask_from, ask)
+                namespaces.create_and_run(ask_from, ask)
 
     serve_and_ask()
     machine.run(replace)
@@ -110,7 +110,7 @@ def test_the_first_packet_to_a_task_arrives_however_busy_the_kernel_is_with_link
     def wire(task: Path) -> None:
         links = Links()
         links.ensure_bridge(GATEWAY, 16)
-        links.wire("pswtask", task, "172.30.0.2", 16, GATEWAY)
+        links.create_veth("pswtask", task, "172.30.0.2", 16, GATEWAY)
         links.close()
 
     with ThreadPoolExecutor() as threads:
@@ -118,11 +118,11 @@ def test_the_first_packet_to_a_task_arrives_however_busy_the_kernel_is_with_link
         try:
             for n in range(12):
                 machine, task = tmp_path / f"machine{n}", tmp_path / f"task{n}"
-                namespaces.furnish(machine, lambda to=task: wire(to))
-                with namespaces.furnish(task, lambda: socket.create_server(("172.30.0.2", 80))):
+                namespaces.create_and_run(machine, lambda to=task: wire(to))
+                with namespaces.create_and_run(task, lambda: socket.create_server(("172.30.0.2", 80))):
                     # Less than the second after which a lost first packet is sent again.
                     ask = lambda: socket.create_connection(("172.30.0.2", 80), timeout=0.9).close()  # noqa: E731
-                    namespaces.furnish(machine, ask)
+                    namespaces.create_and_run(machine, ask)
         finally:
             is_over.set()
             for path in tmp_path.iterdir():
@@ -131,12 +131,12 @@ def test_the_first_packet_to_a_task_arrives_however_busy_the_kernel_is_with_link
         thread.result()
 
 
-def test_what_the_kernel_refuses_is_told(machine: Machine, wired: dict[str, Path], tmp_path: Path):
+def test_an_error_of_the_kernel_is_raised(machine: Machine, wired: dict[str, Path], tmp_path: Path):
     def wire_twice() -> None:
         links = Links()
         try:
             # The host's end exists: it is another task's.
-            links.wire("pswtask2", tmp_path / "other", "172.30.0.4", 16, GATEWAY)
+            links.create_veth("pswtask2", tmp_path / "other", "172.30.0.4", 16, GATEWAY)
         finally:
             links.close()
 
@@ -170,7 +170,7 @@ def test_addresses_are_kept_over_a_restart_and_a_damaged_file_of_them_is_none(ma
     assert not any(directory.iterdir())
 
 
-def test_a_machine_in_the_usual_subnet_keeps_its_network(machine: Machine, tmp_path: Path):
+def test_a_machine_in_the_default_subnet_keeps_its_network(machine: Machine, tmp_path: Path):
     async def attached() -> str:
         network = NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path / "netns")
         await network.start({"t1": ()})
@@ -211,12 +211,14 @@ def test_tasks_that_run_stay_connected_when_the_nodes_subnet_is_changed(
         for task_id in (*expected, *new):
             attachment = await network.attach(task_id)
             connect = lambda: socket.create_connection(("10.9.0.2", 90), timeout=0.9).close()  # noqa: E731
-            namespaces.furnish(attachment.namespace, connect)
-            with namespaces.furnish(attachment.namespace, lambda at=attachment.address: socket.create_server((at, 80))):
+            namespaces.create_and_run(attachment.namespace, connect)
+            with namespaces.create_and_run(
+                attachment.namespace, lambda at=attachment.address: socket.create_server((at, 80))
+            ):
                 await network.publish(task_id, [("tcp", 8080, 80)])
                 for ask_from in (machine.path, outside, attachment.namespace):
                     ask = lambda: socket.create_connection(("10.9.0.1", 8080), timeout=0.9).close()  # noqa: E731
-                    namespaces.furnish(ask_from, ask)
+                    namespaces.create_and_run(ask_from, ask)
             await network.unpublish(task_id)
         if not new:
             await network.remove_everything()
@@ -225,7 +227,7 @@ def test_tasks_that_run_stay_connected_when_the_nodes_subnet_is_changed(
     def on_bridge() -> list[str]:
         return machine.ip("-brief", "-4", "address", "show", BRIDGE).split()[2:]
 
-    with namespaces.furnish(outside, lambda: socket.create_server(("10.9.0.2", 90))):
+    with namespaces.create_and_run(outside, lambda: socket.create_server(("10.9.0.2", 90))):
         machine.run(lambda: asyncio.run(after_start("172.30.0.0/16", {}, "t1")))
         machine.run(lambda: asyncio.run(after_start("10.40.0.0/24", {"t1": []}, "t2")))
         assert on_bridge() == ["172.30.0.1/16", "10.40.0.1/24"]
@@ -234,7 +236,7 @@ def test_tasks_that_run_stay_connected_when_the_nodes_subnet_is_changed(
         machine.run(lambda: asyncio.run(after_start("10.40.0.0/24", {"t2": [], "t3": []})))
 
 
-def test_who_keeps_sending_over_udp_is_heard_by_the_task_that_has_the_port_now(machine: Machine, tmp_path: Path):
+def test_a_udp_client_that_keeps_sending_reaches_the_task_that_has_the_port_now(machine: Machine, tmp_path: Path):
     """A sender's conntrack entry outlives the task that it points to, for as long as the sender continues."""
 
     async def story() -> list[bytes]:
@@ -245,7 +247,7 @@ def test_who_keeps_sending_over_udp_is_heard_by_the_task_that_has_the_port_now(m
         heard = []
         for task_id in ("t1", "t2"):
             attachment = await network.attach(task_id)
-            task = namespaces.furnish(attachment.namespace, lambda to=attachment.address: _udp_socket(to, 53))
+            task = namespaces.create_and_run(attachment.namespace, lambda to=attachment.address: _udp_socket(to, 53))
             await network.publish(task_id, [("udp", 5353, 53)])
             with task:
                 sender.sendto(task_id.encode(), (GATEWAY, 5353))
@@ -274,9 +276,9 @@ def test_a_task_reaches_the_port_that_it_publishes_itself(machine: Machine, tmp_
         await network.start({})
         task = await network.attach("t1")
         await network.publish("t1", [("tcp", 8080, 80)])
-        with namespaces.furnish(task.namespace, lambda: socket.create_server((task.address, 80))):
+        with namespaces.create_and_run(task.namespace, lambda: socket.create_server((task.address, 80))):
             connect = lambda: socket.create_connection((GATEWAY, 8080), timeout=0.9).close()  # noqa: E731
-            namespaces.furnish(task.namespace, connect)
+            namespaces.create_and_run(task.namespace, connect)
         await network.remove_everything()
         await network.close()
 
@@ -291,13 +293,13 @@ def test_what_listens_on_the_machines_loopback_is_not_for_containers(machine: Ma
         await network.start({})
         attachment = await network.attach("t1")
         await network.publish("t1", [("udp", 5353, 53)])
-        task = namespaces.furnish(attachment.namespace, lambda: _udp_socket(attachment.address, 53))
+        task = namespaces.create_and_run(attachment.namespace, lambda: _udp_socket(attachment.address, 53))
         with _udp_socket("127.0.0.1", 5000) as private, _udp_socket(GATEWAY, 5000) as public, task:
             private.sendto(b"from the machine", ("127.0.0.1", 5353))
             heard = [task.recv(100)]
             for address in ("127.0.0.1", GATEWAY):
                 frame = _udp_frame(attachment.address, address, 5000, b"from a container")
-                namespaces.furnish(attachment.namespace, lambda it=frame: _send_frame(it))
+                namespaces.create_and_run(attachment.namespace, lambda it=frame: _send_frame(it))
             heard.append(public.recv(100))
             # Sent before what has arrived: it would be here.
             private.setblocking(False)
@@ -324,13 +326,13 @@ def test_containers_ask_the_resolver_on_the_machines_loopback(machine: Machine, 
         await network.start({})
         attachment = await network.attach("t1")
         with _udp_socket("127.0.0.1", 53) as by_udp, socket.create_server(("127.0.0.1", 53)) as by_tcp:
-            with namespaces.furnish(attachment.namespace, lambda: _udp_socket(attachment.address, 0)) as client:
+            with namespaces.create_and_run(attachment.namespace, lambda: _udp_socket(attachment.address, 0)) as client:
                 client.sendto(b"who?", (attachment.gateway, 53))
                 question, (address, port) = by_udp.recvfrom(100)
                 by_udp.sendto(question + b" me", (address, port))
                 assert client.recvfrom(100) == (b"who? me", (attachment.gateway, 53))
             ask = lambda: socket.create_connection((attachment.gateway, 53), timeout=5)  # noqa: E731
-            with namespaces.furnish(attachment.namespace, ask):
+            with namespaces.create_and_run(attachment.namespace, ask):
                 asked_by.extend((address, by_tcp.accept()[1][0]))
         await network.remove_everything()
         await network.close()
@@ -356,13 +358,15 @@ def test_peers_send_containers_no_more_at_a_time_than_the_machines_uplink_takes(
         attachment = await network.attach("t1")
         await network.publish("t1", [("tcp", 8080, 80)])
         with (
-            namespaces.furnish(attachment.namespace, lambda: socket.create_server((attachment.address, 80))),
-            namespaces.furnish(outside, lambda: socket.create_server(("10.9.0.2", 90))) as peer,
+            namespaces.create_and_run(attachment.namespace, lambda: socket.create_server((attachment.address, 80))),
+            namespaces.create_and_run(outside, lambda: socket.create_server(("10.9.0.2", 90))) as peer,
         ):
-            to_task = namespaces.furnish(outside, lambda: socket.create_connection(("10.9.0.1", 8080), timeout=5))
+            to_task = namespaces.create_and_run(
+                outside, lambda: socket.create_connection(("10.9.0.1", 8080), timeout=5)
+            )
             assert most_at_a_time(to_task) <= 1360
             connect = lambda: socket.create_connection(("10.9.0.2", 90), timeout=5)  # noqa: E731
-            with namespaces.furnish(attachment.namespace, connect):
+            with namespaces.create_and_run(attachment.namespace, connect):
                 assert most_at_a_time(peer.accept()[0]) <= 1360
         await network.remove_everything()
         await network.close()
@@ -387,6 +391,6 @@ def _udp_frame(source: str, destination: str, port: int, payload: bytes) -> byte
 
 
 def _send_frame(frame: bytes) -> None:
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as door:
-        door.bind(("eth0", 0))
-        door.send(frame)
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock:
+        sock.bind(("eth0", 0))
+        sock.send(frame)

@@ -21,7 +21,7 @@ pytestmark = [
 
 def _reaches(from_: Path, address: str, port: int) -> bool:
     try:
-        namespaces.furnish(from_, lambda: socket.create_connection((address, port), timeout=0.3).close())
+        namespaces.create_and_run(from_, lambda: socket.create_connection((address, port), timeout=0.3).close())
     except OSError:
         return False
     return True
@@ -31,7 +31,7 @@ def _reaches(from_: Path, address: str, port: int) -> bool:
 async def _kept_network(directory: Path) -> AsyncIterator[NodeNetwork]:
     network = NodeNetwork(state_file=directory / "network.json", namespaces_directory=directory / "netns")
     await network.start({})
-    keeping = asyncio.create_task(network.keep())
+    keeping = asyncio.create_task(network.run())
     yield network
     await network.remove_everything()
     keeping.cancel()
@@ -41,7 +41,7 @@ async def _kept_network(directory: Path) -> AsyncIterator[NodeNetwork]:
 
 @pytest.fixture(autouse=True)
 def _looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_network, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(node_network, "RESYNC_SECONDS", 0.01)
 
 
 def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_containers(
@@ -58,8 +58,8 @@ def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_containers(
         attachment = await network.attach("t1")
         await network.publish("t1", [("tcp", 8080, 80)])
         inside = attachment.namespace
-        task = namespaces.furnish(inside, lambda: socket.create_server((attachment.address, 80)))
-        with task, namespaces.furnish(outside, lambda: socket.create_server(("10.9.0.2", 90))):
+        task = namespaces.create_and_run(inside, lambda: socket.create_server((attachment.address, 80)))
+        with task, namespaces.create_and_run(outside, lambda: socket.create_server(("10.9.0.2", 90))):
             await eventually(lambda: _reaches(inside, "10.9.0.2", 90))
             await eventually(lambda: _reaches(outside, "10.9.0.1", 8080))
             machine.ip("route", "add", "172.30.0.0/16", "via", "10.9.0.1", namespace=outside)
@@ -73,7 +73,7 @@ def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_containers(
     assert machine.iptables("-S", "FORWARD").splitlines() == ["-P FORWARD DROP"]
 
 
-def test_ports_answer_again_after_the_machines_own_rules_were_loaded_anew(machine: Machine, tmp_path: Path):
+def test_ports_answer_again_after_the_hosts_own_rules_were_reloaded(machine: Machine, tmp_path: Path):
     """`systemctl restart nftables` begins with `flush ruleset`."""
 
     async def story() -> None:
@@ -84,7 +84,7 @@ def test_ports_answer_again_after_the_machines_own_rules_were_loaded_anew(machin
             await eventually(lambda: "tcp . 8080 : 172.30.0.2 . 80" in machine.nft("list", "ruleset"))
             await network.remove_everything()
             # It looks once more.
-            await network.look()
+            await network.resync()
             assert "pyswarm" not in machine.nft("list", "ruleset"), "not after the node has left its cluster"
 
     machine.run(lambda: asyncio.run(story()))
@@ -125,7 +125,7 @@ def _reloaded(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("load_anew", [_flushed, _reloaded])
-def test_containers_reach_the_world_again_after_another_firewall_has_loaded_its_rules_anew(
+def test_containers_reach_the_outside_again_after_another_firewall_was_reloaded(
     machine: Machine,
     outside: Path,
     tmp_path: Path,
@@ -145,6 +145,6 @@ def test_containers_reach_the_world_again_after_another_firewall_has_loaded_its_
                 await eventually(lambda: _reaches(inside, "10.9.0.2", 90))
 
     load_anew(machine)
-    with namespaces.furnish(outside, lambda: socket.create_server(("10.9.0.2", 90))):
+    with namespaces.create_and_run(outside, lambda: socket.create_server(("10.9.0.2", 90))):
         machine.run(lambda: asyncio.run(story()))
     assert BRIDGE not in machine.nft("list", "ruleset"), "no firewall is left with a rule of ours"

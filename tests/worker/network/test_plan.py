@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.proto.errors import ResourceExhausted
-from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.conversation import ConntrackEntry
 from pyswarm.worker.network.machine.ipam import SUBNETS, choose_subnet, claim, gateway_of
 from pyswarm.worker.network.machine.plan import IPV4, hardware_address_of, host_link
-from pyswarm.worker.network.machine.ports import OpenPorts, Target, is_astray, opened, table_of
+from pyswarm.worker.network.machine.ports import OpenPorts, Target, is_stale, opened, table_of
 from pyswarm.worker.network.routes import parse
 
 SUBNET = ipaddress.IPv4Network("172.30.0.0/16")
@@ -23,7 +23,7 @@ def test_the_lowest_free_address_is_claimed(taken):
     assert claim(SUBNET, used) == str(SUBNET.network_address + expected)
 
 
-def test_a_full_subnet_says_so():
+def test_a_full_subnet_raises():
     small = ipaddress.IPv4Network("10.0.0.0/29")
     used = [str(small.network_address + n) for n in range(2, 7)]
     with pytest.raises(ResourceExhausted, match="subnet"):
@@ -75,16 +75,16 @@ def test_names_fit_the_kernel_and_addresses_stay():
 @pytest.mark.parametrize(
     ("conversation", "astray"),
     [
-        pytest.param(Conversation("10.0.0.1", 53, "172.30.0.2", 5353), False, id="its task has the port"),
-        pytest.param(Conversation("10.0.0.1", 53, "172.30.0.9", 5353), True, id="its task is gone"),
-        pytest.param(Conversation("10.0.0.1", 99, "172.30.0.2", 5353), True, id="its task has another port"),
-        pytest.param(Conversation("10.0.0.1", 53, "10.0.0.1", 53), True, id="no task had the port when it began"),
-        pytest.param(Conversation("10.0.0.1", 99, "10.0.0.1", 99), False, id="a program of the machine has the port"),
-        pytest.param(Conversation("9.9.9.9", 53, "9.9.9.9", 53), False, id="a task asks the world"),
-        pytest.param(Conversation("172.30.0.9", 53, "172.30.0.9", 53), False, id="tasks talk to each other"),
-        pytest.param(Conversation("10.0.0.1", 53, "192.168.1.4", 53), False, id="another's rule has dealt it"),
+        pytest.param(ConntrackEntry("10.0.0.1", 53, "172.30.0.2", 5353), False, id="its task has the port"),
+        pytest.param(ConntrackEntry("10.0.0.1", 53, "172.30.0.9", 5353), True, id="its task is gone"),
+        pytest.param(ConntrackEntry("10.0.0.1", 99, "172.30.0.2", 5353), True, id="its task has another port"),
+        pytest.param(ConntrackEntry("10.0.0.1", 53, "10.0.0.1", 53), True, id="no task had the port when it began"),
+        pytest.param(ConntrackEntry("10.0.0.1", 99, "10.0.0.1", 99), False, id="a program of the machine has the port"),
+        pytest.param(ConntrackEntry("9.9.9.9", 53, "9.9.9.9", 53), False, id="a task asks the world"),
+        pytest.param(ConntrackEntry("172.30.0.9", 53, "172.30.0.9", 53), False, id="tasks talk to each other"),
+        pytest.param(ConntrackEntry("10.0.0.1", 53, "192.168.1.4", 53), False, id="another's rule has dealt it"),
     ],
 )
-def test_a_conversation_over_udp_is_astray_when_no_task_that_has_the_port_hears_it(conversation, astray):
+def test_a_udp_flow_is_stale_when_no_task_with_the_port_receives_it(conversation, astray):
     targets = [Target("172.30.0.2", 5353)] if conversation.port == 53 else []
-    assert is_astray(conversation, targets, [SUBNET], "10.0.0.1".__eq__) is astray
+    assert is_stale(conversation, targets, [SUBNET], "10.0.0.1".__eq__) is astray

@@ -34,7 +34,7 @@ BREAKS: dict[str, Callable[[Machine], object]] = {
 }
 
 
-def test_single_rules_and_the_bridge_are_back_at_the_next_look(machine: Machine, tmp_path: Path):
+def test_single_rules_and_the_bridge_are_back_after_the_next_resync(machine: Machine, tmp_path: Path):
     def state() -> tuple[list[str], list[str]]:
         rules = "".join(machine.nft(f"list table {table}") for table in ("ip pyswarm", "bridge pyswarm_fence"))
         addresses = machine.ip("-brief", "address", "show", BRIDGE).split()
@@ -50,7 +50,7 @@ def test_single_rules_and_the_bridge_are_back_at_the_next_look(machine: Machine,
             with namespaces.within(attached.namespace, lambda: socket.create_server(("", 80))):
                 for what, break_it in BREAKS.items():
                     break_it(machine)
-                    await network.look()
+                    await network.resync()
                     assert state() == whole, what
                     socket.create_connection((attached.gateway, 8080), timeout=5).close()
         finally:
@@ -69,12 +69,12 @@ def test_the_nodes_own_changes_are_not_taken_for_damage(machine: Machine, tmp_pa
                 await network.attach(task_id)
                 await network.publish(task_id, [("tcp", 8080, 80)])
             machine.nft("flush chain ip pyswarm port_tcp_8080")
-            await network.look()
+            await network.resync()
             assert "numgen" in machine.nft("list table ip pyswarm")
             await network.unpublish("t2")
             handles = machine.nft("--handle", "list table ip pyswarm")
             for _ in range(3):  # libnftables is given up meanwhile
-                await network.look()
+                await network.resync()
             assert machine.nft("--handle", "list table ip pyswarm") == handles
             await network.publish("t2", [("tcp", 8080, 80)])
             assert "numgen" in machine.nft("list table ip pyswarm")

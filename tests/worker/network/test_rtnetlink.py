@@ -8,19 +8,19 @@ import pytest
 from lib.network_machine import Machine
 
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Address, Door, Route, Rule
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Address, Route, RtnetlinkSocket, Rule
 
 pytestmark = pytest.mark.kernel
 
 
 @pytest.fixture
-def door(machine: Machine) -> Iterator[Door]:
-    with machine.run(Door) as made:
+def door(machine: Machine) -> Iterator[RtnetlinkSocket]:
+    with machine.run(RtnetlinkSocket) as made:
         made.ask([rtnetlink.new_bridge("link", "02:00:00:00:00:01")])
         yield made
 
 
-def test_routes_are_read_back_as_they_were_put_and_go_when_they_are_deleted(door: Door) -> None:
+def test_routes_are_read_back_as_they_were_put_and_go_when_they_are_deleted(door: RtnetlinkSocket) -> None:
     link = door.existing_link("link").ifindex
     door.ask([rtnetlink.link_up(rtnetlink.LOOPBACK_INDEX)])
     routes = {
@@ -38,7 +38,7 @@ def test_routes_are_read_back_as_they_were_put_and_go_when_they_are_deleted(door
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_a_rule_is_there_once_however_often_it_is_added(door: Door, family: int) -> None:
+def test_a_rule_is_there_once_however_often_it_is_added(door: RtnetlinkSocket, family: int) -> None:
     rule = Rule(family, priority=90, table=7000, mark=0x100, mask=0xF00)
     door.ask([rtnetlink.new_rule(rule)] * 2, accept=EXISTS)
     assert door.rules(family).count(rule) == 1
@@ -46,7 +46,7 @@ def test_a_rule_is_there_once_however_often_it_is_added(door: Door, family: int)
     assert rule not in door.rules(family)
 
 
-def test_an_address_can_come_without_a_route_to_its_subnet(door: Door) -> None:
+def test_an_address_can_come_without_a_route_to_its_subnet(door: RtnetlinkSocket) -> None:
     link = door.existing_link("link").ifindex
     given = {Address(link, "10.0.0.5", 20), Address(link, "fd00::5", 64)}
     door.ask([rtnetlink.new_address(*address, has_route=False) for address in given])
@@ -54,7 +54,7 @@ def test_an_address_can_come_without_a_route_to_its_subnet(door: Door) -> None:
     assert not {route.destination for route in door.routes()} & {"10.0.0.0", "fd00::"}
 
 
-def test_thousands_of_requests_may_all_be_refused(door: Door) -> None:
+def test_thousands_of_requests_may_all_be_refused(door: RtnetlinkSocket) -> None:
     link = door.existing_link("link").ifindex
     requests = [rtnetlink.new_route(Route(f"10.0.{n // 256}.{n % 256}", 32, link)) for n in range(1000)]
     door.ask(requests[300:])

@@ -2,21 +2,21 @@
 
 from pyswarm.proto.model.network_views import Share
 from pyswarm.proto.model.own_containers import PortBinding
-from pyswarm.worker.network.own.presence import Presence, shadowing
+from pyswarm.worker.network.own.presence import Sandbox, shadowing
 
-MINE = Presence("1" * 64, "mine", ports=(PortBinding("tcp", 80, "0.0.0.0", 8080), PortBinding("udp", 53, "::", 53)))
+MINE = Sandbox("1" * 64, "mine", ports=(PortBinding("tcp", 80, "0.0.0.0", 8080), PortBinding("udp", 53, "::", 53)))
 
 
-def test_a_services_port_that_leads_to_a_container_is_told_with_the_containers_name():
-    (trouble,) = shadowing([MINE], [Share("tcp", 8080, node, 1) for node in (2, 3)])
-    assert trouble.what.startswith("port 8080/tcp of a service leads to container mine on this node")
-    assert "Stop container mine" in trouble.remedy
+def test_a_shadowed_service_port_is_reported_with_the_containers_name():
+    (problem,) = shadowing([MINE], [Share("tcp", 8080, node, 1) for node in (2, 3)])
+    assert problem.what.startswith("port 8080/tcp of a service leads to container mine on this node")
+    assert "Stop container mine" in problem.remedy
 
 
 def test_further_ports_are_counted():
-    (trouble,) = shadowing([MINE], [Share("tcp", 8080, 2, 1), Share("udp", 53, 2, 1)])
-    assert trouble.what.startswith("port 53/udp (and 1 more) of a service")
+    (problem,) = shadowing([MINE], [Share("tcp", 8080, 2, 1), Share("udp", 53, 2, 1)])
+    assert problem.what.startswith("port 53/udp (and 1 more) of a service")
 
 
-def test_the_same_number_of_another_protocol_and_the_port_inside_are_no_trouble():
+def test_the_same_number_of_another_protocol_and_the_inner_port_are_no_problem():
     assert shadowing([MINE], [Share("udp", 8080, 2, 1), Share("tcp", 80, 2, 1)]) == ()

@@ -11,23 +11,23 @@ from lib.network_machine import Machine
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.rtnetlink import Door, Request
-from pyswarm.worker.network.tunnel import End, Tunnel
-from pyswarm.worker.network.views import Turn
+from pyswarm.worker.network.rtnetlink import Request, RtnetlinkSocket
+from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd
+from pyswarm.worker.network.views import Delta
 
 pytestmark = pytest.mark.kernel
 
-END = End(number=1, address="10.9.0.1", port=4789, mtu=1450)
+END = TunnelEnd(number=1, address="10.9.0.1", port=4789, mtu=1450)
 SECOND, THIRD = Peer(number=2, address="10.9.0.2"), Peer(number=3, address="10.9.0.3")
 
 
 @pytest.fixture
-def door(machine: Machine) -> Iterator[Door]:
-    with machine.run(Door) as made:
+def door(machine: Machine) -> Iterator[RtnetlinkSocket]:
+    with machine.run(RtnetlinkSocket) as made:
         yield made
 
 
-def entries(door: Door, tunnel: Tunnel) -> dict[str, str]:
+def entries(door: RtnetlinkSocket, tunnel: Tunnel) -> dict[str, str]:
     """Return where packets for each tunnel address are sent."""
     remotes = {entry.hardware_address: entry.remote for entry in door.fdb_entries(tunnel.index)}
     neighbours = door.neighbours(tunnel.index)
@@ -35,14 +35,14 @@ def entries(door: Door, tunnel: Tunnel) -> dict[str, str]:
     return {neighbour.address: remotes[neighbour.hardware_address] for neighbour in neighbours}
 
 
-def test_a_node_with_another_address_is_one_entry_to_change(door: Door) -> None:
+def test_a_node_with_another_address_is_one_entry_to_change(door: RtnetlinkSocket) -> None:
     tunnel = Tunnel("tunnel", 7, door)
     tunnel.converge(END, [SECOND, THIRD])
-    tunnel.follow([Turn(SECOND, Peer(number=2, address="10.9.0.7")), Turn(THIRD, None)])
+    tunnel.follow([Delta(SECOND, Peer(number=2, address="10.9.0.7")), Delta(THIRD, None)])
     assert entries(door, tunnel) == {"240.0.0.2": "10.9.0.7"}
 
 
-def test_a_successor_keeps_the_device_and_does_what_differs(door: Door) -> None:
+def test_a_successor_keeps_the_device_and_does_what_differs(door: RtnetlinkSocket) -> None:
     first, second = Tunnel("tunnel", 7, door), Tunnel("tunnel", 7, door)
     first.converge(END, [SECOND])
     second.converge(END._replace(mtu=1400, has_ipv6=True), [THIRD])
@@ -51,7 +51,9 @@ def test_a_successor_keeps_the_device_and_does_what_differs(door: Door) -> None:
 
 
 @pytest.mark.parametrize("end", [END._replace(port=4790), END._replace(address="fd09::1"), END._replace(number=9)])
-def test_the_device_is_made_anew_and_sends_from_the_data_address(door: Door, machine: Machine, end: End) -> None:
+def test_the_device_is_recreated_and_sends_from_the_data_address(
+    door: RtnetlinkSocket, machine: Machine, end: TunnelEnd
+) -> None:
     tunnel = Tunnel("tunnel", 7, door)
     tunnel.converge(END, [])
     tunnel.converge(end, [])
@@ -60,19 +62,19 @@ def test_the_device_is_made_anew_and_sends_from_the_data_address(door: Door, mac
     assert "nolearning" in shown
 
 
-def test_a_peer_with_an_address_of_the_other_family_is_left_out(door: Door) -> None:
+def test_a_peer_with_an_address_of_the_other_family_is_left_out(door: RtnetlinkSocket) -> None:
     tunnel = Tunnel("tunnel", 7, door)
     tunnel.converge(END._replace(address="fd09::1"), [SECOND, Peer(number=3, address="fd09::3"), Peer(number=4)])
     assert entries(door, tunnel) == {"240.0.0.3": "fd09::3"}
 
 
 def test_the_port_is_where_the_device_was_made_and_another_user_of_it_is_named(
-    door: Door, machine: Machine, tmp_path: Path
+    door: RtnetlinkSocket, machine: Machine, tmp_path: Path
 ) -> None:
     home = tmp_path / "home"
     try:
         with (
-            namespaces.furnish(home, Door) as inner,
+            namespaces.create_and_run(home, RtnetlinkSocket) as inner,
             machine.run(lambda: socket.socket(type=socket.SOCK_DGRAM)) as other,
         ):
             other.bind(("0.0.0.0", END.port))
@@ -84,7 +86,7 @@ def test_the_port_is_where_the_device_was_made_and_another_user_of_it_is_named(
 
 
 def test_a_kernel_without_vxlan_is_named_with_a_remedy(machine: Machine) -> None:
-    class Without(Door):
+    class Without(RtnetlinkSocket):
         def ask(self, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
             if any(b"vxlan" in body for _, _, body in requests):
                 raise OSError(errno.EOPNOTSUPP, "Unknown device type")

@@ -17,9 +17,9 @@ from pyswarm.worker.names import entries, records
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.backend_filter import BackendFilter
 from pyswarm.worker.network.path import rounds
-from pyswarm.worker.network.path.rounds import Tunnel, Way
-from pyswarm.worker.network.views import News, Views, after
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.path.rounds import PeerPath, Tunnel
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 VIP = "10.0.15.1"
 TUNNELS = {"front": Tunnel.OVERLAY, "secret": Tunnel.ENCRYPTED}
@@ -29,7 +29,7 @@ _ADDRESSES = st.sampled_from([f"10.0.0.{number}" for number in range(2, 6)])
 _ENDPOINTS = st.builds(
     endpoint, _ADDRESSES, _NODES, st.sampled_from(["web", "web", "db", ""]), is_serving=st.booleans()
 )
-_NETWORK_NEWS = _IDS.flatmap(
+_NETWORK_UPDATES = _IDS.flatmap(
     lambda id: st.builds(
         NetworkNews,
         st.just(id),
@@ -38,32 +38,32 @@ _NETWORK_NEWS = _IDS.flatmap(
         gone_endpoints=st.lists(_ADDRESSES, max_size=1).map(tuple),
     )
 )
-_NEWS = st.one_of(
-    st.builds(News, networks=st.lists(_NETWORK_NEWS, max_size=2).map(tuple)),
-    st.builds(News, gone_networks=st.tuples(_IDS)),
+_UPDATES = st.one_of(
+    st.builds(NetworkUpdate, networks=st.lists(_NETWORK_UPDATES, max_size=2).map(tuple)),
+    st.builds(NetworkUpdate, gone_networks=st.tuples(_IDS)),
 )
-_UNREACHABLE = st.frozensets(st.builds(Way, st.sampled_from(sorted(TUNNELS.values())), st.integers(2, 3)))
+_UNREACHABLE = st.frozensets(st.builds(PeerPath, st.sampled_from(sorted(TUNNELS.values())), st.integers(2, 3)))
 
 
-def _expected_serving(views: Views, unreachable: frozenset[Way]) -> set[tuple[str, str]]:
+def _expected_serving(views: Views, unreachable: frozenset[PeerPath]) -> set[tuple[str, str]]:
     expected = set()
     for id, view in views.networks.items():
         serving = [each for each in view.endpoints.values() if each.is_serving]
-        reachable = [each for each in serving if Way(TUNNELS[id], each.node_number) not in unreachable]
+        reachable = [each for each in serving if PeerPath(TUNNELS[id], each.node_number) not in unreachable]
         has_choice = {each.service_id for each in reachable} - {""}
         expected |= {(id, each.address) for each in serving if each in reachable or each.service_id not in has_choice}
     return expected
 
 
 @settings(max_examples=150)
-@given(st.lists(st.tuples(_UNREACHABLE, st.lists(_NEWS, min_size=1, max_size=4)), max_size=4))
+@given(st.lists(st.tuples(_UNREACHABLE, st.lists(_UPDATES, min_size=1, max_size=4)), max_size=4))
 def test_the_filtered_views_and_changes_hide_exactly_the_backends_that_have_a_reachable_alternative(
-    steps: list[tuple[frozenset[Way], list[News]]],
+    steps: list[tuple[frozenset[PeerPath], list[NetworkUpdate]]],
 ) -> None:
     views = Views(OwnPlace(1, PORT))
     backend_filter, followed = BackendFilter(views), dict[tuple[str, str], Endpoint]()
-    for unreachable, news in ((unreachable, news) for unreachable, batch in steps for news in batch):
-        views, changes = after(views, [news])
+    for unreachable, update in ((unreachable, update) for unreachable, batch in steps for update in batch):
+        views, changes = apply_updates(views, [update])
         filtered, changes = backend_filter.apply(views, changes, unreachable)
         for change in changes.networks:
             for old, new in change.endpoints:
@@ -74,10 +74,10 @@ def test_the_filtered_views_and_changes_hide_exactly_the_backends_that_have_a_re
         assert {key for key, each in followed.items() if each.is_serving} == _expected_serving(views, unreachable)
 
 
-def test_the_name_server_learns_of_a_hidden_backend_and_of_nothing_else() -> None:
+def test_the_dns_server_learns_of_a_hidden_backend_and_of_nothing_else() -> None:
     backends = tuple(endpoint(f"10.0.1.{number}", number, "web") for number in range(2, 200))
-    views, _ = after(Views(), [News(networks=(NetworkNews("front", NETWORKS["front"], backends),))])
-    _, changes = BackendFilter(views).apply(*after(views, []), frozenset({Way(Tunnel.OVERLAY, 2)}))
+    views, _ = apply_updates(Views(), [NetworkUpdate(networks=(NetworkNews("front", NETWORKS["front"], backends),))])
+    _, changes = BackendFilter(views).apply(*apply_updates(views, []), frozenset({PeerPath(Tunnel.OVERLAY, 2)}))
     (record,) = entries.of_changes(changes)
     assert isinstance(record, records.Endpoint)
     assert (record.address, record.is_serving) == ("10.0.1.2", False)
@@ -94,7 +94,7 @@ class Scene:
         )
         cluster.announce(network, MeshNews(True, tuple(Share("tcp", 8080, n, 1) for n in (2, 3)), cluster.peers))
         self.client, *backends = (
-            node.join(Wish("task", (Place("front", "front", each.address),), publishes=True))
+            node.join(NetworkRequest("task", (NetworkAddress("front", "front", each.address),), publishes=True))
             for node, each in zip(cluster.nodes, endpoints, strict=True)
         )
         for node in cluster.nodes[1:]:

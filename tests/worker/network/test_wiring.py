@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network.wiring import Wish, free_link, gateway_link
+from pyswarm.worker.network.wiring import NetworkRequest, free_link, gateway_link
 
 OPEN, INTERNAL = NetworkSettings(), NetworkSettings(is_internal=True)
 
@@ -11,15 +11,17 @@ OPEN, INTERNAL = NetworkSettings(), NetworkSettings(is_internal=True)
 @pytest.mark.parametrize(
     ("wish", "networks", "link"),
     [
-        pytest.param(Wish("c"), [], "eth0", id="without a network it is the only one"),
-        pytest.param(Wish("c"), [OPEN, INTERNAL], "eth2", id="behind those of the networks"),
-        pytest.param(Wish("c", publishes=True), [OPEN, INTERNAL], "eth2", id="a published port moves nothing"),
-        pytest.param(Wish("c"), [INTERNAL], "", id="internal networks lead nowhere"),
-        pytest.param(Wish("c", publishes=True), [INTERNAL], "eth1", id="but published ports answer"),
-        pytest.param(Wish("c", built_in="none"), [], "", id="none"),
+        pytest.param(NetworkRequest("c"), [], "eth0", id="without a network it is the only one"),
+        pytest.param(NetworkRequest("c"), [OPEN, INTERNAL], "eth2", id="behind those of the networks"),
+        pytest.param(
+            NetworkRequest("c", publishes=True), [OPEN, INTERNAL], "eth2", id="a published port moves nothing"
+        ),
+        pytest.param(NetworkRequest("c"), [INTERNAL], "", id="internal networks lead nowhere"),
+        pytest.param(NetworkRequest("c", publishes=True), [INTERNAL], "eth1", id="but published ports answer"),
+        pytest.param(NetworkRequest("c", built_in="none"), [], "", id="none"),
     ],
 )
-def test_the_link_to_the_gateway_is_the_last(wish: Wish, networks: list[NetworkSettings], link: str):
+def test_the_link_to_the_gateway_is_the_last(wish: NetworkRequest, networks: list[NetworkSettings], link: str):
     assert gateway_link(wish, networks) == link
 
 

@@ -46,7 +46,7 @@ async def test_files_are_in_memory_with_the_owner_and_mode_that_were_asked_for(f
     assert (tmp_path / "secrets").stat().st_mode & 0o7777 == 0o700
 
 
-async def test_a_task_waits_for_what_has_not_come_and_is_told_its_name(files: SecretFiles):
+async def test_a_task_waits_for_a_missing_secret_and_the_error_names_it(files: SecretFiles):
     files.take({"s1": b"K"})
     with pytest.raises(Unavailable, match="config site has not come"):
         await files.write("t1", SPEC, {})
@@ -140,7 +140,7 @@ async def test_a_template_is_filled_in_for_each_task(files: SecretFiles):
     ("{{config \"none\"}}", NotFound, "the task has no file called 'none'"),
     ("{{range (secret \"key\")}}{{end}}", InvalidArgument, "cannot be filled in with what this task has"),
 ])  # fmt: skip
-async def test_a_template_that_a_task_cannot_fill_in_says_so_and_not_what_secrets_hold(
+async def test_a_template_error_does_not_reveal_secrets(
     files: SecretFiles, template: str, error: type[Exception], said: str
 ):
     files.take({"s1": b"hunter2", "c1": Template(template.encode())})
@@ -157,7 +157,7 @@ async def test_a_new_version_that_cannot_be_filled_in_leaves_the_file_as_it_is(f
 
 
 async def test_templates_are_not_rendered_on_the_event_loop(files: SecretFiles, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(files_module, "filled_payload", lambda *_, **__: str(get_ident()).encode())
+    monkeypatch.setattr(files_module, "render_payload", lambda *_, **__: str(get_ident()).encode())
     files.take({"s1": b"K", "c1": Template(b"{{.Task.Slot}}")})
     _, mount = await files.write("t1", SPEC, {})
     assert int(Path(mount.source).read_text()) != get_ident()

@@ -69,7 +69,7 @@ async def test_no_process_is_left_that_the_next_pyswarmd_would_not_find(
 async def test_a_process_that_was_started_just_before_pyswarmd_was_killed_is_adopted(daemon: Daemon):
     daemon.start()
     running = await until_running(daemon)
-    await daemon.let_go()
+    await daemon.stop_supervising()
     # pyswarmd was killed before it could write this file.
     daemon.pid_file.unlink()
     daemon.process = None
@@ -77,13 +77,13 @@ async def test_a_process_that_was_started_just_before_pyswarmd_was_killed_is_ado
     assert await until_running(daemon) == running
     assert Process.read(daemon.pid_file) == running
     daemon.pid_file.unlink()
-    await daemon.let_go()
+    await daemon.stop_supervising()
     daemon.process = None
     await daemon.stop()
     assert not running.is_running
 
 
-async def test_who_waits_for_a_daemon_that_ends_at_once_hears_why_and_need_not_wait(
+async def test_waiting_for_a_crash_looping_daemon_fails_early_with_its_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setitem(daemons.MODULES, "pyswarm-manager", "lib.no_such_daemon")
@@ -98,13 +98,13 @@ async def test_who_waits_for_a_daemon_that_ends_at_once_hears_why_and_need_not_w
     await node.manager.stop()
 
 
-def test_what_a_daemon_said_last_is_told_without_the_log_around_it(tmp_path: Path):
+def test_the_exit_message_is_extracted_without_the_surrounding_log(tmp_path: Path):
     daemon = Daemon("pyswarm-manager", NodePaths(tmp_path))
-    assert daemon.last_words() == ""
+    assert daemon.exit_message() == ""
     daemon.log_file.parent.mkdir(parents=True)
     daemon.log_file.write_text(
         "2026-12-24T04:00:00.000 INFO manager x began\n"
         "pyswarm-manager: the journal is gone\nRestore a backup.\n"
         "2026-12-24T04:00:01.000 INFO manager x began\n"
     )
-    assert daemon.last_words() == "the journal is gone\nRestore a backup."
+    assert daemon.exit_message() == "the journal is gone\nRestore a backup."

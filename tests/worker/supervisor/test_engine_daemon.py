@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from lib.engine import EngineClient, listening
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.engine import main
 from pyswarm.proto import engine_sockets
@@ -40,11 +40,11 @@ async def paths() -> AsyncIterator[NodePaths]:
     shutil.rmtree(paths.root)
 
 
-async def looked(paths: NodePaths, config: str = "") -> EngineDaemon:
+async def reloaded(paths: NodePaths, config: str = "") -> EngineDaemon:
     if config:
         paths.config_file.write_text(f"[docker-api]\n{config}")
     daemon = EngineDaemon(paths)
-    await daemon.look()
+    await daemon.reload()
     return daemon
 
 
@@ -54,7 +54,7 @@ async def announced(paths: NodePaths) -> str:
 
 async def die(daemon: EngineDaemon) -> None:
     """What SIGKILL does to pyswarmd."""
-    await daemon.let_go()
+    await daemon.stop_supervising()
     daemon._close(*daemon._sockets)
 
 
@@ -63,7 +63,7 @@ def identity(paths: NodePaths) -> tuple[int, int]:
 
 
 async def test_the_first_client_starts_the_engine_and_an_end_leaves_nothing(paths: NodePaths) -> None:
-    daemon = await looked(paths)
+    daemon = await reloaded(paths)
     await asyncio.sleep(0)
     assert (daemon.process, daemon.addresses) == (None, [f"unix://{paths.docker_socket}"])
     assert await announced(paths) == "1.44"
@@ -75,10 +75,10 @@ async def test_the_first_client_starts_the_engine_and_an_end_leaves_nothing(path
 
 
 @pytest.mark.long
-async def test_the_socket_stays_the_same_file_whoever_is_killed_or_restarted(
+async def test_the_socket_stays_the_same_file_across_kills_and_restarts(
     paths: NodePaths, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = await looked(paths)
+    first = await reloaded(paths)
     before = identity(paths)
     await announced(paths)
     assert first.process is not None
@@ -91,14 +91,14 @@ async def test_the_socket_stays_the_same_file_whoever_is_killed_or_restarted(
 
     await die(first)
     await announced(paths)
-    second = await looked(paths)
+    second = await reloaded(paths)
     await announced(paths)
     assert second.process == engine, "it is adopted, with its streams"
 
     monkeypatch.setattr(engine_sockets, "is_mounted", lambda _: True)
     await second.leave_running()
     await announced(paths)
-    third = await looked(paths, 'max-version = "1.41"')
+    third = await reloaded(paths, 'max-version = "1.41"')
     assert await announced(paths) == "1.41"
     assert not engine.is_running
     assert identity(paths) == before
@@ -107,23 +107,23 @@ async def test_the_socket_stays_the_same_file_whoever_is_killed_or_restarted(
 
 @pytest.mark.long
 async def test_a_setting_turns_it_all_off(paths: NodePaths) -> None:
-    await die(await looked(paths))
-    daemon = await looked(paths, "enabled = false")
+    await die(await reloaded(paths))
+    daemon = await reloaded(paths, "enabled = false")
     assert (daemon.addresses, list(paths.run.iterdir())) == ([], [])
 
 
 @pytest.mark.long
-async def test_a_port_that_is_taken_and_a_group_that_is_missing_are_said_and_cost_no_more(paths: NodePaths) -> None:
+async def test_a_port_in_use_and_a_missing_group_are_reported_and_not_fatal(paths: NodePaths) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        daemon = await looked(paths, f'listen = "127.0.0.1:{taken.getsockname()[1]}"\ngroup = "no-such-group"')
-    assert ["no-such-group" in daemon.troubles[0], "already in use" in daemon.troubles[1]] == [True, True]
+        daemon = await reloaded(paths, f'listen = "127.0.0.1:{taken.getsockname()[1]}"\ngroup = "no-such-group"')
+    assert ["no-such-group" in daemon.problems[0], "already in use" in daemon.problems[1]] == [True, True]
     assert stat.S_IMODE(paths.docker_socket.stat().st_mode) == 0o600
     assert daemon.addresses == [f"unix://{paths.docker_socket}"]
     await daemon.end()
 
 
-def test_pyswarmd_assumes_what_a_file_without_the_section_says(paths: NodePaths) -> None:
-    assert engine_settings.told(paths, {}) == asdict(EngineSettings())
+def test_pyswarmds_defaults_match_a_file_without_the_section(paths: NodePaths) -> None:
+    assert engine_settings.read_engine_settings(paths, {}) == asdict(EngineSettings())
 
 
 @as_root
@@ -140,17 +140,17 @@ def test_only_the_group_may_open_the_socket(paths: NodePaths, is_member: bool, s
     assert (done.returncode, "PermissionError" in done.stderr) == (status, not is_member)
 
 
-def test_the_usual_place_is_never_taken_from_another(tmp_path: Path) -> None:
-    usual, ours = tmp_path / "docker.sock", tmp_path / "ours.sock"
-    usual.symlink_to(tmp_path / "theirs")
-    engine_listeners.link(usual, ours)
-    engine_listeners.unlink(usual, ours)
-    assert usual.readlink() == tmp_path / "theirs"
-    usual.unlink()
-    engine_listeners.link(usual, ours)
-    assert usual.readlink() == ours
-    engine_listeners.unlink(usual, ours)
-    assert not usual.is_symlink()
+def test_an_existing_default_socket_path_is_never_replaced(tmp_path: Path) -> None:
+    default_path, ours = tmp_path / "docker.sock", tmp_path / "ours.sock"
+    default_path.symlink_to(tmp_path / "theirs")
+    engine_listeners.link(default_path, ours)
+    engine_listeners.unlink(default_path, ours)
+    assert default_path.readlink() == tmp_path / "theirs"
+    default_path.unlink()
+    engine_listeners.link(default_path, ours)
+    assert default_path.readlink() == ours
+    engine_listeners.unlink(default_path, ours)
+    assert not default_path.is_symlink()
 
 
 @pytest.mark.kernel
@@ -172,4 +172,4 @@ async def test_a_socket_that_a_container_has_mounted_is_found(paths: NodePaths) 
 
 async def test_an_engine_without_clients_ends(paths: NodePaths) -> None:
     with listening(paths.docker_socket) as listener:
-        await asyncio.wait_for(main.serve(paths, {"unix": listener}, EngineSettings(), 0.01), PATIENCE_SECONDS)
+        await asyncio.wait_for(main.serve(paths, {"unix": listener}, EngineSettings(), 0.01), TIMEOUT_SECONDS)

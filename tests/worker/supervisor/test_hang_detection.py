@@ -15,7 +15,7 @@ from pyswarm.worker.supervisor.hang_detection import (
     SocketState,
     Verdict,
     accumulate,
-    judge,
+    evaluate,
 )
 
 Behaviour = Callable[[int], dict[str, Any]]
@@ -33,10 +33,10 @@ def verdicts(
         for second in range(seconds + 1)
     ]
     evidence = Evidence(last=samples[0], has_started=has_started)
-    results = [judge(evidence)]
+    results = [evaluate(evidence)]
     for sample in samples[1:]:
         evidence = accumulate(evidence, sample, probe)
-        results.append(judge(evidence, patience=patience))
+        results.append(evaluate(evidence, patience=patience))
     return results
 
 
@@ -109,14 +109,14 @@ def test_a_manager_may_take_minutes_to_load_a_large_snapshot():
     assert first_hang(lambda second: computing(1, resident_bytes=second * 20 * MIB)(second), 200) is None
 
 
-def test_progress_does_not_excuse_silence_for_ever():
+def test_progress_does_not_excuse_a_missing_heartbeat_forever():
     assert first_hang(lambda second: computing(1, resident_bytes=second * 20 * MIB)(second), 700) == (
         600,
         Hang.SPINNING,
     )
 
 
-def test_patience_lengthens_the_cpu_limit_but_not_the_one_for_a_stopped_daemon():
+def test_the_limit_factor_extends_the_cpu_limit_but_not_the_one_for_a_stopped_daemon():
     assert first_hang(computing(1), patience=4) == (60, Hang.SPINNING)
     assert first_hang(lambda _: {"state": RunState.STOPPED}, patience=4) == (10, Hang.STOPPED)
 
@@ -126,7 +126,7 @@ def test_a_stall_of_the_supervisor_or_a_clock_jump_is_not_held_against_a_daemon(
     assert set(verdicts(lambda second: {"at": second + jump_seconds * (second >= 2)}, 4)) == {Verdict()}
 
 
-def test_silences_do_not_add_up():
+def test_separate_stalls_do_not_add_up():
     assert first_hang(lambda second: {"heartbeat": second // 9}) is None
 
 

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.own_node import IMAGE, OwnNode, own_node
+from lib.own_node import IMAGE, StandaloneNode, own_node
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnNode]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StandaloneNode]:
     with own_node(tmp_path_factory.mktemp("h")) as node:
         node.pyswarm("init", "--advertise-addr", node.host.address)
         node.pyswarm("network", "create", "-d", "bridge", "private")
@@ -21,7 +21,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnNode]:
         yield node
 
 
-def daemons(node: OwnNode) -> dict[str, dict[str, Any]]:
+def daemons(node: StandaloneNode) -> dict[str, dict[str, Any]]:
     with socket.socket(socket.AF_UNIX) as client:
         if client.connect_ex(str(node.socket("pyswarmd.sock"))):
             return {}
@@ -30,7 +30,7 @@ def daemons(node: OwnNode) -> dict[str, dict[str, Any]]:
     return {daemon["name"].removeprefix("pyswarm-"): daemon for daemon in status["daemons"]}
 
 
-def ping_engine(node: OwnNode) -> bool:
+def ping_engine(node: StandaloneNode) -> bool:
     with socket.socket(socket.AF_UNIX) as client:
         if client.connect_ex(str(node.socket("docker.sock"))):
             return False
@@ -38,11 +38,11 @@ def ping_engine(node: OwnNode) -> bool:
         return b" 200 " in client.recv(1000)
 
 
-def container_pid(node: OwnNode) -> str:
+def container_pid(node: StandaloneNode) -> str:
     return node.pyswarm("container", "inspect", "--format", "{{.State.Pid}}", "stays")
 
 
-def until_replaced(node: OwnNode, before: dict[str, dict[str, Any]], names: tuple[str, ...]) -> None:
+def until_replaced(node: StandaloneNode, before: dict[str, dict[str, Any]], names: tuple[str, ...]) -> None:
     def are_replaced() -> bool:
         now = daemons(node)
         return all(
@@ -54,7 +54,7 @@ def until_replaced(node: OwnNode, before: dict[str, dict[str, Any]], names: tupl
     node.until_served()
 
 
-def test_stopped_daemons_are_reported_and_replaced_and_worker_and_spawner_are_resumed(node: OwnNode):
+def test_stopped_daemons_are_reported_and_replaced_and_worker_and_spawner_are_resumed(node: StandaloneNode):
     replaced = ("runtime", "manager", "names", "engine")
     before, pid = daemons(node), container_pid(node)
     spawner = node.host.run("pgrep", "--oldest", "--full", "spawner/main.py").stdout.strip()
@@ -71,7 +71,7 @@ def test_stopped_daemons_are_reported_and_replaced_and_worker_and_spawner_are_re
     assert ping_engine(node)
 
 
-def test_deleted_sockets_come_back(node: OwnNode):
+def test_deleted_sockets_come_back(node: StandaloneNode):
     before, pid = daemons(node), container_pid(node)
     node.until(lambda: node.socket("manager.sock").exists(), "the manager")
     node.pyswarm("node", "ls")

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import FailedPrecondition, Locked
 from pyswarm.proto.node_record import NodeRecord
@@ -22,7 +22,7 @@ MANAGER = NodeRecord(node_id="n1", cluster_id="c1", role="manager", advertise_ad
 RIGHT, WRONG, NEXT = "SWMKEY-1-right", "SWMKEY-1-wrong", "SWMKEY-1-next"
 
 
-async def say(_: str) -> None:
+async def ignore_progress(_: str) -> None:
     """Discard progress messages."""
 
 
@@ -38,7 +38,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     server = SupervisorServer(paths.supervisor_socket, membership)
     await server.start()
     membership.daemons.manager.start()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         await membership.daemons.manager.locked.wait()
         yield membership
     await membership.daemons.manager.stop()
@@ -49,28 +49,28 @@ async def test_a_locked_manager_waits_for_its_key(node: Membership):
     assert node.daemons.manager.process is None
     assert (await node.status())["locked"] is True
     with pytest.raises(Locked, match="does not open") as refused:
-        await node.unlock(Unlock(WRONG), say)
+        await node.unlock(Unlock(WRONG), ignore_progress)
     assert refused.value.remedy
     assert (await node.status())["locked"] is True
     assert node.daemons.manager.unlock_keys == ()
 
-    await node.unlock(Unlock(RIGHT), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
     assert (await node.status())["locked"] is False
     assert node.daemons.manager.process is not None
     with pytest.raises(FailedPrecondition, match="not locked"):
-        await node.unlock(Unlock(RIGHT), say)
+        await node.unlock(Unlock(RIGHT), ignore_progress)
 
 
-async def test_whoever_unlocks_may_be_quicker_than_the_manager_says_that_it_is_locked(node: Membership):
+async def test_unlock_may_arrive_before_the_manager_reports_that_it_is_locked(node: Membership):
     await node.daemons.manager.stop()
     node.daemons.manager.start()
     assert not node.daemons.manager.locked.is_set()
-    await node.unlock(Unlock(RIGHT), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
     assert node.daemons.manager.process is not None
 
 
 async def test_a_manager_that_crashes_is_started_again_with_the_key(node: Membership):
-    await node.unlock(Unlock(RIGHT), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
     first = node.daemons.manager.process
     assert first is not None
     node.daemons.has_joined.clear()
@@ -80,7 +80,7 @@ async def test_a_manager_that_crashes_is_started_again_with_the_key(node: Member
 
 
 async def test_the_key_that_the_manager_names_later_is_the_one_it_is_started_with(node: Membership, tmp_path: Path):
-    await node.unlock(Unlock(RIGHT), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
     (tmp_path / "right-key").write_text(NEXT)
     await node.unlock_keys(UnlockKeys((RIGHT, NEXT)))
     node.daemons.has_joined.clear()
@@ -91,7 +91,7 @@ async def test_the_key_that_the_manager_names_later_is_the_one_it_is_started_wit
 
 
 async def test_the_key_is_in_no_file_no_command_line_and_no_environment(node: Membership, tmp_path: Path):
-    await node.unlock(Unlock(RIGHT), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
     (tmp_path / "right-key").unlink()
     process = node.daemons.manager.process
     assert process is not None
@@ -107,14 +107,14 @@ async def test_what_would_start_the_manager_is_refused_while_it_is_locked(
     node: Membership, operation: str, asked: ForceNewCluster | Readdress
 ):
     with pytest.raises(Locked) as refused:
-        await getattr(node, operation)(asked, say)
+        await getattr(node, operation)(asked, ignore_progress)
     assert "pyswarm unlock" in refused.value.remedy
     assert node.record() == MANAGER
 
 
 async def test_a_node_that_leaves_forgets_the_key(node: Membership):
-    await node.unlock(Unlock(RIGHT), say)
-    await node.leave(Leave(force=True), say)
+    await node.unlock(Unlock(RIGHT), ignore_progress)
+    await node.leave(Leave(force=True), ignore_progress)
     assert node.daemons.manager.unlock_keys == ()
     assert (await node.status())["locked"] is False
 

@@ -7,37 +7,37 @@ from lib.ports import free_port
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.supervisor import own_address
-from pyswarm.worker.supervisor.own_address import check_reached
+from pyswarm.worker.supervisor.own_address import check_reachable
 
 
 async def test_an_address_of_this_machine_is_not_looked_into(monkeypatch: pytest.MonkeyPatch):
     async def heard_at(address: str, port: int) -> bytes:
         raise AssertionError("it was asked")
 
-    monkeypatch.setattr(own_address, "_heard_at", heard_at)
+    monkeypatch.setattr(own_address, "_read_from", heard_at)
     for address in ("127.0.0.1", "127.0.0.7", "::1", ""):
-        await check_reached(address)
+        await check_reachable(address)
 
 
 async def test_a_translated_address_is_one_at_which_this_machine_hears_itself(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(own_address, "_has", lambda address: False)
-    await check_reached("127.0.0.1", port=free_port())
+    monkeypatch.setattr(own_address, "_is_local", lambda address: False)
+    await check_reachable("127.0.0.1", port=free_port())
 
 
-async def test_an_address_at_which_somebody_else_answers_or_nobody_is_refused(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(own_address, "_has", lambda address: False)
+async def test_an_address_with_another_listener_or_none_is_refused(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(own_address, "_is_local", lambda address: False)
     for heard in (b"", b"somebody else"):
 
         async def heard_at(address: str, port: int, heard: bytes = heard) -> bytes:
             return heard
 
-        monkeypatch.setattr(own_address, "_heard_at", heard_at)
+        monkeypatch.setattr(own_address, "_read_from", heard_at)
         with pytest.raises(FailedPrecondition, match=r"no address 127\.0\.0\.1") as refused:
-            await check_reached("127.0.0.1", port=free_port())
+            await check_reachable("127.0.0.1", port=free_port())
         assert "ip address" in refused.value.remedy
 
 
-async def test_a_port_that_is_taken_is_for_the_manager_to_tell(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(own_address, "_has", lambda address: False)
+async def test_a_port_in_use_is_left_for_the_manager_to_report(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(own_address, "_is_local", lambda address: False)
     with socket.create_server(("0.0.0.0", 0)) as taken:
-        await check_reached("127.0.0.1", port=taken.getsockname()[1])
+        await check_reachable("127.0.0.1", port=taken.getsockname()[1])

@@ -21,15 +21,15 @@ def _short_times(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(patience, name, seconds)
 
 
-async def test_looks_at_which_a_daemon_is_busy_do_not_count() -> None:
+async def test_polls_at_which_a_daemon_is_busy_do_not_count() -> None:
     looks = iter([True] * 20 + [False] * 5)
-    await patience.until_in_vain(lambda: next(looks))
+    await patience.until_idle_timeout(lambda: next(looks))
     assert list(looks) == [False]
 
 
 async def test_a_daemon_that_is_busy_for_ever_is_given_up_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "COMING_UP_SECONDS_MAX", 0.02)
-    assert await patience.until_in_vain(lambda: True) >= 0.02
+    monkeypatch.setattr(patience, "STARTUP_SECONDS_MAX", 0.02)
+    assert await patience.until_idle_timeout(lambda: True) >= 0.02
 
 
 def test_a_process_that_computes_is_busy() -> None:
@@ -44,12 +44,12 @@ async def test_a_daemon_that_has_written_nothing_still_gives_a_reason(tmp_path: 
         await NodeDaemons(NodePaths(tmp_path)).until_member(say)
 
 
-async def test_a_silent_operation_is_recalled_with_what_holds_it_up() -> None:
-    said: asyncio.Queue[str] = asyncio.Queue(100)
-    progress = patience.Progress(said.put, lambda: "no route")
-    await progress.say("waiting for the manager")
+async def test_progress_is_repeated_with_the_current_problem() -> None:
+    messages: asyncio.Queue[str] = asyncio.Queue(100)
+    progress = patience.Progress(messages.put, lambda: "no route")
+    await progress.report("waiting for the manager")
     reminding = asyncio.create_task(progress.remind())
-    heard = [await said.get(), await said.get()]
+    heard = [await messages.get(), await messages.get()]
     reminding.cancel()
     assert heard[1].startswith("still waiting for the manager (")
     assert heard[1].endswith("s): no route")
@@ -62,7 +62,7 @@ async def test_systemd_hears_of_pyswarmd_and_of_none_of_its_children(monkeypatch
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
         monkeypatch.setenv("WATCHDOG_USEC", "4000")
         systemd = Systemd()
-        systemd.tell("READY=1")
+        systemd.notify("READY=1")
         alive = asyncio.create_task(systemd.keep_alive())
         heard = [await asyncio.get_running_loop().sock_recv(ear, 100) for _ in range(3)]
         alive.cancel()

@@ -14,7 +14,7 @@ from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.requests import Leave, read
 
 
-async def say(_: str) -> None:
+async def ignore_progress(_: str) -> None:
     """Discard progress messages."""
 
 
@@ -36,7 +36,7 @@ async def test_a_machine_that_belongs_to_no_cluster_begins_with_nothing(paths: N
         raise Unavailable("enough seen")
 
     with pytest.raises(Unavailable, match="enough seen"):
-        await getattr(Membership(paths, look), operation)(read({"op": operation}), say)
+        await getattr(Membership(paths, look), operation)(read({"op": operation}), ignore_progress)
     assert found == []
 
 
@@ -53,7 +53,7 @@ async def test_a_join_that_fails_after_its_certificate_names_the_node_that_the_m
     membership = Membership(paths, enroll)
     monkeypatch.setattr(membership.daemons, "take_part", in_vain)
     with pytest.raises(Unavailable) as failed:
-        await membership.join(read({"op": "join", "remote": "m:2377"}), say)
+        await membership.join(read({"op": "join", "remote": "m:2377"}), ignore_progress)
     assert "pyswarm node rm --force n7" in failed.value.remedy
     assert not paths.node_file.exists()
 
@@ -70,7 +70,7 @@ async def test_a_node_that_leaves_without_its_worker_has_the_tasks_removed(paths
     node_file.write(paths.node_file, NodeRecord(node_id="n1", cluster_id="c1", role="worker"))
     if left:
         paths.network_file.touch()
-    await Membership(paths, note).leave(Leave(), say)
+    await Membership(paths, note).leave(Leave(), ignore_progress)
     assert run == (["pyswarm.worker.remains"] if left else [])
     assert not paths.node_file.exists(), "the node leaves in any case"
 
@@ -87,8 +87,8 @@ async def test_a_node_whose_record_is_damaged_can_leave(
     await membership.resume()
     assert started == ["pyswarm-runtime"], "it removes what containers there are"
     with pytest.raises(FailedPrecondition, match="damaged") as refused:
-        await membership.leave(Leave(), say)
+        await membership.leave(Leave(), ignore_progress)
     assert "pyswarm leave --force" in refused.value.remedy
     assert paths.node_file.exists()
-    await membership.leave(Leave(force=True), say)
+    await membership.leave(Leave(force=True), ignore_progress)
     assert list(paths.state.iterdir()) == []

@@ -27,7 +27,7 @@ def test_a_request_that_cannot_be_meant_is_refused(said: dict[str, Any], refusal
         requests.read(said)
 
 
-def test_what_a_newer_command_says_besides_is_left_alone():
+def test_unknown_fields_from_a_newer_cli_are_ignored():
     assert requests.read({"op": "leave", "force": True, "because": "x"}) == requests.Leave(force=True)
-    said = {"op": "join", "token": "t", "remote": "10.0.0.2", "advertise_addr": "10.0.0.1", "availability": "drain"}
-    assert requests.read(said) == requests.Join("10.0.0.1", "0.0.0.0", said, "10.0.0.2")
+    raw = {"op": "join", "token": "t", "remote": "10.0.0.2", "advertise_addr": "10.0.0.1", "availability": "drain"}
+    assert requests.read(raw) == requests.Join("10.0.0.1", "0.0.0.0", raw, "10.0.0.2")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.proto.node_record import Bootstrap, ManagerAddress, NodeRecord
 from pyswarm.proto.paths import NodePaths
@@ -45,7 +45,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     node = Node(paths)
     server = SupervisorServer(paths.supervisor_socket, node)
     await server.start()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         yield node
     await node.daemons.manager.stop()
     await server.close()
@@ -63,7 +63,7 @@ async def test_a_promoted_worker_runs_a_manager_that_joins_the_others(node: Node
     assert node.paths.certificates.exists()
 
 
-async def test_a_manager_that_missed_its_demotion_is_replaced_by_one_that_joins_anew(node: Node):
+async def test_a_manager_that_missed_its_demotion_is_replaced_by_one_that_joins_again(node: Node):
     await node.role(SetRole("manager", 1))
     first, before = await node.begun.get()
     await node.role(SetRole("manager", 1))
@@ -93,7 +93,7 @@ async def test_a_demotion_that_a_crash_of_pyswarmd_cut_short_is_ended_by_the_nex
     assert manager is not None
     # pyswarmd wrote the new role, and ended before the manager had.
     node_file.write(node.paths.node_file, replace(WORKER, promotions=1))
-    await node.daemons.manager.let_go()
+    await node.daemons.manager.stop_supervising()
     following = Membership(node.paths)
     for other in (following.daemons.runtime, following.daemons.worker):
         other.start = lambda: None  # type: ignore[method-assign]

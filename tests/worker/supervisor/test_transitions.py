@@ -5,7 +5,7 @@ from typing import Any
 
 from pyswarm.proto.node_record import Bootstrap, ManagerAddress, NodeRecord
 from pyswarm.worker.supervisor import transitions
-from pyswarm.worker.supervisor.transitions import Made
+from pyswarm.worker.supervisor.transitions import NewNodeIdentity
 
 OWN, OTHER = ManagerAddress("n1", "10.0.0.1:2377"), ManagerAddress("n2", "10.0.0.2:2377")
 WORKER = NodeRecord(
@@ -15,16 +15,16 @@ MANAGER = replace(WORKER, role="manager", managers=(OWN, OTHER))
 
 
 def test_a_cluster_begins_with_its_first_manager():
-    made = Made.of({"ok": True, "node_id": "n1", "cluster_id": "c1", "unlock_key": None})
+    made = NewNodeIdentity.of({"ok": True, "node_id": "n1", "cluster_id": "c1", "unlock_key": None})
     where: dict[str, Any] = {"advertise_addr": "10.0.0.1", "listen_addr": "0.0.0.0", "raft_id": "r1"}
     begun = transitions.first_manager(made, **where, is_new=True)
     assert begun == replace(MANAGER, managers=(OWN,), bootstrap=Bootstrap("init"))
     assert transitions.became_member(begun) == transitions.first_manager(made, **where, is_new=False)
 
 
-def test_who_joins_as_a_manager_still_has_to_become_a_member():
+def test_a_node_that_joins_as_a_manager_still_has_to_become_a_member():
     where: dict[str, Any] = {"advertise_addr": "10.0.0.1", "listen_addr": "0.0.0.0", "remote": "x:1", "raft_id": "r1"}
-    made = Made("n1", "c1")
+    made = NewNodeIdentity("n1", "c1")
     assert transitions.joined(made, "worker", (OTHER,), **where) == WORKER
     assert transitions.joined(made, "manager", (OTHER,), **where).bootstrap == Bootstrap("join", "x:1")
 
@@ -38,7 +38,7 @@ def test_a_promoted_node_joins_another_manager_under_a_new_raft_id():
 
 def test_the_data_path_address_is_kept_unless_it_is_the_address_that_changes():
     apart, same = (transitions.with_data_path(MANAGER, each) for each in ("192.168.7.1", MANAGER.advertise_addr))
-    alone = transitions.alone(apart, advertise_addr="10.9.9.9", raft_id="r2")
+    alone = transitions.sole_manager(apart, advertise_addr="10.9.9.9", raft_id="r2")
     assert transitions.with_data_path(alone, "").data_path_addr == "192.168.7.1"
     moved = [transitions.readdressed(each, "10.9.9.9").data_path_addr for each in (MANAGER, apart, same)]
     assert moved == ["", "192.168.7.1", "10.9.9.9"]
@@ -51,12 +51,12 @@ def test_a_node_at_another_address_is_found_there():
 
 
 def test_the_last_manager_knows_no_other():
-    alone = transitions.alone(
+    alone = transitions.sole_manager(
         replace(MANAGER, bootstrap=Bootstrap("join", "x")), advertise_addr="10.0.0.1", raft_id="r2"
     )
     assert (alone.managers, alone.raft_id, alone.bootstrap) == ((OWN,), "r2", None)
 
 
-def test_that_there_is_no_manager_is_no_news():
+def test_an_empty_manager_list_changes_nothing():
     assert transitions.with_managers(WORKER, ()) == WORKER
     assert transitions.with_managers(WORKER, (OWN,)).managers == (OWN,)

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 from pyswarm.proto.paths import NodePaths
@@ -162,7 +162,7 @@ async def test_a_worker_that_is_stopped_and_frozen_is_resumed_instead(freeze: Ca
 
 async def test_an_adopted_daemon_of_an_older_release_is_left_alone(node: Node):
     process = await node.start("old-release")
-    await node.daemon.let_go()
+    await node.daemon.stop_supervising()
     node.daemon.start()
     await eventually(lambda: node.daemon.is_adopted)
     await node.check_for(60)
@@ -227,6 +227,6 @@ async def test_a_blocked_spawner_is_killed_unless_it_may_be_waiting_for_the_runt
         await monitor.check(clock, runtime=node.monitor)
         problems.add(monitor.problem)
     assert "pyswarm-runtime's spawner is blocked" in problems
-    assert spawner.wait(PATIENCE_SECONDS) == -signal.SIGKILL
+    assert spawner.wait(TIMEOUT_SECONDS) == -signal.SIGKILL
     await monitor.check(clock, runtime=node.monitor)
     assert monitor.problem == ""

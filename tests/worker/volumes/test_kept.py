@@ -6,7 +6,7 @@ from pyswarm.proto.kept_volumes import read_kept_volumes
 from pyswarm.worker.volumes.kept import KeptVolumes
 
 
-def test_what_managers_say_is_there_for_whoever_reads_it_also_after_a_restart(tmp_path: Path):
+def test_the_managers_records_are_readable_also_after_a_restart(tmp_path: Path):
     file = tmp_path / "volumes.json"
     kept = KeptVolumes(file)
     kept.keep_only({"a": "db", "b": "web"})
@@ -17,7 +17,7 @@ def test_what_managers_say_is_there_for_whoever_reads_it_also_after_a_restart(tm
     assert read_kept_volumes(file) == {"c": "web"}
 
 
-def test_a_damaged_file_is_told_anew(tmp_path: Path):
+def test_a_damaged_file_is_rewritten(tmp_path: Path):
     file = tmp_path / "volumes.json"
     file.write_text('{"a": ')
     assert read_kept_volumes(file) == {}

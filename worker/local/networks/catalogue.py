@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from pyswarm.proto.certificate_files import sync_directory
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.own_ids import OWN_ID_CHARACTERS, built_in_id
+from pyswarm.proto.codec.own_ids import STANDALONE_ID_CHARACTERS, built_in_id
 from pyswarm.proto.codec.subnet_text import AnySubnet, parse_subnet
 from pyswarm.proto.codec.validate_network import validate_network
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import BRIDGE, HOST, MTU_OPTION, NONE, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import Network
-from pyswarm.worker.local.networks.subnets import allot
+from pyswarm.worker.local.networks.subnets import allocate_subnets
 from pyswarm.worker.network.machine import ipam
 from pyswarm.worker.network.machine.plan import BRIDGE as BRIDGE_LINK
 from pyswarm.worker.network.routes import routes
@@ -65,16 +65,16 @@ class Catalogue:
         """Like `named`, but also matches an id prefix. Raises InvalidArgument if several match."""
         if (network := self.named(text)) is not None:
             return network
-        found = [network for id, network in self._by_id.items() if text and id.startswith(text)]
-        if len(found) > 1:
+        matches = [network for id, network in self._by_id.items() if text and id.startswith(text)]
+        if len(matches) > 1:
             raise InvalidArgument(
-                f"network {text} is ambiguous ({len(found)} matches found based on ID prefix)",
+                f"network {text} is ambiguous ({len(matches)} matches found based on ID prefix)",
                 remedy="Give more of its id, or its name.",
             )
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     async def create(self, spec: NetworkSpec, of_cluster: Iterable[Network]) -> tuple[Network, list[str]]:
-        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, and as `allot` does."""
+        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, and as `allocate_subnets` does."""
         spec = replace(spec, driver=spec.driver or BRIDGE)
         _check(spec)
         others = [*self.all(), *of_cluster]
@@ -85,14 +85,14 @@ class Catalogue:
             )
         taken: dict[AnySubnet, str] = {ipam.SUBNET6: BRIDGE}
         taken |= {parse_subnet(each.subnet): other.spec.name for other in others for each in other.subnets}
-        id, now = os.urandom(OWN_ID_CHARACTERS // 2).hex(), SYSTEM_CLOCK.now()
-        subnets = allot(spec, id, taken=taken, routed=[route.network for route in routes()])
+        id, now = os.urandom(STANDALONE_ID_CHARACTERS // 2).hex(), SYSTEM_CLOCK.now()
+        subnets = allocate_subnets(spec, id, taken=taken, routed=[route.network for route in routes()])
         network = Network(id, created_at=now, updated_at=now, spec=spec, subnets=subnets)
         await asyncio.to_thread(self._write, network)
         self._by_id[id] = self._by_name[spec.name.casefold()] = network
-        unheeded = sorted((spec.options.keys() - {MTU_OPTION, BINDING_OPTION, *_ALWAYS_ON}) | spec.ipam_options.keys())
-        warning = f"network {spec.name}: these options are kept, and have no effect: {', '.join(unheeded)}"
-        return network, [warning] if unheeded else []
+        ignored = sorted((spec.options.keys() - {MTU_OPTION, BINDING_OPTION, *_ALWAYS_ON}) | spec.ipam_options.keys())
+        warning = f"network {spec.name}: these options are kept, and have no effect: {', '.join(ignored)}"
+        return network, [warning] if ignored else []
 
     async def remove(self, network: Network) -> None:
         (self._directory / f"{network.id}.json").unlink(missing_ok=True)
@@ -108,12 +108,12 @@ class Catalogue:
 
     def _write(self, network: Network) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
-        aside = self._directory / "network.new"
-        with aside.open("wb") as file:
+        temporary = self._directory / "network.new"
+        with temporary.open("wb") as file:
             file.write(json.encode(network))
             file.flush()
             os.fsync(file.fileno())
-        aside.rename(self._directory / f"{network.id}.json")
+        temporary.rename(self._directory / f"{network.id}.json")
         for directory in (self._directory, self._directory.parent):
             sync_directory(directory)
 
@@ -143,10 +143,10 @@ def _check(spec: NetworkSpec) -> None:
 
 
 def _read(directory: Path) -> list[Network]:
-    found = []
+    networks = []
     for file in sorted(directory.glob("*.json")):
         try:
-            found.append(json.decode(file.read_bytes(), type=Network))
+            networks.append(json.decode(file.read_bytes(), type=Network))
         except DecodeError as error:
             log.error("a network's file is damaged: remove it, and create the network again", file=file, error=error)
-    return found
+    return networks

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-ASK_SECONDS = 15.0
-AVOID_SECONDS = 2.0
+RPC_SECONDS = 15.0
+BEST_EFFORT_RPC_SECONDS = 2.0
 """How long the creation of a local network waits to learn the cluster's subnets."""
-TOLD_SECONDS = 20.0
+ATTACH_SECONDS = 20.0
 
 
 class ClusterNetworks:
@@ -34,15 +34,15 @@ class ClusterNetworks:
         self._pool = pool
         self._network = network
         self._joining: Counter[str] = Counter()
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
         """Without it, an endpoint that is being requested again could be released."""
-        self._given_back: set[tuple[str, str]] = set()
+        self._released: set[tuple[str, str]] = set()
         """Container and network of released endpoints that the views may still show."""
 
     async def known(self) -> list[Network]:
         """Return the networks visible to this node; none while no manager responds."""
         try:
-            return await self._listed([], AVOID_SECONDS)
+            return await self._listed([], BEST_EFFORT_RPC_SECONDS)
         except SwarmError as error:
             log.warning("the cluster's networks cannot be listed", reason=error.message)
             return []
@@ -50,7 +50,7 @@ class ClusterNetworks:
     async def find(self, text: str) -> Network | None:
         """Return an attachable network. Raises FailedPrecondition for another, and Unavailable."""
         try:
-            network = (await self._listed([text], ASK_SECONDS))[0]
+            network = (await self._listed([text], RPC_SECONDS))[0]
         except NotFound:
             return None
         if not network.spec.attachable:
@@ -75,61 +75,61 @@ class ClusterNetworks:
             network=network, container_id=id, name=name, aliases=aliases, address=address
         )
         try:
-            async with asyncio.timeout(TOLD_SECONDS):
-                if (id, network) in self._given_back:
+            async with asyncio.timeout(ATTACH_SECONDS):
+                if (id, network) in self._released:
                     # Otherwise the endpoint of its last run, which may have the same address, would pass for the new
                     # one.
-                    await self._give_back(id, network, ASK_SECONDS)
-                    await self._network.until_taken_back(network, id)
-                async with self._one_at_a_time:
-                    self._given_back.discard((id, network))
-                    made = await self._ask(lambda stub: stub.ConnectContainer(request), ASK_SECONDS)
-                await self._network.until_told(network, made.address, id)
+                    await self._disconnect(id, network, RPC_SECONDS)
+                    await self._network.until_endpoint_removed(network, id)
+                async with self._lock:
+                    self._released.discard((id, network))
+                    response = await self._call(lambda stub: stub.ConnectContainer(request), RPC_SECONDS)
+                await self._network.until_endpoint_applied(network, response.address, id)
         except TimeoutError as error:
             raise Unavailable(
                 f"this node has not received network {network} from the managers",
                 remedy="`pyswarm info` shows whether it reaches them.",
             ) from error
-        return str(made.address)
+        return str(response.address)
 
     async def release(self, id: str, network_id: str) -> None:
         """Release an endpoint unless its container uses it. `release_unused` retries after a failure."""
-        async with self._one_at_a_time:
+        async with self._lock:
             if self._is_wanted(id, network_id):
                 return
             try:
-                await self._give_back(id, network_id, AVOID_SECONDS)
+                await self._disconnect(id, network_id, BEST_EFFORT_RPC_SECONDS)
             except SwarmError as error:
                 log.warning(
                     "failed to release a container's address; retrying later", container=id, reason=error.message
                 )
 
-    async def release_left(self) -> None:
+    async def release_unused(self) -> None:
         """Release this node's endpoints in the views that no container uses."""
         if not self._network.is_usable.is_set():
             return
-        shown = self._network.attached_own()
-        self._given_back.intersection_update(shown)
+        shown = self._network.standalone_endpoints()
+        self._released.intersection_update(shown)
         for id, network_id in shown:
             await self.release(id, network_id)
 
-    async def _give_back(self, id: str, network_id: str, seconds: float) -> None:
-        self._given_back.add((id, network_id))
+    async def _disconnect(self, id: str, network_id: str, seconds: float) -> None:
+        self._released.add((id, network_id))
         request = pb.DisconnectContainerRequest(network=network_id, container_id=id)
         with suppress(NotFound, FailedPrecondition):  # it is gone already
-            await self._ask(lambda stub: stub.DisconnectContainer(request), seconds)
+            await self._call(lambda stub: stub.DisconnectContainer(request), seconds)
 
     def _is_wanted(self, id: str, network_id: str) -> bool:
-        presence = self._network.own.present.get(id)
-        return id in self._joining or (presence is not None and any(s.network_id == network_id for s in presence.seats))
+        sandbox = self._network.standalone.present.get(id)
+        return id in self._joining or (sandbox is not None and any(s.network_id == network_id for s in sandbox.seats))
 
     async def _listed(self, ids: list[str], seconds: float) -> list[Network]:
-        answer = await self._ask(lambda stub: stub.ListNetworks(pb.ListNetworksRequest(ids=ids)), seconds)
-        return [from_message(each, Network) for each in answer.networks]
+        response = await self._call(lambda stub: stub.ListNetworks(pb.ListNetworksRequest(ids=ids)), seconds)
+        return [from_message(each, Network) for each in response.networks]
 
-    async def _ask(self, ask: Callable[[NetworksStub], Any], seconds: float) -> Any:
+    async def _call(self, rpc: Callable[[NetworksStub], Any], seconds: float) -> Any:
         try:
             async with asyncio.timeout(seconds):
-                return await self._pool.call(lambda channel: ask(NetworksStub(channel)))
+                return await self._pool.call(lambda channel: rpc(NetworksStub(channel)))
         except TimeoutError as error:
             raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether one is reachable.") from error

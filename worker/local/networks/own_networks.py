@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BRIDGE, NONE, DataPath, NetworkSpec
 from pyswarm.proto.model.objects import Network
@@ -23,75 +23,77 @@ from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.worker.local.networks import ports, seating, shown, wishes
 from pyswarm.worker.local.networks.catalogue import Catalogue
 from pyswarm.worker.local.networks.cluster import ClusterNetworks
-from pyswarm.worker.local.networks.seating import Wanted
-from pyswarm.worker.local.networks.standing import Standing
+from pyswarm.worker.local.networks.seating import RequestedEndpoint
+from pyswarm.worker.local.networks.standing import NetworkProvider
 from pyswarm.worker.local.networks.starting import (
-    OwnJoined,
-    PortGiver,
+    JoinResult,
+    PortAllocator,
     joined_as,
     no_network,
     shared,
-    way_into,
+    socket_into,
     with_address,
 )
 from pyswarm.worker.local.networks.subnets import named_address
 from pyswarm.worker.local.networks.wishes import OF_CONTAINER
 from pyswarm.worker.local.shared_containers import joinable
-from pyswarm.worker.network.looking import keep_looking
+from pyswarm.worker.network.looking import run_periodically
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Presence, seated
+from pyswarm.worker.network.own.presence import Sandbox, with_attachments
 from pyswarm.worker.network.wiring import free_link
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.networks import Networks
 
-__all__ = ["OwnJoined", "OwnNetworks", "Tell"]
+__all__ = ["EmitEvent", "JoinResult", "StandaloneNetworks"]
 
-Tell = Callable[[str, str, dict[str, str]], Awaitable[None]]
+EmitEvent = Callable[[str, str, dict[str, str]], Awaitable[None]]
 """Called with an event's action, its network's id, and its attributes."""
 
 RELEASE_SECONDS = 2.0
 
 
-class OwnNetworks:
+class StandaloneNetworks:
     """One per worker process. With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
 
-    def __init__(self, paths: NodePaths, settings: NodeSettings, *, tell: Tell, is_in_cluster: bool) -> None:
+    def __init__(self, paths: NodePaths, settings: NodeSettings, *, tell: EmitEvent, is_in_cluster: bool) -> None:
         self.catalogue = Catalogue(paths.local_networks, settings.subnet)
-        self.standing = Standing(paths, settings, is_in_cluster=is_in_cluster)
+        self.provider = NetworkProvider(paths, settings, is_in_cluster=is_in_cluster)
         self.cluster: ClusterNetworks | None = None
-        self._tell = tell
-        self._ports = PortGiver()
-        self._links: dict[str, tuple[Presence, OwnSpec, tuple[OwnLink, ...]]] = {}
+        self._emit = tell
+        self._ports = PortAllocator()
+        self._links: dict[str, tuple[Sandbox, OwnSpec, tuple[OwnLink, ...]]] = {}
         """Cache of the links of joined containers, with their inputs: every container list needs them all."""
 
     async def run(self) -> None:
         """Maintain the network and release unused endpoints, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self.standing.run(), name="own-network")
-            await keep_looking(self._release_left, seconds=RELEASE_SECONDS, at="containers' places in the cluster")
+            group.create_task(self.provider.run(), name="own-network")
+            await run_periodically(
+                self._release_unused, seconds=RELEASE_SECONDS, at="containers' places in the cluster"
+            )
 
     async def keep_only(self, running: Collection[str]) -> None:
         """Release what the last worker allocated to containers that no longer run."""
-        if self.standing.has_remains:
-            async with self.standing.turn() as network:
-                ended = [id for id in network.own.present if id not in running]
+        if self.provider.has_sandbox_files:
+            async with self.provider.locked() as network:
+                ended = [id for id in network.standalone.present if id not in running]
             for id in ended:
                 await self.leave(id)
 
-    async def take_up(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
+    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
         """Return the network for a cluster's agent, which starts and runs it but does not close it."""
-        network = await self.standing.take_up(data_path)
+        network = await self.provider.enter_cluster(data_path)
         self.cluster = ClusterNetworks(pool, network)
         return network
 
-    async def give_up(self) -> None:
+    async def leave_cluster(self) -> None:
         """Go on without a cluster, once the agent has ended."""
         self.cluster = None
-        await self.standing.give_up()
+        await self.provider.leave_cluster()
 
     async def close(self) -> None:
-        await self.standing.close()
+        await self.provider.close()
 
     # -- containers
 
@@ -107,57 +109,57 @@ class OwnNetworks:
                 raise InvalidArgument(error.message, remedy=error.remedy) from error
             wishes.check_on_built_in(endpoint, names[-1])
         wishes.check_together(names)
-        ports.wished(spec, ())
+        ports.requested_ports(spec, ())
         named = (replace(e, network=n) for e, n in zip(endpoints, names, strict=True))
         return replace(spec, endpoints=tuple(named), ports=tuple(map(ports.checked, spec.ports)))
 
-    async def join(self, id: str, spec: OwnSpec, *, exposed: Iterable[str] = ()) -> OwnJoined:
+    async def join(self, id: str, spec: OwnSpec, *, exposed: Iterable[str] = ()) -> JoinResult:
         """Give a container that starts its namespace, links, names and ports; after a failure it has none."""
         await self.leave(id)
         if spec.endpoints and wishes.is_alone(spec.endpoints[0].network):
             return await self._join_alone(id, spec)
         with self._joining(id):
             wanted = [await self._attached(id, spec, await self._wanted(each)) for each in spec.endpoints]
-            async with self.standing.turn() as network:
+            async with self.provider.locked() as network:
                 wanted = [with_address(each, network, self.catalogue) for each in wanted]
-                present = network.own.present.values()
+                present = network.standalone.present.values()
                 linked = tuple(each for w in wanted if w.is_bridge for each in seating.linked_by(w.endpoint, present))
-                chosen = await self._ports.give(spec, exposed, wanted, network)
-                made = await network.own.put(replace(seating.at_start(id, spec, wanted), ports=chosen))
+                chosen = await self._ports.allocate(spec, exposed, wanted, network)
+                created = await network.standalone.put(replace(seating.at_start(id, spec, wanted), ports=chosen))
         for each in wanted:
-            await self.tell("connect", each.network, container=id)
-        return joined_as(made, network, linked=linked)
+            await self.emit_event("connect", each.network, container=id)
+        return joined_as(created, network, linked=linked)
 
     async def leave(self, id: str) -> None:
         """Take all of it away; does nothing for a container that has nothing."""
-        if self.standing.is_settled and self._presence(id) is None:
+        if self.provider.is_settled and self._sandbox(id) is None:
             return
-        async with self.standing.turn() as network:
-            presence = network.own.present.get(id)
-            await network.own.remove(id)
+        async with self.provider.locked() as network:
+            sandbox = network.standalone.present.get(id)
+            await network.standalone.remove(id)
             self._links.pop(id, None)
-        for network_id, name in shown.networks_of(presence) if presence is not None else ():
+        for network_id, name in shown.networks_of(sandbox) if sandbox is not None else ():
             await self._left(id, network_id, name)
 
     async def rename(self, id: str, spec: OwnSpec) -> None:
         """Give a running container the DNS name in `spec` instead of its old one."""
-        if (presence := self._presence(id)) is None:
+        if (sandbox := self._sandbox(id)) is None:
             return
-        for seat in presence.seats:
-            if not seat.is_of_node and self.cluster is not None:
+        for attachment in sandbox.seats:
+            if not attachment.is_of_node and self.cluster is not None:
                 await self.cluster.attach(
-                    id, seat.network_id, name=spec.name, aliases=seat.aliases, address=seat.address
+                    id, attachment.network_id, name=spec.name, aliases=attachment.aliases, address=attachment.address
                 )
-        async with self.standing.turn() as network:
-            await network.own.put(replace(network.own.present[id], name=spec.name))
+        async with self.provider.locked() as network:
+            await network.standalone.put(replace(network.standalone.present[id], name=spec.name))
 
     async def connect(self, id: str, spec: OwnSpec, endpoint: OwnEndpoint) -> OwnSpec:
         """Return the spec with one more endpoint, which a container that runs has at once."""
         wanted = await self._wanted(wishes.checked(endpoint))
         name = wanted.network.spec.name
-        presence = self._presence(id)
-        seating.check_connectable(spec, self.links_of(id, spec), wanted, presence)
-        if presence is not None:
+        sandbox = self._sandbox(id)
+        seating.check_connectable(spec, self.links_of(id, spec), wanted, sandbox)
+        if sandbox is not None:
             await self._connect(id, spec, wanted)
         return replace(spec, endpoints=(*spec.endpoints, replace(wanted.endpoint, network=name)))
 
@@ -170,92 +172,96 @@ class OwnNetworks:
                 remedy=f"`pyswarm network inspect {text}` lists those that are.",
             )
         link = links[number]
-        if (presence := self._presence(id)) is not None:
-            if presence.alone_on not in ("", NONE):
+        if (sandbox := self._sandbox(id)) is not None:
+            if sandbox.alone_on not in ("", NONE):
                 raise FailedPrecondition(
-                    f"container cannot be disconnected from {presence.alone_on} network", remedy="Stop it first."
+                    f"container cannot be disconnected from {sandbox.alone_on} network", remedy="Stop it first."
                 )
-            async with self.standing.turn() as network:
-                presence = network.own.present[id]
-                seats = tuple(seat for seat in presence.seats if seat.network_id != link.network_id)
-                is_on_bridge = presence.is_on_bridge and link.network_name != BRIDGE
-                await network.own.put(seated(replace(presence, alone_on=""), seats, is_on_bridge=is_on_bridge))
+            async with self.provider.locked() as network:
+                sandbox = network.standalone.present[id]
+                attachments = tuple(
+                    attachment for attachment in sandbox.seats if attachment.network_id != link.network_id
+                )
+                is_on_bridge = sandbox.is_on_bridge and link.network_name != BRIDGE
+                await network.standalone.put(
+                    with_attachments(replace(sandbox, alone_on=""), attachments, is_on_bridge=is_on_bridge)
+                )
             await self._left(id, link.network_id, link.network_name)
         return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
 
-    async def way_to(self, id: str) -> tuple[str, socket.socket]:
+    async def probe_socket(self, id: str) -> tuple[str, socket.socket]:
         """Return the address for a container's health probes, and a TCP socket that reaches it."""
-        async with self.standing.turn() as network:
-            return await way_into(shared(id, joinable(network)), network)
+        async with self.provider.locked() as network:
+            return await socket_into(shared(id, joinable(network)), network)
 
     # -- queries
 
     def links_of(self, id: str, spec: OwnSpec) -> tuple[OwnLink, ...]:
         """Return a link for each endpoint; none for one that shares another's namespace."""
-        network, presence = self.standing.now, self._presence(id)
-        if (known := self._links.get(id)) is not None and known[0] is presence and known[1] is spec:
+        network, sandbox = self.provider.current, self._sandbox(id)
+        if (known := self._links.get(id)) is not None and known[0] is sandbox and known[1] is spec:
             return known[2]
         endpoints = (each for each in spec.endpoints if not each.network.startswith(OF_CONTAINER))
         links = tuple(shown.link_of(id, e, self.catalogue.named(e.network), network) for e in endpoints)
-        if presence is not None and network is not None and network.is_usable.is_set():
-            self._links[id] = presence, spec, links
+        if sandbox is not None and network is not None and network.is_usable.is_set():
+            self._links[id] = sandbox, spec, links
         return links
 
     def sources_of(self, id: str, spec: OwnSpec) -> tuple[object, ...]:
         """Return the inputs of `links_of` and `ports_of` besides the spec, as a cheap cache key."""
-        network, named = self.standing.now, [self.catalogue.named(each.network) for each in spec.endpoints]
-        if network is None or (presence := network.own.present.get(id)) is None:
+        network, named = self.provider.current, [self.catalogue.named(each.network) for each in spec.endpoints]
+        if network is None or (sandbox := network.standalone.present.get(id)) is None:
             return (named,)
-        return named, network, presence, network.is_usable.is_set()
+        return named, network, sandbox, network.is_usable.is_set()
 
     def ports_of(self, id: str) -> tuple[PortBinding, ...]:
-        presence = self._presence(id)
-        return presence.open_ports if presence is not None else ()
+        sandbox = self._sandbox(id)
+        return sandbox.open_ports if sandbox is not None else ()
 
     def tasks(self) -> list[OwnContainer]:
-        network = self.standing.now
+        network = self.provider.current
         return shown.tasks_of(network) if network is not None and network.is_usable.is_set() else []
 
     def used_ids(self) -> set[str]:
         """Return the ids of the networks that standalone containers run on."""
-        present = self.standing.now.own.present.values() if self.standing.now is not None else ()
-        return {id for presence in present for id, _ in shown.networks_of(presence)}
+        present = self.provider.current.standalone.present.values() if self.provider.current is not None else ()
+        return {id for sandbox in present for id, _ in shown.networks_of(sandbox)}
 
-    async def tell(self, action: str, network: Network, **more: str) -> None:
-        await self._tell(
+    async def emit_event(self, action: str, network: Network, **more: str) -> None:
+        await self._emit(
             action, network.id, {"name": network.spec.name, "type": network.spec.driver or "overlay", **more}
         )
 
     # -- steps
 
-    def _presence(self, id: str) -> Presence | None:
-        return self.standing.now.own.present.get(id) if self.standing.now is not None else None
+    def _sandbox(self, id: str) -> Sandbox | None:
+        return self.provider.current.standalone.present.get(id) if self.provider.current is not None else None
 
     def _joining(self, id: str) -> AbstractContextManager[None]:
         return self.cluster.joining(id) if self.cluster is not None else nullcontext()
 
-    async def _wanted(self, endpoint: OwnEndpoint) -> Wanted:
+    async def _wanted(self, endpoint: OwnEndpoint) -> RequestedEndpoint:
         network = self.catalogue.named(endpoint.network)
         if network is None and self.cluster is not None:
             network = await self.cluster.find(endpoint.network)
         if (network := network or self.catalogue.find(endpoint.network)) is None:
             raise no_network(endpoint.network, is_in_cluster=self.cluster is not None)
-        return Wanted(endpoint, network, named_address(network, endpoint) if network.subnets else "")
+        return RequestedEndpoint(endpoint, network, named_address(network, endpoint) if network.subnets else "")
 
     async def _index_of(self, text: str, links: Sequence[OwnLink]) -> int | None:
         """Return which link is on the network that `text` names, None if none is. Raises NotFound."""
-        if (number := seating.place_in(links, "", text)) is not None:
+        if (number := seating.link_index(links, "", text)) is not None:
             return number
-        if (found := self.catalogue.find(text)) is None:
-            if (number := seating.place_in(links, text, text)) is not None:
+        if (network := self.catalogue.find(text)) is None:
+            if (number := seating.link_index(links, text, text)) is not None:
                 return number
             # A stopped container knows a network of the cluster by name only.
-            if self.cluster is None or (found := await self.cluster.find(text)) is None:
+            if self.cluster is None or (network := await self.cluster.find(text)) is None:
                 raise no_network(text)
-        return seating.place_in(links, found.id, found.spec.name)
+        return seating.link_index(links, network.id, network.spec.name)
 
-    async def _attached(self, id: str, spec: OwnSpec, wanted: Wanted) -> Wanted:
-        if is_own_id(wanted.network.id):
+    async def _attached(self, id: str, spec: OwnSpec, wanted: RequestedEndpoint) -> RequestedEndpoint:
+        if is_standalone_id(wanted.network.id):
             return wanted
         if self.cluster is None:
             raise no_network(wanted.endpoint.network)
@@ -265,35 +271,35 @@ class OwnNetworks:
         )
         return wanted._replace(address=address)
 
-    async def _join_alone(self, id: str, spec: OwnSpec) -> OwnJoined:
+    async def _join_alone(self, id: str, spec: OwnSpec) -> JoinResult:
         text = spec.endpoints[0].network
-        async with self.standing.turn() as network:
+        async with self.provider.locked() as network:
             if text.startswith(OF_CONTAINER):
                 other = shared(text, joinable(network))
-                await network.own.put(Presence(id, spec.name, alone_on=OF_CONTAINER + other.id))
+                await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
                 return replace(joined_as(other, network), shares_with=other.id)
-            made = await network.own.put(Presence(id, spec.name, alone_on=text, joining=Joining(link="")))
-        await self.tell("connect", (await self._wanted(spec.endpoints[0])).network, container=id)
-        return joined_as(made, network)
+            created = await network.standalone.put(Sandbox(id, spec.name, alone_on=text, joining=Joining(link="")))
+        await self.emit_event("connect", (await self._wanted(spec.endpoints[0])).network, container=id)
+        return joined_as(created, network)
 
-    async def _connect(self, id: str, spec: OwnSpec, wanted: Wanted) -> None:
+    async def _connect(self, id: str, spec: OwnSpec, wanted: RequestedEndpoint) -> None:
         with self._joining(id):
             wanted = await self._attached(id, spec, wanted)
-            async with self.standing.turn() as network:
-                presence = network.own.present[id]
-                seats, is_on_bridge = presence.seats, presence.is_on_bridge or wanted.is_bridge
+            async with self.provider.locked() as network:
+                sandbox = network.standalone.present[id]
+                attachments, is_on_bridge = sandbox.seats, sandbox.is_on_bridge or wanted.is_bridge
                 if not wanted.is_bridge:
-                    link = free_link([presence.joining.link, *(seat.link for seat in seats)])
-                    seats += (seating.seat_of(spec, with_address(wanted, network, self.catalogue), link),)
-                await network.own.put(seated(presence, seats, is_on_bridge=is_on_bridge))
-        await self.tell("connect", wanted.network, container=id)
+                    link = free_link([sandbox.joining.link, *(attachment.link for attachment in attachments)])
+                    attachments += (seating.attachment_of(spec, with_address(wanted, network, self.catalogue), link),)
+                await network.standalone.put(with_attachments(sandbox, attachments, is_on_bridge=is_on_bridge))
+        await self.emit_event("connect", wanted.network, container=id)
 
     async def _left(self, id: str, network_id: str, name: str) -> None:
-        if not is_own_id(network_id) and self.cluster is not None:
+        if not is_standalone_id(network_id) and self.cluster is not None:
             await self.cluster.release(id, network_id)
         network = self.catalogue.named(network_id) or Network(network_id, spec=NetworkSpec(name))
-        await self.tell("disconnect", network, container=id)
+        await self.emit_event("disconnect", network, container=id)
 
-    async def _release_left(self) -> None:
+    async def _release_unused(self) -> None:
         if self.cluster is not None:
-            await self.cluster.release_left()
+            await self.cluster.release_unused()

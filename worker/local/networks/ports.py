@@ -35,7 +35,7 @@ def checked(port: PortBinding) -> PortBinding:
     return replace(port, protocol=port.protocol or "tcp", host_address=str(address))
 
 
-def wished(spec: OwnSpec, exposed: Iterable[str]) -> list[PortBinding]:
+def requested_ports(spec: OwnSpec, exposed: Iterable[str]) -> list[PortBinding]:
     """Return what is to be published: with `publish_all` also what is `exposed` ("80/tcp", "80-90")."""
     ports = list(dict.fromkeys(map(checked, spec.ports)))
     named = {(port.protocol, port.target_port) for port in ports}
@@ -52,7 +52,7 @@ def exposed_in(text: str) -> Iterator[tuple[str, int]]:
     return ((protocol.lower() or "tcp", number) for number in range(int(first), int(last or first) + 1))
 
 
-class Chooser:
+class PortChooser:
     """For one container. `taken` are (protocol, address, port) of containers, tasks and the mesh.
 
     Free ports are allocated round-robin from `next_free`, so that a client of one container does not reach the next.
@@ -65,7 +65,7 @@ class Chooser:
         for protocol, address, number in taken:
             self._taken.setdefault((protocol, number), set()).add(address)
 
-    def choose(self, ports: Sequence[PortBinding], *, usual_address: str, has_ipv6: bool) -> tuple[PortBinding, ...]:
+    def choose(self, ports: Sequence[PortBinding], *, default_address: str, has_ipv6: bool) -> tuple[PortBinding, ...]:
         """Return a binding for each address and port. Raises AlreadyExists, InvalidArgument, ResourceExhausted.
 
         One at every IPv6 address is left out for a container without IPv6 if the port is published for IPv4, too.
@@ -74,7 +74,7 @@ class Chooser:
         for_ipv4 = {(port.protocol, port.target_port) for port in ports if ":" not in port.host_address}
         # Explicit ports first, so that an allocated one does not take their number.
         for port in sorted(ports, key=lambda port: not port.host_port or port.host_port_last > port.host_port):
-            address = port.host_address or usual_address
+            address = port.host_address or default_address
             if address == ANY6 and not has_ipv6 and (port.protocol, port.target_port) in for_ipv4:
                 continue
             _check_reachable(address, has_ipv6=has_ipv6)

@@ -14,11 +14,11 @@ from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnLink, OwnSpec
 from pyswarm.worker.local.networks.wishes import check_on_built_in, check_together, is_alone, links_of
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Presence, Seat, seated
+from pyswarm.worker.network.own.presence import Sandbox, SandboxAttachment, with_attachments
 from pyswarm.worker.network.wiring import link_name
 
 
-class Wanted(NamedTuple):
+class RequestedEndpoint(NamedTuple):
     """An endpoint with its network. `address` comes from the managers, or else is allocated last."""
 
     endpoint: OwnEndpoint
@@ -63,47 +63,49 @@ def names_of(spec: OwnSpec, endpoint: OwnEndpoint) -> tuple[str, ...]:
     return tuple(dict.fromkeys(filter(None, (*endpoint.aliases, spec.container_spec.hostname))))
 
 
-def seat_of(spec: OwnSpec, wanted: Wanted, link: str) -> Seat:
+def attachment_of(spec: OwnSpec, wanted: RequestedEndpoint, link: str) -> SandboxAttachment:
     endpoint, network = wanted.endpoint, wanted.network
     aliases, links = names_of(spec, endpoint), links_of(endpoint)
-    return Seat(network.id, settings_of(network), wanted.address, link, endpoint.hardware_address, aliases, links)
+    return SandboxAttachment(
+        network.id, settings_of(network), wanted.address, link, endpoint.hardware_address, aliases, links
+    )
 
 
-def at_start(id: str, spec: OwnSpec, wanted: Sequence[Wanted]) -> Presence:
+def at_start(id: str, spec: OwnSpec, wanted: Sequence[RequestedEndpoint]) -> Sandbox:
     """Return a container that starts on these networks, without its ports."""
-    seats = tuple(seat_of(spec, each, link_name(n)) for n, each in enumerate(wanted) if not each.is_bridge)
+    attachments = tuple(attachment_of(spec, each, link_name(n)) for n, each in enumerate(wanted) if not each.is_bridge)
     number = next((n for n, each in enumerate(wanted) if each.is_bridge), len(wanted))
     is_on_bridge = number < len(wanted)
     joining = Joining(
         link=link_name(number),
-        has_ipv6=any(seat.network.subnet6 for seat in seats),
+        has_ipv6=any(attachment.network.subnet6 for attachment in attachments),
         hardware_address=wanted[number].endpoint.hardware_address if is_on_bridge else "",
     )
-    asked = spec.container_spec
-    presence = Presence(
+    container_spec = spec.container_spec
+    sandbox = Sandbox(
         id,
         spec.name,
         joining=joining,
-        dns_servers=asked.dns_servers,
-        dns_search=asked.dns_search,
-        has_names=bool(seats),
+        dns_servers=container_spec.dns_servers,
+        dns_search=container_spec.dns_search,
+        has_names=bool(attachments),
     )
-    return seated(presence, seats, is_on_bridge=is_on_bridge)
+    return with_attachments(sandbox, attachments, is_on_bridge=is_on_bridge)
 
 
-def running(text: str, present: Iterable[Presence]) -> Presence | None:
+def find_running(text: str, present: Iterable[Sandbox]) -> Sandbox | None:
     """Return the container that has this name or id, or the only one whose id begins so."""
-    found = [each for each in present if each.name == text.removeprefix("/") or each.id.startswith(text)]
-    named = [each for each in found if text.removeprefix("/") in (each.name, each.id)]
-    return named[0] if named else found[0] if len(found) == 1 else None
+    matches = [each for each in present if each.name == text.removeprefix("/") or each.id.startswith(text)]
+    named = [each for each in matches if text.removeprefix("/") in (each.name, each.id)]
+    return named[0] if named else matches[0] if len(matches) == 1 else None
 
 
-def linked_by(endpoint: OwnEndpoint, present: Iterable[Presence]) -> Iterator[Linked]:
+def linked_by(endpoint: OwnEndpoint, present: Iterable[Sandbox]) -> Iterator[Linked]:
     """Yield the targets of the `--link`s of an endpoint on `bridge`. Raises NotFound, FailedPrecondition."""
     links = links_of(endpoint)
     known = {key: each for each in (present if links else ()) for key in (each.name, each.id)}
     for alias, name in links:
-        if (other := known.get(name) or running(name, present)) is None:
+        if (other := known.get(name) or find_running(name, present)) is None:
             raise NotFound(f"Cannot link to a non running container: /{name}", remedy="Start that one first.")
         if not other.is_on_bridge:
             raise FailedPrecondition(
@@ -113,27 +115,29 @@ def linked_by(endpoint: OwnEndpoint, present: Iterable[Presence]) -> Iterator[Li
         yield Linked(alias, other.id, other.name, other.address)
 
 
-def place_in(links: Sequence[OwnLink], network_id: str, name: str) -> int | None:
+def link_index(links: Sequence[OwnLink], network_id: str, name: str) -> int | None:
     """Return which of a container's links is on the network with that name, or that beginning of an id."""
     by_name = (number for number, link in enumerate(links) if link.network_name == name)
     by_id = (number for number, link in enumerate(links) if network_id and link.network_id.startswith(network_id))
     return next(by_name, next(by_id, None))
 
 
-def check_connectable(spec: OwnSpec, links: Sequence[OwnLink], wanted: Wanted, presence: Presence | None) -> None:
+def check_connectable(
+    spec: OwnSpec, links: Sequence[OwnLink], wanted: RequestedEndpoint, sandbox: Sandbox | None
+) -> None:
     """Raise unless a container can have one more endpoint. It has a `sandbox` while it runs."""
     name = wanted.network.spec.name
-    if place_in(links, wanted.network.id, name) is not None:
+    if link_index(links, wanted.network.id, name) is not None:
         raise AlreadyExists(
             f"endpoint with name {spec.name} already exists in network {name}", remedy="Disconnect it first."
         )
     check_on_built_in(wanted.endpoint, name)
     check_together([*(each.network for each in spec.endpoints), name])
-    if presence is None:
+    if sandbox is None:
         return
-    if presence.alone_on or is_alone(name):
+    if sandbox.alone_on or is_alone(name):
         raise FailedPrecondition(
-            f"a container that runs cannot change to or from network {presence.alone_on or name}",
+            f"a container that runs cannot change to or from network {sandbox.alone_on or name}",
             remedy="Stop it first.",
         )
     if wanted.is_bridge and (wanted.endpoint.links or wanted.endpoint.hardware_address):

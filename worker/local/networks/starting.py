@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.own_containers import OwnSpec, PortBinding
 from pyswarm.worker.local.networks import ports
 from pyswarm.worker.local.networks.catalogue import BINDING_OPTION, Catalogue
-from pyswarm.worker.local.networks.seating import Linked, Wanted, running
+from pyswarm.worker.local.networks.seating import Linked, RequestedEndpoint, find_running
 from pyswarm.worker.local.networks.subnets import address_on
 from pyswarm.worker.local.networks.wishes import OF_CONTAINER
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Sandbox
 
 if TYPE_CHECKING:
     from pyswarm.worker.network.networks import Networks
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _LOOPBACK = "127.0.0.1"
 
 
-class OwnJoined(Struct, frozen=True):
+class JoinResult(Struct, frozen=True):
     """As `networks.Joined`. It `shares_with` the container of "container:X"."""
 
     namespace: str
@@ -44,27 +44,27 @@ class OwnJoined(Struct, frozen=True):
         return tuple(line for each in self.linked for line in each.hosts)
 
 
-def joined_as(presence: Presence, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> OwnJoined:
-    if presence.alone_on == HOST:
-        return OwnJoined(HOST, gateway=_LOOPBACK)
-    address = presence.seats[0].address if presence.seats and presence.has_names else presence.address
+def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> JoinResult:
+    if sandbox.alone_on == HOST:
+        return JoinResult(HOST, gateway=_LOOPBACK)
+    address = sandbox.seats[0].address if sandbox.seats and sandbox.has_names else sandbox.address
     # One that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
-    gateway = presence.gateway or ("" if presence.alone_on else network.machine.gateway)
-    return OwnJoined(str(network.machine.namespace_of(presence.id)), address, gateway, presence.has_names, linked)
+    gateway = sandbox.gateway or ("" if sandbox.alone_on else network.machine.gateway)
+    return JoinResult(str(network.machine.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
 
 
-async def way_into(presence: Presence, network: "Networks") -> tuple[str, socket.socket]:
+async def socket_into(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
     """Return a container's first address, and a TCP socket in its namespace."""
-    namespace = joined_as(presence, network).namespace
+    namespace = joined_as(sandbox, network).namespace
     if namespace == HOST:
         return _LOOPBACK, socket.socket()
-    made = await asyncio.to_thread(namespaces.within, Path(namespace), socket.socket)
-    return presence.seats[0].address if presence.seats else presence.address or _LOOPBACK, made
+    sock = await asyncio.to_thread(namespaces.within, Path(namespace), socket.socket)
+    return sandbox.seats[0].address if sandbox.seats else sandbox.address or _LOOPBACK, sock
 
 
-def with_address(wanted: Wanted, network: "Networks", catalogue: Catalogue) -> Wanted:
+def with_address(wanted: RequestedEndpoint, network: "Networks", catalogue: Catalogue) -> RequestedEndpoint:
     """Return an endpoint with an address on a network of this node. Raises NotFound, and as `address_on` does."""
-    if wanted.is_bridge or not is_own_id(wanted.network.id):
+    if wanted.is_bridge or not is_standalone_id(wanted.network.id):
         return wanted
     if catalogue.named(wanted.network.id) is None:
         raise no_network(wanted.endpoint.network)
@@ -78,12 +78,12 @@ def no_network(text: str, *, is_in_cluster: bool = False) -> NotFound:
     return NotFound(f"network {text} not found{doubt}", remedy="`pyswarm network ls` lists those that there are.")
 
 
-def shared(text: str, present: Iterable[Presence]) -> Presence:
+def shared(text: str, present: Iterable[Sandbox]) -> Sandbox:
     """Return the container whose namespace "container:NAME" means. Raises FailedPrecondition."""
     name = text.removeprefix(OF_CONTAINER)
-    other = running(name, present)
+    other = find_running(name, present)
     if other is not None and other.alone_on.startswith(OF_CONTAINER):
-        other = running(other.alone_on.removeprefix(OF_CONTAINER), present)
+        other = find_running(other.alone_on.removeprefix(OF_CONTAINER), present)
     if other is None:
         raise FailedPrecondition(
             f"cannot join network of a non running container: {name}", remedy="Start that one first."
@@ -91,30 +91,30 @@ def shared(text: str, present: Iterable[Presence]) -> Presence:
     return other
 
 
-class PortGiver:
+class PortAllocator:
     def __init__(self) -> None:
         self._next_free = ports.FREE_PORTS.start
 
-    async def give(
-        self, spec: OwnSpec, exposed: Iterable[str], wanted: Sequence[Wanted], network: "Networks"
+    async def allocate(
+        self, spec: OwnSpec, exposed: Iterable[str], wanted: Sequence[RequestedEndpoint], network: "Networks"
     ) -> tuple[PortBinding, ...]:
-        """Return the ports of a container that starts. Raises as `Chooser.choose` does."""
-        if not (wished := ports.wished(spec, exposed)):
+        """Return the ports of a container that starts. Raises as `PortChooser.choose` does."""
+        if not (requested := ports.requested_ports(spec, exposed)):
             return ()
         from pyswarm.worker.network.machine.listeners import why_not_bound  # late, as `Networks`
 
-        chooser = ports.Chooser(_taken(network), why_not_bound, next_free=self._next_free)
-        usual = wanted[0].network.spec.options.get(BINDING_OPTION, "") if wanted else ""
-        usual = ports.checked(PortBinding(target_port=1, host_address=usual)).host_address
+        chooser = ports.PortChooser(_taken(network), why_not_bound, next_free=self._next_free)
+        default_address = wanted[0].network.spec.options.get(BINDING_OPTION, "") if wanted else ""
+        default_address = ports.checked(PortBinding(target_port=1, host_address=default_address)).host_address
         has_ipv6 = any(len(each.network.subnets) > 1 for each in wanted)
-        chosen = await asyncio.to_thread(chooser.choose, wished, usual_address=usual, has_ipv6=has_ipv6)
+        chosen = await asyncio.to_thread(chooser.choose, requested, default_address=default_address, has_ipv6=has_ipv6)
         self._next_free = chooser.next_free
         return chosen
 
 
 def _taken(network: "Networks") -> Iterator[tuple[str, str, int]]:
-    for presence in network.own.present.values():
-        yield from ((port.protocol, port.host_address, port.host_port) for port in presence.ports)
+    for sandbox in network.standalone.present.values():
+        yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
     of_tasks = [port for opened in network.machine.published().values() for port in opened]
     for protocol, number, _ in (*of_tasks, *network.views.mesh.shares):
         yield from ((protocol, address, number) for address in (ports.ANY, ports.ANY6))

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.proto.codec.subnet_text import AnySubnet, parse_subnet
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, PermissionDenied, ResourceExhausted
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
@@ -19,7 +19,7 @@ def _pools() -> Iterator[IPv4Network]:
     yield from IPv4Network("192.168.0.0/16").subnets(new_prefix=20)
 
 
-def allot(
+def allocate_subnets(
     spec: NetworkSpec, id: str, *, taken: Mapping[AnySubnet, str], routed: Collection[IPv4Network]
 ) -> tuple[Subnet, ...]:
     """Return a new network's subnets with their gateways, IPv4 first. `taken` says which network has each.
@@ -41,7 +41,7 @@ def allot(
         raise InvalidArgument(
             f"{subnet6} has fewer addresses than {subnet}", remedy="Name a larger subnet for IPv6, as a /64."
         )
-    return first, Subnet(str(subnet6), gateway=twin_of(first.gateway, subnet=first.subnet, subnet6=str(subnet6)))
+    return first, Subnet(str(subnet6), gateway=derive_ipv6(first.gateway, subnet=first.subnet, subnet6=str(subnet6)))
 
 
 def _check_free(subnet: AnySubnet, taken: Mapping[AnySubnet, str], routed: Collection[IPv4Network]) -> None:
@@ -85,7 +85,7 @@ def named_address(network: Network, endpoint: OwnEndpoint) -> str:
     subnet6 = IPv6Network(network.subnets[1].subnet)
     distance = int(IPv6Address(endpoint.address6)) - int(subnet6.network_address)
     if not 0 < distance < subnet.num_addresses - 1 or address not in ("", str(subnet[distance])):
-        like = twin_of(address or str(subnet[2]), subnet=str(subnet), subnet6=str(subnet6))
+        like = derive_ipv6(address or str(subnet[2]), subnet=str(subnet), subnet6=str(subnet6))
         raise InvalidArgument(
             f"the address {endpoint.address6} on network {name} is not supported: each IPv6 address lies as far into "
             f"{subnet6} as the container's IPv4 address does into {subnet}",

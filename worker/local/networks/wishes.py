@@ -106,9 +106,11 @@ def _address(text: str, version: int) -> str:
 
 
 def _hardware_address(text: str) -> str:
-    found = text.lower().replace("-", ":")
-    if text and (not _HARDWARE_ADDRESS.fullmatch(found) or int(found[:2], 16) & 1 or not found.strip("0:")):
+    normalized = text.lower().replace("-", ":")
+    if text and (
+        not _HARDWARE_ADDRESS.fullmatch(normalized) or int(normalized[:2], 16) & 1 or not normalized.strip("0:")
+    ):
         raise InvalidArgument(
             f"invalid MAC address {text}", remedy="Give six bytes, the first of them even, as 02:42:ac:11:00:02."
         )
-    return found
+    return normalized

@@ -11,7 +11,7 @@ import os
 import struct
 
 from pyswarm.worker.network.netlink import nested, text
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Door, Request, wire
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Request, RtnetlinkSocket, wire
 
 NAME = "pyswarm_firewall"
 
@@ -40,7 +40,7 @@ class FailClosedFilter:
         self._program = _load(_program(mark))
         self._is_attached = False
 
-    def attach(self, connection: Door, ifindex: int) -> None:
+    def attach(self, connection: RtnetlinkSocket, ifindex: int) -> None:
         """Attach the filter unless it is there. The first call replaces a previous worker's. Raises OSError."""
         qdisc = _TCMSG.pack(0, ifindex, _CLSACT_HANDLE, _TC_H_CLSACT, 0) + text(_TCA_KIND, "clsact")
         options = nested(
@@ -61,7 +61,7 @@ class FailClosedFilter:
         os.close(self._program)
 
 
-def detach(connection: Door, ifindex: int) -> None:
+def detach(connection: RtnetlinkSocket, ifindex: int) -> None:
     """Remove the filter if it is there. Without a clsact qdisc the kernel answers EINVAL."""
     connection.ask([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*GONE, errno.EINVAL))
 

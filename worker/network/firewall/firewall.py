@@ -14,7 +14,7 @@ from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
 from pyswarm.worker.network.machine.plan import BRIDGE, IPV4, MESH, Family
 from pyswarm.worker.network.machine.ports import BoundPort
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.rtnetlink import Door
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 log = get_logger(__name__)
 
@@ -36,7 +36,7 @@ class Firewall:
         self._filter = packet_filter
         self._settings = settings
         self._mark = mark
-        self._rtnetlink = Door()
+        self._rtnetlink = RtnetlinkSocket()
         self._forwarding = ForwardingTracker(run / "ip-forwarding.json", is_needed=self._forwards)
         self._forwarding.observe()
         self._gateways: frozenset[str] = frozenset()
@@ -44,7 +44,7 @@ class Firewall:
         self._policy: Policy | None = None
         self._members: Members | None = None
         """What the kernel's sets hold; None while the table has to be rewritten."""
-        self._census = dumps.Census()
+        self._census = dumps.RuleCounts()
         self._generation = 0
         self._has_flowtables = False
         self._tc_filter: fail_closed.FailClosedFilter | None = None
@@ -64,7 +64,7 @@ class Firewall:
             log.info("firewall policy", allow_direct_routing=policy.allow_direct_routing, transit_blocked=blocked)
             self._policy, self._members = policy, None
         if (generation := self._filter.generation()) != self._generation:
-            if not self._census.holds():
+            if not self._census.is_intact():
                 log.warning("the node's firewall rules were removed or replaced: restoring them", table=TABLE)
                 self._members = None
             self._has_flowtables, self._generation = dumps.has_flowtables(), generation
@@ -92,8 +92,8 @@ class Firewall:
         elif not self._settings.ip_forward_no_drop:
             self._forwarding.disable_own()
         self._forwarding.forget()
-        self._policy, self._members, self._census = None, None, dumps.Census()
-        if script := scripts.removal_for_good([TABLE], dumps.tables()):
+        self._policy, self._members, self._census = None, None, dumps.RuleCounts()
+        if script := scripts.removal_with_shadows([TABLE], dumps.tables()):
             self._filter.run(script)
 
     def close(self) -> None:
@@ -113,7 +113,7 @@ class Firewall:
         if old is None or not self._update_sets(old, new):
             for script in scripts.replacement(TABLE, lambda name: rules.table(name, policy, new), dumps.tables()):
                 self._filter.run(script)
-            self._census = dumps.Census([TABLE])
+            self._census = dumps.RuleCounts([TABLE])
         self._members = new
 
     def _wanted_members(self) -> Members:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from pyswarm.worker.network.machine.ipam import SUBNET6, gateway_of
 from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.machine.ports import BoundPort
-from pyswarm.worker.network.mesh.ways import way
+from pyswarm.worker.network.mesh.ways import path_address
 from pyswarm.worker.network.routes import GATEWAYS_LINK
 from pyswarm.worker.network.rtnetlink import Address, Link
 from pyswarm.worker.network.scripts import Table, elements
@@ -50,7 +50,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
     subnets = ", ".join(map(str, collapse_addresses(policy.subnets)))
     gateways = ", ".join(sorted(map(gateway_of, policy.subnets)))
     guest_kinds = ", ".join(f'"{kind}"' for kind in GUEST_LINK_KINDS)
-    mesh, mesh6 = (way(family, entry=0, node=0) for family in FAMILIES)
+    mesh, mesh6 = (path_address(family, entry=0, node=0) for family in FAMILIES)
     on_other_interface = "fib daddr . iif type != local"
     set_mark = f"meta mark set meta mark | {policy.mark:#x}"
     no_transit = [f"meta nfproto {_NFPROTO[family]}" for family in FAMILIES if family in policy.no_transit]

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network.machine.joining import PLAIN, Joining
 
@@ -40,7 +40,7 @@ class Addresses:
             return
         file.parent.mkdir(parents=True, exist_ok=True)
         try:
-            self._file = self._written_anew()
+            self._file = self._compact()
         except OSError as error:
             log.warning("failed to compact the address file; appending to it", file=file, reason=error)
             self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
@@ -54,13 +54,13 @@ class Addresses:
         entry = self._entries.get(task_id, "")
         return PLAIN if isinstance(entry, str) else entry[1]
 
-    def give(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
+    def assign(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
         """Raises OSError if the write fails; the address is then not assigned."""
         entry = address if joining == PLAIN else (address, joining)
         self._add(task_id, entry)
         self._held[task_id], self._entries[task_id] = address, entry
 
-    def take_back(self, task_id: str) -> None:
+    def release(self, task_id: str) -> None:
         """If the write fails, the next process releases the address when it finds that the task is gone."""
         if self._held.pop(task_id, None) is not None:
             del self._entries[task_id]
@@ -80,10 +80,10 @@ class Addresses:
             path.unlink(missing_ok=True)
 
     def _add(self, task_id: str, entry: _Entry | None) -> None:
-        if self._path is None or is_own_id(task_id):
+        if self._path is None or is_standalone_id(task_id):
             return
         if self._lines >= LINES_MAX:
-            old, self._file, self._lines = self._file, self._written_anew(), 0
+            old, self._file, self._lines = self._file, self._compact(), 0
             os.close(old)
         # The newline comes first, so that a line truncated by a full disk does not corrupt the next.
         line = b"\n" + msgspec.json.encode({task_id: entry})
@@ -91,12 +91,14 @@ class Addresses:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
         self._lines += 1
 
-    def _written_anew(self) -> int:
+    def _compact(self) -> int:
         assert self._path is not None, "only a file is written"
-        aside = self._path.with_suffix(".new")
-        aside.write_bytes(msgspec.json.encode({id: each for id, each in self._entries.items() if not is_own_id(id)}))
-        file = os.open(aside, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
-        aside.rename(self._path)
+        temporary = self._path.with_suffix(".new")
+        temporary.write_bytes(
+            msgspec.json.encode({id: each for id, each in self._entries.items() if not is_standalone_id(id)})
+        )
+        file = os.open(temporary, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        temporary.rename(self._path)
         return file
 
 

@@ -11,7 +11,7 @@ from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.machine.ipam import SUBNETS, choose_subnet, gateway_of
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.machine.links import Links, make_alone
+from pyswarm.worker.network.machine.links import Links, create_empty_namespace
 from pyswarm.worker.network.machine.plan import BRIDGE, host_link
 from pyswarm.worker.network.machine.veths import Veth, Veths
 from pyswarm.worker.network.routes import GATEWAYS_LINK, Route, routes
@@ -34,23 +34,23 @@ class Bridge:
         """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
         self._index = 0
         """Of the bridge that is known to have all veth pairs. A predecessor's may have been deleted since it exited."""
-        self._hardware_address = self._links.door.existing_link(BRIDGE).hardware_address
+        self._hardware_address = self._links.rtnl.existing_link(BRIDGE).hardware_address
         """Containers have it in their ARP caches."""
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Restore the bridge with its sysctls, addresses and routes. A new bridge also gets its ports back."""
         gateways = [(gateway_of(each), each.prefixlen) for each in (self.subnet, *self.subnets - {self.subnet})]
         if self._links.bridge() is None:
             # A bridge that was renamed would keep the addresses and routes.
-            for link in self._links.door.links():
+            for link in self._links.rtnl.links():
                 if link.ifindex == self._index:
-                    self._links.cut(link.name)
+                    self._links.delete(link.name)
             self._links.ensure_bridge(*gateways[0])
             log_restored([f"bridge {BRIDGE}"])
         log_restored(
             self._links.restore_bridge(gateways, hardware_address=self._hardware_address, has_ipv6=self._has_ipv6)
         )
-        if (index := self._links.door.existing_state(BRIDGE).ifindex) != self._index:
+        if (index := self._links.rtnl.existing_state(BRIDGE).ifindex) != self._index:
             self._links.put_into_bridge(host_link(path.name) for path in self._directory.iterdir())
             self._index = index
 
@@ -59,15 +59,15 @@ class Bridge:
 
     def restore_network_gateways(self, gateways: Collection[tuple[str, int]]) -> None:
         """Restore the link that holds the gateways of this node's networks. own/entrances.py creates it."""
-        if gateways and self._links.door.state(GATEWAYS_LINK) is None:
+        if gateways and self._links.rtnl.state(GATEWAYS_LINK) is None:
             log_restored([f"link {GATEWAYS_LINK}"])
         elif gateways:
             log_restored(self._links.restore_gateways(GATEWAYS_LINK, sorted(gateways)))
 
     def subnet_of(self, address: str) -> IPv4Network | None:
         """Return the subnet that an address is in, the present one before others."""
-        found = (subnet for subnet in (self.subnet, *self.subnets) if IPv4Address(address) in subnet)
-        return next(found, None)
+        matches = (subnet for subnet in (self.subnet, *self.subnets) if IPv4Address(address) in subnet)
+        return next(matches, None)
 
     def ensure_ipv6(self) -> None:
         """Raises FailedPrecondition when the kernel has none."""
@@ -75,15 +75,15 @@ class Bridge:
             self._links.ensure_ipv6()
             self._has_ipv6 = True
 
-    def wire(self, task_id: str, address: str, joining: Joining) -> None:
+    def attach(self, task_id: str, address: str, joining: Joining) -> None:
         """Create a task's namespace and its veth pair to the bridge; idempotent."""
         namespace = self._directory / task_id
         if not joining.link:
-            make_alone(namespace)
+            create_empty_namespace(namespace)
             return
         subnet = self.subnet_of(address)
         assert subnet is not None, "an address is claimed in the present subnet"
-        self._links.wire(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
+        self._links.create_veth(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
         self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
     def adopt(self, task_id: str, address: str, joining: Joining) -> None:
@@ -93,12 +93,12 @@ class Bridge:
         if subnet is not None and namespaces.is_pinned(namespace):
             self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
-    def cut(self, task_id: str) -> None:
+    def delete_veth(self, task_id: str) -> None:
         """Delete a task's veth pair; its namespace stays."""
         self.veths.discard(task_id)
-        self._links.cut(host_link(task_id))
+        self._links.delete(host_link(task_id))
 
-    def unwire(self, task_id: str) -> None:
+    def detach(self, task_id: str) -> None:
         """Unpin a task's namespace without waiting. Its address and the name of its veth are free at once."""
         self.veths.discard(task_id)
         self._links.retired.add(host_link(task_id))
@@ -119,7 +119,7 @@ class Bridge:
 
     def remove(self) -> None:
         self.sweep()
-        self._links.cut(BRIDGE)
+        self._links.delete(BRIDGE)
 
     def close(self) -> None:
         self.veths.close()

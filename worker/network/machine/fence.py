@@ -109,7 +109,7 @@ _INPUT = f"""\
 """This chain costs time for every packet to the host, including those of tunnels, and few nodes need it."""
 
 
-class Fenced(NamedTuple):
+class IsolatedContainer(NamedTuple):
     """One container: the host end of its veth pair, and its address."""
 
     link: str
@@ -118,33 +118,33 @@ class Fenced(NamedTuple):
     hardware_address: str = ""
 
 
-def checked(fenced: Fenced) -> Fenced:
+def checked(container: IsolatedContainer) -> IsolatedContainer:
     """Raises InvalidArgument for a link's name that would be more than a name in a script."""
-    if not _LINK_NAME.fullmatch(fenced.link):
+    if not _LINK_NAME.fullmatch(container.link):
         raise InvalidArgument(
-            f"a container's link cannot be called {fenced.link!r}", remedy="Give it an id of letters and digits."
+            f"a container's link cannot be called {container.link!r}", remedy="Give it an id of letters and digits."
         )
-    return fenced
+    return container
 
 
-def whole(table: Table, containers: Iterable[Fenced], *, has_answering: bool) -> str:
+def whole(table: Table, containers: Iterable[IsolatedContainer], *, has_answering: bool) -> str:
     """Return a script that makes one of the tables. Unless it `has_answering`, all must be such as may call out."""
     members: dict[str, list[str]] = {}
-    for fenced in containers:
-        for name, parts in _elements(fenced)[table.family].items():
+    for container in containers:
+        for name, parts in _elements(container)[table.family].items():
             members.setdefault(name, []).append(" . ".join(part.text for part in parts))
     lines = (elements("add", table, name, some) for name, some in members.items())
     chains = _CHAINS[table.family] + (_INPUT if has_answering and table == PACKETS else "")
     return f"table {table} {{\n{chains}}}\n" + "".join(lines)
 
 
-def change(*, gone: Fenced | None, come: Fenced | None) -> bytes:
+def change(*, gone: IsolatedContainer | None, come: IsolatedContainer | None) -> bytes:
     """Return a transaction that takes one container out of the tables and puts one in."""
     return nftnetlink.transaction(
         nftnetlink.element(Table(family, _NAME), name, [part.packed for part in parts], is_gone=is_gone)
-        for fenced, is_gone in ((gone, True), (come, False))
-        if fenced is not None
-        for family, sets in _elements(fenced).items()
+        for container, is_gone in ((gone, True), (come, False))
+        if container is not None
+        for family, sets in _elements(container).items()
         for name, parts in sets.items()
     )
 
@@ -156,14 +156,14 @@ class _Value(NamedTuple):
     packed: bytes
 
 
-def _elements(fenced: Fenced) -> dict[str, dict[str, tuple[_Value, ...]]]:
+def _elements(container: IsolatedContainer) -> dict[str, dict[str, tuple[_Value, ...]]]:
     """Return a container's element in each set, by the family of the table."""
-    own, own6 = IPv4Address(fenced.address), address6_of(fenced.address)
-    mac = fenced.hardware_address or hardware_address_of(fenced.address)
-    link = _Value(f'"{fenced.link}"', fenced.link.encode().ljust(_LINK_NAME_BYTES, b"\0"))
+    own, own6 = IPv4Address(container.address), address6_of(container.address)
+    mac = container.hardware_address or hardware_address_of(container.address)
+    link = _Value(f'"{container.link}"', container.link.encode().ljust(_LINK_NAME_BYTES, b"\0"))
     hardware = _Value(mac, bytes.fromhex(mac.replace(":", "")))
-    address, address6 = _Value(fenced.address, own.packed), _Value(own6, IPv6Address(own6).packed)
-    kinds = ("apart",) if fenced.may_call_out else ("apart", "answering")
+    address, address6 = _Value(container.address, own.packed), _Value(own6, IPv6Address(own6).packed)
+    kinds = ("apart",) if container.may_call_out else ("apart", "answering")
     return {
         FRAMES.family: {
             "links": (link,),

@@ -55,7 +55,7 @@ class OtherFirewalls:
         self._refused = ""
         """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
 
-    def let_through(self, families: Iterable[Family]) -> None:
+    def add_rules(self, families: Iterable[Family]) -> None:
         """Have them let containers' packets through, as far as they do not."""
         for family in families:
             for rule in _RULES[self._link, family]:
@@ -66,7 +66,7 @@ class OtherFirewalls:
             is_done = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
             self._refused = "" if is_done else rules
 
-    def let_through_no_more(self) -> None:
+    def remove_rules(self) -> None:
         """Remove the rules that were added."""
         for family in FAMILIES:
             for rule in _RULES[self._link, family]:

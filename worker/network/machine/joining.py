@@ -17,7 +17,7 @@ class Joining(Struct, frozen=True, omit_defaults=True):
     hardware_address: str = ""
 
     @property
-    def is_fenced(self) -> bool:
+    def is_isolated(self) -> bool:
         """Whether it has isolation rules. One that may not connect out is also isolated from its neighbours."""
         return bool(self.link) and (self.is_apart or not self.may_call_out)
 

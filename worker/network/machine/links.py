@@ -23,11 +23,11 @@ from pyswarm.worker.network.rtnetlink import (
     GONE,
     LOCAL_TABLE,
     LOOPBACK_INDEX,
-    Door,
     Link,
     Request,
     Retired,
     Route,
+    RtnetlinkSocket,
 )
 
 log = get_logger(__name__)
@@ -35,7 +35,7 @@ log = get_logger(__name__)
 _INSIDE_INDEX = 1000
 """Fixed, so that the following requests can be sent in one batch; above the indexes of a namespace's built-in links."""
 
-_PASSAGE_SECONDS = 2.0
+_CARRIER_SECONDS = 2.0
 
 _IPV6_GATEWAYS = (GATEWAY6, str(SUBNET6.network_address + 1))
 
@@ -44,16 +44,16 @@ class Links:
     """The links of this node. Methods block briefly: call them from a worker thread, one at a time."""
 
     def __init__(self) -> None:
-        self._door = Door()
-        self.retired = Retired(self._door)
+        self._rtnl = RtnetlinkSocket()
+        self.retired = Retired(self._rtnl)
         self._namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
     @property
-    def door(self) -> Door:
-        return self._door
+    def rtnl(self) -> RtnetlinkSocket:
+        return self._rtnl
 
     def close(self) -> None:
-        self._door.close()
+        self._rtnl.close()
         os.close(self._namespace)
 
     def ensure_bridge(self, address: str, prefix_length: int) -> None:
@@ -63,23 +63,23 @@ class Links:
         """
         # A hardware address of its own: else the bridge takes the lowest of its ports', and every container loses its
         # gateway for a while when that port's container ends.
-        self._door.ask([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
+        self._rtnl.ask([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
         index = socket.if_nametoindex(BRIDGE)
-        self._door.ask([rtnetlink.link_up(index)])
-        self._door.ask([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
+        self._rtnl.ask([rtnetlink.link_up(index)])
+        self._rtnl.ask([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
         _set_ipv4_sysctls()
 
     def ensure_ipv6(self) -> None:
         """Make the bridge the gateway for IPv6 as well; may be repeated. Raises FailedPrecondition without IPv6."""
         _set_ipv6_sysctls()
         index = socket.if_nametoindex(BRIDGE)
-        self._door.ask(
+        self._rtnl.ask(
             [rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS], accept=EXISTS
         )
 
     def bridge(self) -> Link | None:
         """Return the bridge if it exists. Raises FailedPrecondition if another kind of link has its name."""
-        link = self._door.link(BRIDGE)
+        link = self._rtnl.link(BRIDGE)
         if link is not None and link.kind != "bridge":
             raise FailedPrecondition(
                 f"link {BRIDGE} is not a bridge", remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`."
@@ -91,30 +91,30 @@ class Links:
     ) -> list[str]:
         """Restore the attributes, sysctls, addresses and routes of the existing bridge; return what differed."""
         # The MTU comes first: below 1280 a link has no IPv6 sysctls.
-        restored = restore_link(self._door, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
+        restored = restore_link(self._rtnl, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
         restored += _set_ipv4_sysctls()
         if has_ipv6:
             restored += _set_ipv6_sysctls()
             route = prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, GATEWAY6)
             addresses = tuple((each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS)
-            restored += restore_link(self._door, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
+            restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
         return restored + self.restore_gateways(BRIDGE, gateways)
 
     def restore_gateways(self, name: str, gateways: Collection[tuple[str, int]]) -> list[str]:
         """Restore a link's IPv4 addresses, given with their prefix lengths, and the routes that come with them."""
         routes = tuple(_subnet_route(*each) for each in gateways)
-        restored = restore_link(self._door, name, LinkState(addresses=tuple(gateways), routes=routes))
-        index = self._door.existing_state(name).ifindex
-        local = {route.destination for route in self._door.routes(LOCAL_TABLE, link=index)}
+        restored = restore_link(self._rtnl, name, LinkState(addresses=tuple(gateways), routes=routes))
+        index = self._rtnl.existing_state(name).ifindex
+        local = {route.destination for route in self._rtnl.routes(LOCAL_TABLE, link=index)}
         for address, _ in gateways:
             if address not in local:
-                self._door.ask([rtnetlink.put_route(rtnetlink.local_route(address, 32, index))])
+                self._rtnl.ask([rtnetlink.put_route(rtnetlink.local_route(address, 32, index))])
                 restored.append(f"{name} local route {address}")
         return restored
 
     def restore_uplink_forwarding(self, data_address: str) -> list[str]:
         """Enable IPv4 forwarding on the links with a default route or the data address, and on no others."""
-        indexes = [each.link for each in self._door.addresses(family=socket.AF_INET) if each.address == data_address]
+        indexes = [each.link for each in self._rtnl.addresses(family=socket.AF_INET) if each.address == data_address]
         restored = []
         for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
             with suppress(FileNotFoundError):  # the link was deleted since
@@ -135,27 +135,27 @@ class Links:
         if restored:
             resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
             requests = [resize, *_as_port(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
-            self._door.ask(requests, accept=GONE)
+            self._rtnl.ask(requests, accept=GONE)
         return restored
 
-    def cut_inner_end(self, namespace: Path) -> None:
+    def delete_inner_end(self, namespace: Path) -> None:
         """Delete a container's end of its veth pair, which is still there if the host end was renamed or moved."""
-        with namespaces.visit(namespace, Door) as door:
-            ends = [link.name for link in door.links() if link.ifindex == _INSIDE_INDEX and link.kind == "veth"]
-            door.ask(list(map(rtnetlink.del_link, ends)), accept=GONE)
+        with namespaces.visit(namespace, RtnetlinkSocket) as rtnl:
+            ends = [link.name for link in rtnl.links() if link.ifindex == _INSIDE_INDEX and link.kind == "veth"]
+            rtnl.ask(list(map(rtnetlink.del_link, ends)), accept=GONE)
 
     def put_into_bridge(self, names: Iterable[str]) -> None:
         """Make ports of those of these links that there are."""
-        bridge, there = socket.if_nametoindex(BRIDGE), {link.name for link in self._door.links()}
+        bridge, there = socket.if_nametoindex(BRIDGE), {link.name for link in self._rtnl.links()}
         for name in there.intersection(names):
-            self._door.ask(_as_port(name, bridge), accept=GONE)
+            self._rtnl.ask(_as_port(name, bridge), accept=GONE)
 
     def take_from_bridge(self, address: str, prefix_length: int) -> None:
         """Remove an address from the node's bridge, with the route to its subnet."""
         index = socket.if_nametoindex(BRIDGE)
-        self._door.ask([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
+        self._rtnl.ask([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
 
-    def wire(
+    def create_veth(
         self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
     ) -> None:
         """Make a namespace and join it to the bridge by a pair of links, the inner one with `address`.
@@ -175,17 +175,17 @@ class Links:
             rtnetlink.link_up(LOOPBACK_INDEX),
             *setup_requests(state, _INSIDE_INDEX, add_route=rtnetlink.new_route),
         ]
-        with namespaces.furnish_here(namespace, Door) as door:
-            door.ask(inside, accept=EXISTS)
-            self._door.ask(_as_port(name, bridge))
+        with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
+            rtnl.ask(inside, accept=EXISTS)
+            self._rtnl.ask(_as_port(name, bridge))
             # The address's previous owner may have had another hardware address.
             former = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
-            self._door.ask([rtnetlink.del_neighbour(former)], accept=GONE)
-            _await_passage((door, joining.link), (self._door, name), (self._door, BRIDGE))
+            self._rtnl.ask([rtnetlink.del_neighbour(former)], accept=GONE)
+            _await_carrier((rtnl, joining.link), (self._rtnl, name), (self._rtnl, BRIDGE))
 
-    def cut(self, name: str) -> None:
+    def delete(self, name: str) -> None:
         """Remove a link and its peer, if it is there."""
-        self._door.ask([rtnetlink.del_link(name)], accept=GONE)
+        self._rtnl.ask([rtnetlink.del_link(name)], accept=GONE)
 
 
 def container_link_state(address: str, prefix_length: int, gateway: str, joining: Joining) -> LinkState:
@@ -203,10 +203,10 @@ def container_link_state(address: str, prefix_length: int, gateway: str, joining
     return LinkState(ETHERNET_MTU, hardware_address, tuple(addresses), routes=tuple(routes))
 
 
-def make_alone(namespace: Path) -> None:
+def create_empty_namespace(namespace: Path) -> None:
     """Make a namespace that has its loopback and no other link; may be repeated."""
-    with namespaces.furnish_here(namespace, Door) as door:
-        door.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
+    with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
+        rtnl.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
 
 
 def _subnet_route(address: str, prefix_length: int) -> Route:
@@ -228,13 +228,13 @@ def _set_ipv6_sysctls() -> list[str]:
 def _as_port(name: str, bridge: int) -> list[Request]:
     # With Docker's br_netfilter, the bridge itself applies the packet filter's rules, including the one that sends a
     # task's packet for a published port back to the same task.
-    return [rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_sends_back(name)]
+    return [rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_hairpin(name)]
 
 
-def _await_passage(*links: tuple[Door, str]) -> None:
+def _await_carrier(*links: tuple[RtnetlinkSocket, str]) -> None:
     """Return once packets pass all these links. Nothing is wrong with the task if that takes longer than it may."""
-    deadline = time.monotonic() + _PASSAGE_SECONDS
-    for door, name in links:
-        if not door.await_passage(name, deadline=deadline):
-            log.warning("a link does not pass packets yet", link=name, seconds=_PASSAGE_SECONDS)
+    deadline = time.monotonic() + _CARRIER_SECONDS
+    for rtnl, name in links:
+        if not rtnl.await_carrier(name, deadline=deadline):
+            log.warning("a link does not pass packets yet", link=name, seconds=_CARRIER_SECONDS)
             return

@@ -10,7 +10,7 @@ from pyswarm.proto.errors import AlreadyExists, InvalidArgument
 from pyswarm.worker.network import dumps
 
 _TABLES = Path("/proc/thread-self/net")
-_WAITS = {"tcp": "0A", "udp": "07"}
+_LISTENING_STATES = {"tcp": "0A", "udp": "07"}
 """The state of a socket that accepts packets from any peer (include/net/tcp_states.h)."""
 
 
@@ -29,7 +29,7 @@ def _ports(protocol: str) -> Iterator[int]:
             table.readline()
             for line in table:
                 _, local, _, state = line.split()[:4]
-                if state == _WAITS[protocol]:
+                if state == _LISTENING_STATES[protocol]:
                     yield int(local.rpartition(":")[2], 16)
                 elif protocol == "tcp":
                     break  # those that listen come first, and there may be a million others
@@ -69,7 +69,7 @@ def why_not_bound(protocol: str, address: str, port: int) -> str:
     return ""
 
 
-def is_own(address: str) -> bool:
+def is_local_address(address: str) -> bool:
     """Whether an address is one of this machine's: only those can be bound."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as trial:
         try:

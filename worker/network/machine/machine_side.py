@@ -17,17 +17,17 @@ from pyswarm.worker.network.looking import log_restored, run_all
 from pyswarm.worker.network.machine import fence, listeners, routing_switches
 from pyswarm.worker.network.machine.bridge import Bridge
 from pyswarm.worker.network.machine.bridge_rules import BridgeRules
-from pyswarm.worker.network.machine.fence import Fenced
+from pyswarm.worker.network.machine.fence import IsolatedContainer
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, host_link
 from pyswarm.worker.network.machine.ports import Opened, Port, Ports, opened, table_of
-from pyswarm.worker.network.machine.tracked import Tracked
+from pyswarm.worker.network.machine.tracked import TrackedFlows
 from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.network.own.entrance_rules import TABLES as ENTRANCE_TABLES
-from pyswarm.worker.network.own.entrance_rules import Entrances
-from pyswarm.worker.network.own.entrances import OwnEntrances
+from pyswarm.worker.network.own.entrance_rules import ContainerAccess
+from pyswarm.worker.network.own.entrances import HostAccess
 
 _NONE: Opened = frozenset()
 _BRIDGE_TABLES = (*map(table_of, FAMILIES), *fence.TABLES)
@@ -53,14 +53,16 @@ class Member(NamedTuple):
     def opens(self, ports: Ports) -> Opened:
         return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NONE
 
-    def fenced(self, task_id: str) -> Fenced | None:
-        if not self.joining.is_fenced:
+    def isolation(self, task_id: str) -> IsolatedContainer | None:
+        if not self.joining.is_isolated:
             return None
         joining = self.joining
-        return fence.checked(Fenced(host_link(task_id), self.address, joining.may_call_out, joining.hardware_address))
+        return fence.checked(
+            IsolatedContainer(host_link(task_id), self.address, joining.may_call_out, joining.hardware_address)
+        )
 
 
-class MachineSide:
+class HostSide:
     """In the namespace of the thread that makes it."""
 
     def __init__(self, settings: Settings) -> None:
@@ -69,22 +71,22 @@ class MachineSide:
         self._firewall = Firewall(self._filter, settings.firewall, run=run, mark=settings.mark)
         self.bridge = Bridge(settings.namespaces_directory, settings.subnet)
         self._rules = BridgeRules(self._filter, subnets=self._subnets, resolver_file=settings.resolver_file)
-        self._tracked = Tracked()
+        self._flows = TrackedFlows()
         self.mesh = Mesh(
             self._filter,
-            self._tracked,
+            self._flows,
             self._rules.open_ports,
             data_path=settings.data_path,
             mark=settings.mark,
             subnets=self._subnets,
         )
-        self.entrances = OwnEntrances(self._filter, self._tracked, self._firewall)
+        self.entrances = HostAccess(self._filter, self._flows, self._firewall)
         self._opened: dict[str, Opened] = {}
-        self._entrances: dict[str, Entrances] = {}
+        self._entrances: dict[str, ContainerAccess] = {}
         self._data_address = settings.data_path.address
         self._once_opened: dict[str, Opened] = {}
         """Connections to a task outlast its ports."""
-        self._looked_at = 0
+        self._checked_generation = 0
         """Which generation of the machine's rules lets containers' packets through."""
 
     def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
@@ -97,32 +99,32 @@ class MachineSide:
             self.bridge.ensure_ipv6()
         self._opened = {task_id: members[task_id].opens(ports[task_id]) for task_id in members.keys() & ports.keys()}
         self._once_opened = dict(self._opened)
-        fenced = {task_id: each for task_id, member in members.items() if (each := member.fenced(task_id))}
-        self._rules.start(_NONE.union(*self._opened.values()), fenced, has_ipv6=has_ipv6)
-        self.bridge.mend()
+        isolated = {task_id: each for task_id, member in members.items() if (each := member.isolation(task_id))}
+        self._rules.start(_NONE.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
+        self.bridge.repair()
         for task_id, member in members.items():
             self.bridge.adopt(task_id, member.address, member.joining)
-        self._mend(self._rules.open_ports.counts())
+        self._flush_stale_flows(self._rules.open_ports.counts())
 
-    def start_entrances(self, entrances: Mapping[str, Entrances]) -> None:
+    def start_entrances(self, entrances: Mapping[str, ContainerAccess]) -> None:
         """Replace the published ports and gateways of all standalone containers."""
         for container_id, each in entrances.items():
             self._remember_entrances(container_id, each)
         self.entrances.start(entrances)
 
-    def put_entrances(self, container_id: str, entrances: Entrances) -> None:
+    def put_entrances(self, container_id: str, entrances: ContainerAccess) -> None:
         self._remember_entrances(container_id, entrances)
         self.entrances.put(container_id, entrances)
 
     def attach(self, task_id: str, member: Member, *, is_another: bool) -> None:
         """Attach a task, isolated from the first packet on. `is_another`: it may currently be attached differently."""
         if is_another:
-            self.bridge.cut(task_id)
+            self.bridge.delete_veth(task_id)
         if member.address and member.joining.has_ipv6:
             self.bridge.ensure_ipv6()
             self._rules.ensure_ipv6()
-        self._rules.fence(task_id, member.fenced(task_id))
-        self.bridge.wire(task_id, member.address, member.joining)
+        self._rules.set_isolation(task_id, member.isolation(task_id))
+        self.bridge.attach(task_id, member.address, member.joining)
 
     def check(self, ports: Ports) -> None:
         """Raise AlreadyExists when a process of the machine has one of the ports that are not open yet."""
@@ -146,20 +148,20 @@ class MachineSide:
         self.mesh.count_own(left)
         self._rules.change_ports(gone=gone, come=come)
         self.mesh.count_own({port: len(targets(port)) for port, _ in come})
-        self._mend({port for port, _ in gone | come})
+        self._flush_stale_flows({port for port, _ in gone | come})
 
     def detach(self, task_id: str) -> None:
         self.open(task_id, _NONE)
-        self.bridge.unwire(task_id)
-        self._rules.fence(task_id, None)
-        self._tracked.forget_connections_to(self._once_opened.pop(task_id, _NONE))
+        self.bridge.detach(task_id)
+        self._rules.set_isolation(task_id, None)
+        self._flows.forget_connections_to(self._once_opened.pop(task_id, _NONE))
 
     def leave_subnets_without(self, addresses: Collection[str]) -> None:
         if self.bridge.leave_subnets_without(addresses):
             self._firewall.converge(self.bridge.subnets)
-            self._rules.write_anew()
+            self._rules.rewrite()
 
-    def look(self) -> None:
+    def resync(self) -> None:
         """Restore what others have removed or changed. A step that fails holds no other back."""
         gateways = {gateway for each in self._entrances.values() for gateway in each.gateways}
         run_all(
@@ -170,12 +172,12 @@ class MachineSide:
             partial(self.bridge.restore_uplink_forwarding, self._data_address),
             self.bridge.veths.restore,
             self.bridge.sweep,
-            self._filter.spare,
+            self._filter.release_idle_cache,
         )
 
     def _restore_firewall_and_bridge(self) -> None:
         self._firewall.converge(self.bridge.subnets)  # first: it has to see whether forwarding is disabled
-        self.bridge.mend()
+        self.bridge.repair()
         self._firewall.converge(self.bridge.subnets)  # a new bridge needs its tc filter
 
     def _rewrite_changed_tables(self) -> None:
@@ -188,7 +190,7 @@ class MachineSide:
             self._firewall.invalidate()
             steps.append(partial(self._firewall.converge, self.bridge.subnets))
         if changes.may_affect(_BRIDGE_TABLES):
-            steps += [self._rules.write_anew, lambda: self._mend(self._rules.open_ports.counts())]
+            steps += [self._rules.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
         if changes.may_affect(ENTRANCE_TABLES):
             steps.append(partial(self.entrances.start, self._entrances))
         run_all(*steps)
@@ -196,11 +198,11 @@ class MachineSide:
 
     def _restore_rules(self) -> None:
         generation = self._filter.generation()
-        have_rules_changed = generation != self._looked_at
-        if self._rules.look(have_rules_changed=have_rules_changed):
-            self._mend(self._rules.open_ports.counts())
-        run_all(*(partial(part.look, have_rules_changed=have_rules_changed) for part in (self.mesh, self.entrances)))
-        self._looked_at = generation
+        have_rules_changed = generation != self._checked_generation
+        if self._rules.resync(have_rules_changed=have_rules_changed):
+            self._flush_stale_flows(self._rules.open_ports.counts())
+        run_all(*(partial(part.resync, have_rules_changed=have_rules_changed) for part in (self.mesh, self.entrances)))
+        self._checked_generation = generation
 
     def remove_everything(self) -> None:
         self.mesh.remove_everything()
@@ -210,17 +212,17 @@ class MachineSide:
         self._firewall.remove()
 
     def close(self) -> None:
-        for door in (self.mesh, self._tracked, self.bridge, self._firewall, self._filter):
-            door.close()
+        for part in (self.mesh, self._flows, self.bridge, self._firewall, self._filter):
+            part.close()
 
-    def _remember_entrances(self, container_id: str, entrances: Entrances) -> None:
+    def _remember_entrances(self, container_id: str, entrances: ContainerAccess) -> None:
         self._entrances[container_id] = entrances
-        if entrances == Entrances():
+        if entrances == ContainerAccess():
             del self._entrances[container_id]
         self.bridge.veths.set_network_gateways(container_id, [address for address, _ in entrances.gateways])
 
     def _subnets(self) -> frozenset[IPv4Network]:
         return self.bridge.subnets
 
-    def _mend(self, ports: Collection[Port]) -> None:
-        self._tracked.mend_conversations(ports, self._rules.open_ports, self.bridge.subnets)
+    def _flush_stale_flows(self, ports: Collection[Port]) -> None:
+        self._flows.flush_stale_udp(ports, self._rules.open_ports, self.bridge.subnets)

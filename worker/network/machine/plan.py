@@ -48,7 +48,7 @@ def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = 
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
-{_ask(resolver, subnets) if resolver and is_ipv4 else ""}\
+{_dns_redirect_rule(resolver, subnets) if resolver and is_ipv4 else ""}\
     {family.is_published_at} goto deal
     iifname "{MESH}" goto deal
   }}
@@ -83,7 +83,7 @@ address, and their queries get a loopback source, as many resolvers require.
 """
 
 
-def _ask(resolver: str, subnets: Iterable[IPv4Network]) -> str:
+def _dns_redirect_rule(resolver: str, subnets: Iterable[IPv4Network]) -> str:
     """Return the rule that redirects containers' DNS queries to the host's resolver."""
     gateways = ", ".join(sorted(map(gateway_of, subnets)))
     return f"""\

@@ -9,7 +9,7 @@ from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.conversation import ConntrackEntry
 from pyswarm.worker.network.machine.ipam import SUBNET6, address6_of
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, TABLE, Family
 from pyswarm.worker.network.scripts import Table, elements
@@ -69,8 +69,8 @@ def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
     )
 
 
-def is_astray(
-    conversation: Conversation,
+def is_stale(
+    entry: ConntrackEntry,
     targets: Collection[Target],
     subnets: Collection[IPv4Network],
     is_own: Callable[[str], bool],
@@ -79,11 +79,11 @@ def is_astray(
 
     The latter happens to clients that kept sending while no task had the port.
     """
-    if not conversation.was_dealt:
-        return bool(targets) and is_own(conversation.address)
-    address = ip_address(conversation.partner_address)
+    if not entry.is_dnat:
+        return bool(targets) and is_own(entry.address)
+    address = ip_address(entry.backend_address)
     is_inside = address in SUBNET6 or any(address in subnet for subnet in subnets)
-    return is_inside and Target(conversation.partner_address, conversation.partner_port) not in targets
+    return is_inside and Target(entry.backend_address, entry.backend_port) not in targets
 
 
 def table_of(family: Family) -> Table:
@@ -115,7 +115,7 @@ class OpenPorts:
             table = table_of(port.family)
             if len(had) > 1 and len(self._targets[port]) > 1:
                 # The same chain, so that no packet finds it empty.
-                lines += [f"flush chain {table} {_chain(port)}\n", _in_turn(table, port, self._targets[port])]
+                lines += [f"flush chain {table} {_chain(port)}\n", _round_robin_rule(table, port, self._targets[port])]
             else:
                 lines += [_shut(table, port, had), _open(table, port, self._targets[port])]
             if not self._targets[port]:
@@ -144,14 +144,16 @@ table {table} {{
 def _open(table: Table, port: Port, targets: frozenset[Target]) -> str:
     if len(targets) <= 1:
         return elements("add", table, "single", (f"{port.key} : {address} . {number}" for address, number in targets))
-    way = elements("add", table, "several", [f"{port.key} : goto {_chain(port)}"])
-    return f"add chain {table} {_chain(port)}\n{_in_turn(table, port, targets)}{way}"
+    element = elements("add", table, "several", [f"{port.key} : goto {_chain(port)}"])
+    return f"add chain {table} {_chain(port)}\n{_round_robin_rule(table, port, targets)}{element}"
 
 
-def _in_turn(table: Table, port: Port, targets: frozenset[Target]) -> str:
-    turns = ", ".join(f"{turn} : {address} . {number}" for turn, (address, number) in enumerate(sorted(targets)))
-    deal = f"dnat {table.family} to numgen inc mod {len(targets)} map {{ {turns} }}"
-    return f"add rule {table} {_chain(port)} meta l4proto {port.protocol} {deal}\n"
+def _round_robin_rule(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    targets_map = ", ".join(
+        f"{index} : {address} . {number}" for index, (address, number) in enumerate(sorted(targets))
+    )
+    dnat = f"dnat {table.family} to numgen inc mod {len(targets)} map {{ {targets_map} }}"
+    return f"add rule {table} {_chain(port)} meta l4proto {port.protocol} {dnat}\n"
 
 
 def _shut(table: Table, port: Port, targets: frozenset[Target]) -> str:

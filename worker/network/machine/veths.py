@@ -38,7 +38,7 @@ class Veths:
     def __init__(self, links: Links) -> None:
         self._links = links
         self._watch = Watch(LINK_GROUPS)
-        self._container_ends = ContainerEnds(links.door)
+        self._container_ends = ContainerEnds(links.rtnl)
         self._needs_comparison = True
         # By the name of the host end:
         self._veths: dict[str, Veth] = {}
@@ -90,17 +90,20 @@ class Veths:
 
     def _pin_again(self, name: str, veth: Veth) -> None:
         for process in processes_in(self._namespace_inodes[name]):
-            with suppress(FileNotFoundError, ProcessLookupError), closing(namespaces.Held(process / "ns/net")) as held:
+            with (
+                suppress(FileNotFoundError, ProcessLookupError),
+                closing(namespaces.NamespaceHandle(process / "ns/net")) as held,
+            ):
                 # The kernel reuses the inode number of a namespace that has ended, but then the pair has ended too.
-                if self._links.door.state(name) is not None:
+                if self._links.rtnl.state(name) is not None:
                     held.pin(veth.namespace)
                     log_restored([f"bind mount {veth.namespace}"], container=veth.container_id)
                     return
         self.discard(veth.container_id)  # no process kept the namespace alive
 
     def _restore_host_ends(self) -> None:
-        bridge = self._links.door.existing_state(BRIDGE).ifindex
-        present = {link.name: link for link in self._links.door.links()} if self._veths else {}
+        bridge = self._links.rtnl.existing_state(BRIDGE).ifindex
+        present = {link.name: link for link in self._links.rtnl.links()} if self._veths else {}
         failures = []
         for name, veth in list(self._veths.items()):
             if name in present:
@@ -113,8 +116,8 @@ class Veths:
     def _recreate(self, name: str, veth: Veth) -> str:
         """Return why it failed, or ""."""
         try:
-            self._links.cut_inner_end(veth.namespace)
-            self._links.wire(name, veth.namespace, veth.address, veth.prefix_length, veth.gateway, veth.joining)
+            self._links.delete_inner_end(veth.namespace)
+            self._links.create_veth(name, veth.namespace, veth.address, veth.prefix_length, veth.gateway, veth.joining)
         except OSError as error:
             if not has_net_admin(veth.namespace):
                 return f"failed to recreate veth {name} of container {veth.container_id}: {error}"

@@ -7,54 +7,54 @@ what is stale; this module chooses which entries to query.
 from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 
-from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.conversation import ConntrackEntry
 from pyswarm.worker.network.machine import listeners
 from pyswarm.worker.network.machine.plan import FAMILIES, Family
 from pyswarm.worker.network.machine.ports import PROTOCOLS, Port
-from pyswarm.worker.network.machine.tracked import ANY, Tracked
-from pyswarm.worker.network.mesh.picture import Picture
+from pyswarm.worker.network.machine.tracked import ANY, TrackedFlows
+from pyswarm.worker.network.mesh.picture import MeshState
 from pyswarm.worker.network.mesh.ways import ends_of
 
 
-class Handed:
+class ForwardedFlows:
     """Methods block briefly: call them from one thread."""
 
-    def __init__(self, tracked: Tracked) -> None:
+    def __init__(self, tracked: TrackedFlows) -> None:
         self._tracked = tracked
 
-    def mend(self, picture: Picture, ports: Iterable[Port]) -> None:
+    def flush_stale(self, state: MeshState, ports: Iterable[Port]) -> None:
         """Check the flows to ports that a node no longer serves, or that just entered or left the mesh."""
-        self._tracked.forget(ports, partial(_is_to_go, picture, cache(listeners.is_own)), but_connected=True)
+        self._tracked.forget(ports, partial(_is_stale, state, cache(listeners.is_local_address)), but_connected=True)
 
-    def mend_all(self, picture: Picture, families: Collection[Family]) -> None:
+    def flush_all_stale(self, state: MeshState, families: Collection[Family]) -> None:
         """Check all flows: after a node was lost, and when the previous state is unknown."""
-        self._tracked.forget(_all_of(families), partial(_is_to_go, picture, cache(listeners.is_own)))
+        self._tracked.forget(_all_of(families), partial(_is_stale, state, cache(listeners.is_local_address)))
 
     def forget_all(self) -> None:
-        self._tracked.forget(_all_of(FAMILIES), lambda _, each: _way_from_here(each) is not None)
+        self._tracked.forget(_all_of(FAMILIES), lambda _, each: _path_ends(each) is not None)
 
     def are_open(self) -> bool:
         """Whether any connection goes through the mesh, from this node or to it."""
-        found = self._tracked.with_ports(port for port in _all_of(FAMILIES) if port.protocol != "udp")
+        entries = self._tracked.with_ports(port for port in _all_of(FAMILIES) if port.protocol != "udp")
         return any(
-            each.was_dealt and each.is_answered and (ends_of(each.address) or ends_of(each.partner_address))
-            for _, each in found
+            each.is_dnat and each.is_answered and (ends_of(each.address) or ends_of(each.backend_address))
+            for _, each in entries
         )
 
 
-def _is_to_go(picture: Picture, is_own: Callable[[str], bool], port: Port, conversation: Conversation) -> bool:
+def _is_stale(state: MeshState, is_own: Callable[[str], bool], port: Port, entry: ConntrackEntry) -> bool:
     is_udp = port.protocol == "udp"
-    if not conversation.was_dealt:
+    if not entry.is_dnat:
         # It began while no task had the port.
-        return is_udp and picture.slots.is_dealt(port) and is_own(conversation.address)
-    ends = _way_from_here(conversation)
-    if ends is None or ends[0] != picture.place.number:
+        return is_udp and state.slots.is_balanced(port) and is_own(entry.address)
+    ends = _path_ends(entry)
+    if ends is None or ends[0] != state.place.number:
         return False
-    return picture.is_astray(port, ends[1], is_connected=conversation.is_answered and not is_udp)
+    return state.is_stale(port, ends[1], is_connected=entry.is_answered and not is_udp)
 
 
-def _way_from_here(conversation: Conversation) -> tuple[int, int] | None:
-    return ends_of(conversation.partner_address) if conversation.was_dealt else None
+def _path_ends(entry: ConntrackEntry) -> tuple[int, int] | None:
+    return ends_of(entry.backend_address) if entry.is_dnat else None
 
 
 def _all_of(families: Collection[Family]) -> list[Port]:

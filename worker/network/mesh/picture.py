@@ -17,9 +17,9 @@ from pyswarm.worker.network.machine.plan import FAMILIES, IPV4
 from pyswarm.worker.network.machine.ports import PROTOCOLS, Port
 from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX
-from pyswarm.worker.network.views import Turn
+from pyswarm.worker.network.views import Delta
 
-_USUAL_MTU = 1500
+_DEFAULT_MTU = 1500
 _MTU_MIN = 1280
 """The minimum for IPv6. If the uplink's MTU is smaller, the tunnel's outer packets are fragmented."""
 
@@ -29,14 +29,14 @@ _PORTS_NAMED = 8
 class Difference(NamedTuple):
     """What an update changed. `given_up`: ports that a node no longer has a task for; `lost`: nodes that are gone."""
 
-    peers: list[Turn[Peer]]
+    peers: list[Delta[Peer]]
     given_up: set[Port]
     lost: set[int]
     begun: set[Port]
     """Ports that no other node had a task for."""
 
 
-class Picture:
+class MeshState:
     """Starts empty, and applies deltas at a cost that depends only on them."""
 
     def __init__(self, place: OwnPlace, data_path: DataPath, *, can_ipv6: bool) -> None:
@@ -46,7 +46,7 @@ class Picture:
         """Those that the tunnel can lead to."""
         self._data_path = data_path
         self._families = FAMILIES if can_ipv6 else (IPV4,)
-        self._beyond: dict[int, Peer] = {}
+        self._other_family_peers: dict[int, Peer] = {}
         self._shares: dict[int, dict[tuple[str, int], Share]] = {}
         self._mtus: Counter[int] = Counter()
         self._with_ipv6 = 0
@@ -68,25 +68,25 @@ class Picture:
     def mtu(self) -> int:
         """What every node's uplink takes: answers to all entries go by one route."""
         least = min(
-            self._data_path.mtu or _USUAL_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
+            self._data_path.mtu or _DEFAULT_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
         )
         return max(least - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
 
-    def take(self, shares: Iterable[Turn[Share]], peers: Iterable[Turn[Peer]]) -> Difference:
+    def take(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> Difference:
         """Take in what has changed of the view."""
-        found = _no_difference()
+        difference = _no_difference()
         for old, new in shares:
             share = new or old
             assert share is not None, "a delta has an old or a new value"
             self._with_ipv6 += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
             self._note(share, is_gone=new is None)
-            self._settle(share.protocol, share.port, share.node_number, found)
+            self._update_slots(share.protocol, share.port, share.node_number, difference)
         for before, after in peers:
             peer = after or before
             assert peer is not None, "a delta has an old or a new value"
             if peer.number != self.place.number:
-                self._take_peer(peer.number, after, found)
-        return found
+                self._take_peer(peer.number, after, difference)
+        return difference
 
     def count_own(self, port: Port, tasks: int) -> None:
         """Take in how many tasks have a port open on this node."""
@@ -96,21 +96,21 @@ class Picture:
         self.slots.put(port, self.place.number, tasks)
         if bool(had) != bool(tasks):
             for node in sorted(filter(self._is_doubted, self._holders.get((port.protocol, port.number), ()))):
-                self._settle(port.protocol, port.number, node, _no_difference())
+                self._update_slots(port.protocol, port.number, node, _no_difference())
 
     def count_reached(self, reached: frozenset[int]) -> None:
         """Take in which peers answer through the tunnel. That concerns new connections alone."""
         before, self._reached = self._reached, reached
         for node in sorted(self._shares if before is None else before ^ reached):
             for protocol, port in self._shares.get(node, ()):
-                self._settle(protocol, port, node, _no_difference())
+                self._update_slots(protocol, port, node, _no_difference())
 
     def set_unreachable(self, nodes: frozenset[int]) -> set[Port]:
         """Skip these peers where possible. Return the ports whose flows may have to move (`is_stale`)."""
         before, self._unreachable = self._unreachable, nodes
         keys = sorted((key, node) for node in before ^ nodes for key in self._shares.get(node, ()))
         for (protocol, port), node in keys:
-            self._settle(protocol, port, node, _no_difference())
+            self._update_slots(protocol, port, node, _no_difference())
         return {Port(family, *key) for key, _ in keys for family in self._families}
 
     def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
@@ -119,31 +119,31 @@ class Picture:
         self._taken = frozenset(filter(self.slots.has_others, ports))
         return self.slots.leave_out(self._taken)
 
-    def is_astray(self, port: Port, node: int, *, is_connected: bool) -> bool:
+    def is_stale(self, port: Port, node: int, *, is_connected: bool) -> bool:
         """Whether a flow forwarded to a node must be load-balanced again. A connection stays while the node is up."""
-        if self.slots.is_dealt(port) and self.slots.tasks(port, node):
+        if self.slots.is_balanced(port) and self.slots.tasks(port, node):
             return False
-        if node not in self._unreachable and self._is_passed_over(port, node) and self._tasks_of(port, node):
+        if node not in self._unreachable and self._is_skipped(port, node) and self._tasks_of(port, node):
             return False
         peer = self.peers.get(node)
         return not is_connected or peer is None or peer.is_down
 
-    def troubles(self) -> tuple[NetworkTrouble, ...]:
+    def problems(self) -> tuple[NetworkTrouble, ...]:
         """Return what keeps this node from answering for others."""
-        found = []
+        problems = []
         if taken := sorted({(port.number, port.protocol) for port in self._taken}):
             named = ", ".join(f"{number}/{protocol}" for number, protocol in taken[:_PORTS_NAMED])
             named += f" and {len(taken) - _PORTS_NAMED} more" if len(taken) > _PORTS_NAMED else ""
             what = f"the routing mesh leaves out port {named} on this node: a process of the machine listens there"
             remedy = f"Stop the process (`ss -tulpn sport = {taken[0][0]}` names it), or publish another port."
-            found.append(NetworkTrouble(what, remedy))
-        if beyond := [peer for number, peer in self._beyond.items() if number in self._shares]:
+            problems.append(NetworkTrouble(what, remedy))
+        if beyond := [peer for number, peer in self._other_family_peers.items() if number in self._shares]:
             what = (
                 f"the routing mesh cannot hand connections to {beyond[0].hostname}: its data address "
                 f"{beyond[0].address or 'is unknown'}, this node's is {self._data_path.address}"
             )
-            found.append(NetworkTrouble(what, "Give all nodes a --data-path-addr of the same version of IP."))
-        return tuple(found)
+            problems.append(NetworkTrouble(what, "Give all nodes a --data-path-addr of the same version of IP."))
+        return tuple(problems)
 
     def _note(self, share: Share, *, is_gone: bool) -> None:
         of_node = self._shares.setdefault(share.node_number, {})
@@ -158,26 +158,26 @@ class Picture:
         if not of_node:
             del self._shares[share.node_number]
 
-    def _take_peer(self, number: int, told: Peer | None, found: Difference) -> None:
+    def _take_peer(self, number: int, received: Peer | None, difference: Difference) -> None:
         old, new = self.peers.pop(number, None), None
-        self._beyond.pop(number, None)
-        if told is not None and number <= NUMBER_MAX:
-            if told.address and (":" in told.address) == (":" in self._data_path.address):
-                new = self.peers[number] = told
-                self._mtus[told.mtu] += 1
+        self._other_family_peers.pop(number, None)
+        if received is not None and number <= NUMBER_MAX:
+            if received.address and (":" in received.address) == (":" in self._data_path.address):
+                new = self.peers[number] = received
+                self._mtus[received.mtu] += 1
             else:
-                self._beyond[number] = told
+                self._other_family_peers[number] = received
         if old is not None:
             self._mtus[old.mtu] -= 1
             if new is None or (new.is_down and not old.is_down):
-                found.lost.add(number)
+                difference.lost.add(number)
         if old != new:
-            found.peers.append(Turn(old, new))
+            difference.peers.append(Delta(old, new))
         if (old is None) != (new is None):
             for protocol, port in self._shares.get(number, ()):
-                self._settle(protocol, port, number, found)
+                self._update_slots(protocol, port, number, difference)
 
-    def _settle(self, protocol: str, number: int, node: int, found: Difference) -> None:
+    def _update_slots(self, protocol: str, number: int, node: int, difference: Difference) -> None:
         """Give another node the slots of a port that it is to have."""
         if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
             return
@@ -185,10 +185,10 @@ class Picture:
             port = Port(family, protocol, number)
             had_reachable = port in self._reachable_holders
             self._count_reachable(port, node)
-            self._put_slots(port, node, found)
+            self._put_slots(port, node, difference)
             if had_reachable != (port in self._reachable_holders):
                 for other in sorted(self._unreachable & self._holders.get((protocol, number), set())):
-                    self._put_slots(port, other, found)
+                    self._put_slots(port, other, difference)
 
     def _count_reachable(self, port: Port, node: int) -> None:
         holders = self._reachable_holders.setdefault(port, set())
@@ -199,18 +199,18 @@ class Picture:
         if not holders:
             del self._reachable_holders[port]
 
-    def _put_slots(self, port: Port, node: int, found: Difference) -> None:
+    def _put_slots(self, port: Port, node: int, difference: Difference) -> None:
         tasks = self._tasks_of(port, node)
-        if self._is_passed_over(port, node):
+        if self._is_skipped(port, node):
             if not tasks:
-                found.given_up.add(port)  # it may have been handed something before it was passed over
+                difference.given_up.add(port)  # it may have been handed something before it was passed over
             tasks = 0
         if tasks == self.slots.tasks(port, node):
             return
         if not tasks:
-            found.given_up.add(port)
+            difference.given_up.add(port)
         elif not self.slots.has_others(port):
-            found.begun.add(port)
+            difference.begun.add(port)
         self.slots.put(port, node, tasks)
 
     def _tasks_of(self, port: Port, node: int) -> int:
@@ -218,7 +218,7 @@ class Picture:
         share = self._shares.get(node, {}).get((port.protocol, port.number)) if node in self.peers else None
         return share.tasks if share is not None and (port.family == IPV4 or share.has_ipv6) else 0
 
-    def _is_passed_over(self, port: Port, node: int) -> bool:
+    def _is_skipped(self, port: Port, node: int) -> bool:
         if node in self._unreachable and port in self._reachable_holders:
             return True
         return self._is_doubted(node) and self.slots.tasks(port, self.place.number) > 0

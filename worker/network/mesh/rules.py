@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.worker.network.data_path import tunnel_hardware_address
 from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
-from pyswarm.worker.network.mesh.ways import mask_of_node, way
+from pyswarm.worker.network.mesh.ways import mask_of_node, path_address
 from pyswarm.worker.network.scripts import Table, elements
 
 _NAME = "pyswarm_mesh"
@@ -18,7 +18,7 @@ _NAME = "pyswarm_mesh"
 EGRESS = Table("netdev", _NAME)
 
 
-class Seat(NamedTuple):
+class LocalNode(NamedTuple):
     """This node's parameters in the rules: its number, its data address, and the mesh's bit in marks."""
 
     number: int
@@ -35,10 +35,10 @@ TABLES = (EGRESS, *map(table_of, FAMILIES))
 
 def own_address(family: Family, number: int) -> str:
     """Return the address of a node's device: the one path address that no connection uses."""
-    return way(family, entry=number, node=number)
+    return path_address(family, entry=number, node=number)
 
 
-def chains(family: Family, seat: Seat) -> str:
+def chains(family: Family, seat: LocalNode) -> str:
     """Return the chains of a family's table, which look into the map `ports`.
 
     - They load-balance before the node's own rules, which get what goes to no other node; and once more after those,
@@ -52,10 +52,10 @@ def chains(family: Family, seat: Seat) -> str:
     ip = family.word
     is_of_family = (":" not in seat.address) == (family == IPV4)
     source = seat.address if is_of_family else own_address(family, seat.number)
-    nobody = way(family, entry=0, node=0)
-    was_handed = f"ct original {ip} daddr & {mask_of_node(family)} == {way(family, entry=0, node=seat.number)}"
+    placeholder = path_address(family, entry=0, node=0)
+    was_handed = f"ct original {ip} daddr & {mask_of_node(family)} == {path_address(family, entry=0, node=seat.number)}"
     from_loopback = f'oifname "{MESH}" ip saddr 127.0.0.0/8 snat to {source}' if family == IPV4 else ""
-    dealing = "".join(
+    balancing = "".join(
         f"""\
   chain {hook}_{when} {{
     type nat hook {hook} priority {priority}; policy accept;
@@ -66,10 +66,10 @@ def chains(family: Family, seat: Seat) -> str:
         for when, priority in (("first", -101), ("again", -99))
     )
     return f"""\
-{dealing}\
+{balancing}\
   chain handed {{
     meta mark set meta mark | {seat.mark:#x}
-    ct direction reply fib daddr type local {ip} daddr set {nobody}
+    ct direction reply fib daddr type local {ip} daddr set {placeholder}
   }}
   chain marks {{
     type filter hook prerouting priority -90; policy accept;
@@ -83,7 +83,7 @@ def chains(family: Family, seat: Seat) -> str:
   chain forward {{
     type filter hook forward priority mangle; policy accept;
     oifname != "{MESH}" accept
-    {ip} daddr {nobody} {ip} daddr set ct original {ip} saddr
+    {ip} daddr {placeholder} {ip} daddr set ct original {ip} saddr
     tcp flags syn tcp option maxseg size set rt mtu
     goto dealt_only
   }}
@@ -95,7 +95,7 @@ def chains(family: Family, seat: Seat) -> str:
 """
 
 
-def egress(table: Table, seat: Seat, families: Collection[Family], peers: Collection[int]) -> str:
+def egress(table: Table, seat: LocalNode, families: Collection[Family], peers: Collection[int]) -> str:
     """Return a script that creates the table which picks a frame's peer; a frame without a path address is unchanged.
 
     The mark is cleared, or the tunnel's outer packet would be routed back into the device.
@@ -118,7 +118,7 @@ table {table} {{
 {peer_lines("add", table, seat, families, peers)}"""
 
 
-def peer_lines(verb: str, table: Table, seat: Seat, families: Iterable[Family], peers: Collection[int]) -> str:
+def peer_lines(verb: str, table: Table, seat: LocalNode, families: Iterable[Family], peers: Collection[int]) -> str:
     """Return the lines that add or delete the path addresses to and from some peers."""
     return "".join(
         elements(
@@ -126,7 +126,7 @@ def peer_lines(verb: str, table: Table, seat: Seat, families: Iterable[Family], 
             table,
             f"peers_{family.word}",
             (
-                f"{way(family, entry=entry, node=node)} : {tunnel_hardware_address(peer)}"
+                f"{path_address(family, entry=entry, node=node)} : {tunnel_hardware_address(peer)}"
                 for peer in sorted(peers)
                 for entry, node in ((seat.number, peer), (peer, seat.number))
             ),

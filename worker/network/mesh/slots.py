@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from pyswarm.worker.network.machine.plan import FAMILIES, Family
 from pyswarm.worker.network.machine.ports import Port
 from pyswarm.worker.network.mesh.rules import table_of
-from pyswarm.worker.network.mesh.ways import way
+from pyswarm.worker.network.mesh.ways import path_address
 from pyswarm.worker.network.scripts import Table, elements
 
 
@@ -41,7 +41,7 @@ class Slots:
         """Whether other nodes have tasks for a port."""
         return len(self._holders.get(port, ())) > self.tasks(port, self._own)
 
-    def is_dealt(self, port: Port) -> bool:
+    def is_balanced(self, port: Port) -> bool:
         return self.has_others(port) and port not in self._left_out
 
     def put(self, port: Port, node: int, tasks: int) -> None:
@@ -68,10 +68,10 @@ class Slots:
 
     def leave_out(self, ports: Collection[Port]) -> set[Port]:
         """Load-balance all ports except these; return those for which that changed."""
-        turned = self._left_out.symmetric_difference(ports)
+        toggled = self._left_out.symmetric_difference(ports)
         self._left_out = set(ports)
-        self._touched |= turned
-        return turned
+        self._touched |= toggled
+        return toggled
 
     def script(self) -> str:
         """Return a script that applies all changes since the last script."""
@@ -108,7 +108,7 @@ table {table} {{
 
     def _resize(self, port: Port, users: dict[tuple[Family, int], int]) -> Iterator[str]:
         """Yield the lines for a port's element, and note in `users` how many went to its chains at first."""
-        had, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_dealt(port) else 0
+        had, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_balanced(port) else 0
         if had == size:
             return
         for each, step in ((had, -1), (size, 1)):
@@ -134,7 +134,7 @@ table {table} {{
         return elements("delete", table, "holders", gone) + elements("add", table, "holders", come)
 
     def _element(self, port: Port, slot: int, node: int) -> str:
-        return f"{port.key} . {slot} : {way(port.family, entry=self._own, node=node)}"
+        return f"{port.key} . {slot} : {path_address(port.family, entry=self._own, node=node)}"
 
 
 def _chain(table: Table, size: int) -> str:

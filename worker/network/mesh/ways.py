@@ -20,11 +20,11 @@ _FIRST = int(IPv4Address("240.0.0.0"))
 _FIRST6 = int(IPv6Address("fd70:7377:6d65:7368::"))
 """The bytes spell "pswmesh"."""
 
-_WAYS_KEPT = 1 << 15
+_CACHE_SIZE = 1 << 15
 
 
-@lru_cache(maxsize=_WAYS_KEPT)
-def way(family: Family, *, entry: int, node: int) -> str:
+@lru_cache(maxsize=_CACHE_SIZE)
+def path_address(family: Family, *, entry: int, node: int) -> str:
     """Return the address to which `entry` sends what it forwards to `node`. No node has the number 0."""
     offset = entry << _NUMBER_BITS | node
     return str(IPv4Address(_FIRST + offset) if family == IPV4 else IPv6Address(_FIRST6 + offset))

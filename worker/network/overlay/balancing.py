@@ -11,7 +11,7 @@ from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkS
 from pyswarm.worker.network.overlay.elements import Elements
 from pyswarm.worker.network.overlay.layout import subnets_of, with_twin
 from pyswarm.worker.network.overlay.rules import BACKENDS, ENCRYPTED, HERE, PLAIN, SAME, SELVES, VIPS, drawing_chain
-from pyswarm.worker.network.views import Turn, View, ViewChange, Views
+from pyswarm.worker.network.views import Delta, View, ViewChange, Views
 
 
 class _Slots:
@@ -48,19 +48,19 @@ class Balancing:
                 serving.setdefault(endpoint.service_id, set()).add(endpoint.address)
             for service_id, addresses in serving.items():
                 vip = _vip(view.services.get(service_id))
-                self._slots[network_id, service_id] = _Slots(_seated(addresses, vip, present))
+                self._slots[network_id, service_id] = _Slots(_assign_slots(addresses, vip, present))
 
     def elements(self, views: Views) -> Elements:
         """Return all elements, for the views that were followed last."""
-        found: Elements = {}
+        all_elements: Elements = {}
         for network_id, view in views.networks.items():
-            found |= _of_network(view.settings)
+            all_elements |= _of_network(view.settings)
             for endpoint in view.endpoints.values():
-                found |= self._of_endpoint(endpoint, view.settings)
+                all_elements |= self._of_endpoint(endpoint, view.settings)
             for service in view.services.values():
                 addresses = self._addresses(network_id, service.id)
-                found |= _of_service(_vip(service), len(addresses), dict(enumerate(addresses)), view.settings)
-        return found
+                all_elements |= _of_service(_vip(service), len(addresses), dict(enumerate(addresses)), view.settings)
+        return all_elements
 
     def follow(self, views: Views, changes: Iterable[ViewChange]) -> tuple[Elements, Elements]:
         """Return the elements that the changes touch, as they were and as they are to be."""
@@ -80,7 +80,7 @@ class Balancing:
         return had, wanted
 
     def _follow_services(self, change: ViewChange, view: View, had: Elements, wanted: Elements) -> None:
-        old_vips = {service.id: _vip(turn.old) for turn in change.services if (service := turn.old or turn.new)}
+        old_vips = {service.id: _vip(delta.old) for delta in change.services if (service := delta.old or delta.new)}
         gone, come = _backends_by_service(change.endpoints)
         for service_id in sorted({*old_vips, *gone, *come}):
             key = change.id, service_id
@@ -104,11 +104,11 @@ class Balancing:
         if endpoint is None or endpoint.node_number != self._number:
             return {}
         addresses = with_twin(endpoint.address, network)
-        found = {} if network.is_local or network.is_encrypted else {(HERE, address): "" for address in addresses}
+        elements = {} if network.is_local or network.is_encrypted else {(HERE, address): "" for address in addresses}
         if endpoint.service_id:
             pairs = zip(addresses, with_twin(network.gateway, network), strict=True)
-            found |= {(SELVES, f"{address} . {address}"): gateway for address, gateway in pairs}
-        return found
+            elements |= {(SELVES, f"{address} . {address}"): gateway for address, gateway in pairs}
+        return elements
 
 
 def _of_network(network: NetworkSettings) -> Elements:
@@ -120,30 +120,30 @@ def _of_service(vip: str, count: int, slots: Mapping[int, str], network: Network
     if not vip or not count:
         return {}
     vips = with_twin(vip, network)
-    found = {(VIPS, each): f"goto {drawing_chain(count)}" for each in vips}
+    elements = {(VIPS, each): f"goto {drawing_chain(count)}" for each in vips}
     for slot, address in slots.items():
         for each, backend in zip(vips, with_twin(address, network), strict=True):
-            found[_slot_key(each, slot)] = backend
-    return found
+            elements[_slot_key(each, slot)] = backend
+    return elements
 
 
-def _backends_by_service(turns: Iterable[Turn[Endpoint]]) -> tuple[dict[str, list[str]], dict[str, list[str]]]:
+def _backends_by_service(deltas: Iterable[Delta[Endpoint]]) -> tuple[dict[str, list[str]], dict[str, list[str]]]:
     """Return the addresses that are backends no more, and those that are now."""
     gone: dict[str, list[str]] = {}
     come: dict[str, list[str]] = {}
-    for old, new in turns:
+    for old, new in deltas:
         if _is_backend(old) and _is_backend(new) and old.service_id == new.service_id:
             continue
-        for endpoint, found in ((old, gone), (new, come)):
+        for endpoint, by_service in ((old, gone), (new, come)):
             if _is_backend(endpoint):
-                found.setdefault(endpoint.service_id, []).append(endpoint.address)
+                by_service.setdefault(endpoint.service_id, []).append(endpoint.address)
     return gone, come
 
 
-def _seated(addresses: Collection[str], vip: str, present: Elements) -> list[str]:
+def _assign_slots(addresses: Collection[str], vip: str, present: Elements) -> list[str]:
     """Return the addresses in a row, each in the slot that it has if that is one of the row."""
-    seats = (present.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
-    slot_of = {address: slot for slot, address in enumerate(seats) if address in addresses}
+    current = (present.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
+    slot_of = {address: slot for slot, address in enumerate(current) if address in addresses}
     kept = {slot: address for address, slot in slot_of.items()}
     others = iter(sorted(address for address in addresses if address not in slot_of))
     return [kept.get(slot) or next(others) for slot in range(len(addresses))]

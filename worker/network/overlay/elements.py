@@ -29,8 +29,8 @@ def read(listing: str) -> Listing:
     parts = _HEAD.split(listing)
     elements: Elements = {}
     for name, body in zip(parts[1::2], parts[2::2], strict=True):
-        for found in _ELEMENTS.findall(body):
-            for element in found.split(","):
+        for listed in _ELEMENTS.findall(body):
+            for element in listed.split(","):
                 key, _, value = element.strip().partition(" : ")
                 elements[name, key] = value
     return Listing(frozenset(parts[1::2]), elements, _ELEMENTS.sub("", listing))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.overlay.layout import with_twin
-from pyswarm.worker.network.overlay.rules import DEALT_OTHER, DEALT_TCP
+from pyswarm.worker.network.overlay.rules import BALANCED_OTHER, BALANCED_TCP
 from pyswarm.worker.network.views import ViewChange
 
 
@@ -33,9 +33,9 @@ def gone_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
     return gone, lost
 
 
-def forget(conntrack: Conntrack, is_gone: Callable[[str], bool], *, is_tcp: bool) -> None:
+def delete_flows(conntrack: Conntrack, is_gone: Callable[[str], bool], *, is_tcp: bool) -> None:
     """Delete the TCP entries, or those of all other protocols, whose backend address `is_gone`."""
-    mark = DEALT_TCP if is_tcp else DEALT_OTHER
-    for conversation in conntrack.marked(mark, mark):
-        if is_gone(conversation.partner_address):
-            conntrack.forget(conversation)
+    mark = BALANCED_TCP if is_tcp else BALANCED_OTHER
+    for entry in conntrack.marked(mark, mark):
+        if is_gone(entry.backend_address):
+            conntrack.delete(entry)

@@ -3,7 +3,7 @@
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network.data_path import tunnel_overhead_bytes
 
@@ -16,23 +16,23 @@ VOID: Final = "pswvoid"
 rejects IPv6 packets for it before any rule can answer them with a reset.
 """
 
-PLUG_PREFIX: Final = "to"
+VETH_PREFIX: Final = "to"
 
-USUAL_MTU: Final = 1500
+DEFAULT_MTU: Final = 1500
 IPV6_MTU_MIN: Final = 1280
 """A link with less loses its IPv6 addresses (RFC 8200, section 5)."""
 
 
-def plug_name(address: str) -> str:
+def veth_name(address: str) -> str:
     """Return the name of the link to the container that has `address`: there cannot be two."""
-    return PLUG_PREFIX + IPv4Address(address).packed.hex()
+    return VETH_PREFIX + IPv4Address(address).packed.hex()
 
 
 def with_twin(address: str, network: NetworkSettings) -> tuple[str, ...]:
     """Return an address of a network, and its IPv6 twin if it has one."""
     if not network.subnet6:
         return (address,)
-    return address, twin_of(address, subnet=network.subnet, subnet6=network.subnet6)
+    return address, derive_ipv6(address, subnet=network.subnet, subnet6=network.subnet6)
 
 
 def subnets_of(network: NetworkSettings) -> tuple[str, ...]:
@@ -47,13 +47,13 @@ def host_length(address: str) -> int:
 
 def tunnel_mtu(data_address: str, uplink_mtu: int, *, is_encrypted: bool) -> int:
     """Return the size of the largest packet that leaves an uplink unfragmented."""
-    return (uplink_mtu or USUAL_MTU) - tunnel_overhead_bytes(data_address, is_encrypted=is_encrypted)
+    return (uplink_mtu or DEFAULT_MTU) - tunnel_overhead_bytes(data_address, is_encrypted=is_encrypted)
 
 
 def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int) -> int:
     """Return the MTU of containers' links. The network's own lowers it; a local one has no tunnel overhead."""
     if network.is_local:
-        mtu = network.mtu or uplink_mtu or USUAL_MTU
+        mtu = network.mtu or uplink_mtu or DEFAULT_MTU
     else:
         most = tunnel_mtu(data_address, uplink_mtu, is_encrypted=network.is_encrypted)
         mtu = min(network.mtu or most, most)

@@ -18,10 +18,10 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import keep_looking
-from pyswarm.worker.network.overlay.forgetting import forget, gone_backends
+from pyswarm.worker.network.looking import run_periodically
+from pyswarm.worker.network.overlay.forgetting import delete_flows, gone_backends
 from pyswarm.worker.network.overlay.layout import with_twin
-from pyswarm.worker.network.overlay.plugs import Plug
+from pyswarm.worker.network.overlay.plugs import OverlayVeth
 from pyswarm.worker.network.overlay.router import Router
 from pyswarm.worker.network.overlay.way import Encrypting
 from pyswarm.worker.network.path.wireguard import WireGuard
@@ -29,13 +29,13 @@ from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")
 
-LOOK_SECONDS = 2.0
+REPAIR_SECONDS = 2.0
 """How often to check whether other programs have changed the namespace."""
 
 DETAILS_SECONDS = 4.0
 """How often to check the containers' ends of links and the settings of tunnels."""
 
-FORGET_APART_SECONDS = 0.2
+FLUSH_INTERVAL_SECONDS = 0.2
 """The least time between two walks through the table of connections, however many endpoints go."""
 
 
@@ -47,9 +47,9 @@ class Overlay:
         self._path = paths.overlay_namespace
         self._data_path = data_path
         self._encrypting = encrypting or WireGuard(paths)
-        self._machine = namespaces.Held()
+        self._machine = namespaces.NamespaceHandle()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="overlay", initializer=self._machine.enter)
-        self._forgetter = ThreadPoolExecutor(1, thread_name_prefix="overlay-forget")
+        self._flush_thread = ThreadPoolExecutor(1, thread_name_prefix="overlay-forget")
         self._gone: set[str] = set()
         self._lost: set[str] = set()
         self._some_are_gone = asyncio.Event()
@@ -70,7 +70,7 @@ class Overlay:
             self._lost |= lost
             self._some_are_gone.set()
 
-    async def plug(
+    async def attach(
         self,
         container_id: str,
         namespace: Path,
@@ -85,31 +85,31 @@ class Overlay:
         May be repeated. Raises NotFound for a network that is not in the views, InvalidArgument for an address that is
         none of it, and AlreadyExists when the container has another link of that name.
         """
-        plug = Plug(container_id, network_id, address, link, str(namespace), hardware_address)
-        await self._run(lambda: self._plug(plug))
+        veth = OverlayVeth(container_id, network_id, address, link, str(namespace), hardware_address)
+        await self._run(lambda: self._attach(veth))
 
-    async def unplug(self, container_id: str, *, network_id: str = "") -> None:
+    async def detach(self, container_id: str, *, network_id: str = "") -> None:
         """Take a container's link to a network away, or all of its links; does nothing where there is none.
 
         When all go, they pass nothing from now on and their addresses are free, but they are removed only later.
         """
-        await self._with_router(lambda router: router.unplug(container_id, network_id))
+        await self._with_router(lambda router: router.detach(container_id, network_id))
 
-    async def plugged(self) -> Mapping[str, Collection[str]]:
+    async def attached_networks(self) -> Mapping[str, Collection[str]]:
         """Return the ids of the networks that each container has a link to, also from before a restart."""
-        return await self._with_router(Router.plugged) or {}
+        return await self._with_router(Router.attached_networks) or {}
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Repair changes by other programs, and delete the conntrack entries of removed endpoints, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            repairing = keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay", failures=self.failures)
+            repairing = run_periodically(self.repair, seconds=REPAIR_SECONDS, at="the overlay", failures=self.failures)
             group.create_task(repairing, name="repair-overlay")
-            details = keep_looking(
+            details = run_periodically(
                 self.repair_details, seconds=DETAILS_SECONDS, at="the overlay's links", failures=self.failures
             )
             group.create_task(details, name="repair-overlay-details")
-            forgetting = keep_looking(
-                self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conntrack entries"
+            forgetting = run_periodically(
+                self._flush_next, seconds=FLUSH_INTERVAL_SECONDS, at="the overlay's conntrack entries"
             )
             group.create_task(forgetting, name="forget-conversations")
 
@@ -127,23 +127,23 @@ class Overlay:
 
     async def close(self) -> None:
         """Close the kernel sockets; the configuration stays."""
-        await self._run(self._let_go)
+        await self._run(self._close_router)
         await self._run(self._encrypting.close)
-        await self._run(self._forgetter.shutdown)
+        await self._run(self._flush_thread.shutdown)
         self._thread.shutdown()
         self._machine.close()
 
-    async def _forget_next(self) -> None:
+    async def _flush_next(self) -> None:
         await self._some_are_gone.wait()
         self._some_are_gone.clear()
         gone, lost, self._gone, self._lost = self._gone, self._lost, set(), set()
-        await asyncio.get_running_loop().run_in_executor(self._forgetter, self._forget, gone, lost)
+        await asyncio.get_running_loop().run_in_executor(self._flush_thread, self._flush, gone, lost)
 
-    def _forget(self, gone: set[str], lost: set[str]) -> None:
+    def _flush(self, gone: set[str], lost: set[str]) -> None:
         with closing(namespaces.within(self._path, Conntrack)) as conntrack:
-            forget(conntrack, gone.__contains__, is_tcp=False)
+            delete_flows(conntrack, gone.__contains__, is_tcp=False)
             if lost:
-                forget(conntrack, lost.__contains__, is_tcp=True)
+                delete_flows(conntrack, lost.__contains__, is_tcp=True)
 
     async def _with_router(self, do: Callable[[Router], T]) -> T | None:
         """Return what `do` does, if there is a namespace."""
@@ -171,33 +171,33 @@ class Overlay:
             for each in with_twin(address, view.settings)
         }
         with closing(router.space.namespace.run(Conntrack)) as conntrack:
-            forget(conntrack, lambda address: address not in there, is_tcp=False)
+            delete_flows(conntrack, lambda address: address not in there, is_tcp=False)
 
     def _follow(self, views: Views, changes: Changes) -> None:
         self._views = views
         if (router := self._opened()) is not None:
             router.follow(views, changes)
 
-    def _plug(self, plug: Plug) -> None:
-        view, router = self._views.networks.get(plug.network_id), self._opened()
+    def _attach(self, veth: OverlayVeth) -> None:
+        view, router = self._views.networks.get(veth.network_id), self._opened()
         if view is None or router is None:
-            raise NotFound(f"this node has not received network {plug.network_id} from the managers")
+            raise NotFound(f"this node has not received network {veth.network_id} from the managers")
         network = view.settings
-        if not _is_for_containers(plug.address, subnet=network.subnet, gateway=network.gateway):
+        if not _is_for_containers(veth.address, subnet=network.subnet, gateway=network.gateway):
             raise InvalidArgument(
-                f"{plug.address!r} is no address for a container on network {network.name}",
+                f"{veth.address!r} is no address for a container on network {network.name}",
                 remedy=f"Name one of {network.subnet} that is not the gateway's.",
             )
-        router.plug(plug, network)
+        router.attach(veth, network)
 
     def _remove(self) -> None:
         self._views = Views()
         if (router := self._opened()) is not None:
             router.remove()
-        self._let_go()
+        self._close_router()
         namespaces.remove(self._path)
 
-    def _let_go(self) -> None:
+    def _close_router(self) -> None:
         if self._router is not None:
             self._router.close()
             self._router = None

@@ -9,7 +9,7 @@ container. No other loopback address is reachable that way, because the overlay 
 
 import string
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.link_state import LinkState, setup_requests
@@ -43,7 +43,7 @@ def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
     metric = int(link[len(link.rstrip(string.digits)) :] or 0)
     # In the table that is looked at first, which has all other addresses of the loopback.
     names = Route(
-        OWN_RESOLVER, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
+        EMBEDDED_DNS_ADDRESS, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
     )
     return LinkState(
         addresses=tuple(addresses), has_prefix_routes=False, neighbours=tuple(neighbours), routes=(*routes, names)

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import NetworkSettings, Peer
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network.overlay.layout import IPV6_MTU_MIN, USUAL_MTU, tunnel_mtu, with_twin
+from pyswarm.worker.network.overlay.layout import DEFAULT_MTU, IPV6_MTU_MIN, tunnel_mtu, with_twin
 from pyswarm.worker.network.overlay.rules import family_of
-from pyswarm.worker.network.views import Changes, Turn, Views
+from pyswarm.worker.network.views import Changes, Delta, Views
 
 
 class Hop(NamedTuple):
@@ -25,7 +25,7 @@ class Hop(NamedTuple):
 class Difference(NamedTuple):
     """The hops that are touched, by address, as they were and as they are to be."""
 
-    peers: list[Turn[Peer]]
+    peers: list[Delta[Peer]]
     had: dict[str, Hop]
     wanted: dict[str, Hop]
 
@@ -46,10 +46,10 @@ class Remotes:
 
     def hops(self) -> dict[str, Hop]:
         """Return the hop for each IPv4 and IPv6 address."""
-        found: dict[str, Hop] = {}
+        hops: dict[str, Hop] = {}
         for number, peer in self.peers.items():
-            found |= self._hops(peer, self._on_node[number].items())
-        return found
+            hops |= self._hops(peer, self._on_node[number].items())
+        return hops
 
     def follow(self, views: Views, changes: Changes) -> Difference:
         gone: dict[int, dict[str, NetworkSettings]] = {}
@@ -58,20 +58,20 @@ class Remotes:
             network = change.settings.new or change.settings.old
             if network is None or not self._carries(network):
                 continue
-            for turn in change.endpoints:
-                for endpoint, found in zip(turn, (gone, come), strict=True):
+            for delta in change.endpoints:
+                for endpoint, by_node in zip(delta, (gone, come), strict=True):
                     if endpoint is not None:
-                        found.setdefault(endpoint.node_number, {})[endpoint.address] = network
-        turned = {peer.number for turn in changes.peers for peer in turn if peer is not None}
+                        by_node.setdefault(endpoint.node_number, {})[endpoint.address] = network
+        changed = {peer.number for delta in changes.peers for peer in delta if peer is not None}
         difference = Difference([], {}, {})
-        for number in sorted({*gone, *come, *turned}):
-            self._follow_node(number, views, Turn(gone.get(number), come.get(number)), difference)
+        for number in sorted({*gone, *come, *changed}):
+            self._follow_node(number, views, Delta(gone.get(number), come.get(number)), difference)
         return difference
 
     def _follow_node(
-        self, number: int, views: Views, turn: Turn[dict[str, NetworkSettings]], difference: Difference
+        self, number: int, views: Views, delta: Delta[dict[str, NetworkSettings]], difference: Difference
     ) -> None:
-        gone, come = turn.old or {}, turn.new or {}
+        gone, come = delta.old or {}, delta.new or {}
         there = self._on_node.setdefault(number, {})
         old, new = self.peers.pop(number, None), self._reached(number, views)
         difference.had.update(self._hops(old, (gone if old == new else there).items()))
@@ -85,7 +85,7 @@ class Remotes:
         if new is not None:
             self.peers[number] = new
         if old != new:
-            difference.peers.append(Turn(old, new))
+            difference.peers.append(Delta(old, new))
 
     def _carries(self, network: NetworkSettings) -> bool:
         return not network.is_local and network.is_encrypted == self._is_encrypted
@@ -101,12 +101,12 @@ class Remotes:
     def _hops(self, peer: Peer | None, endpoints: Iterable[tuple[str, NetworkSettings]]) -> dict[str, Hop]:
         if peer is None:
             return {}
-        uplink = min(self._data_path.mtu or USUAL_MTU, peer.mtu or USUAL_MTU)
+        uplink = min(self._data_path.mtu or DEFAULT_MTU, peer.mtu or DEFAULT_MTU)
         mtu = tunnel_mtu(self._data_path.address, uplink, is_encrypted=self._is_encrypted)
-        found = {}
+        hops = {}
         for address, network in endpoints:
-            found[address] = Hop(peer.number, mtu, network.gateway)
+            hops[address] = Hop(peer.number, mtu, network.gateway)
             for twin in with_twin(address, network)[1:]:
                 # The kernel takes the address that is most like the destination by itself.
-                found[twin] = Hop(peer.number, max(mtu, IPV6_MTU_MIN), "")
-        return found
+                hops[twin] = Hop(peer.number, max(mtu, IPV6_MTU_MIN), "")
+        return hops

@@ -16,12 +16,12 @@ from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.link_state import describe_route
 from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
-from pyswarm.worker.network.overlay.plugs import Plug, Plugs
+from pyswarm.worker.network.overlay.plugs import OverlayVeth, OverlayVeths
 from pyswarm.worker.network.overlay.rules import TABLE
-from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.overlay.space import OverlayNamespace
 from pyswarm.worker.network.overlay.tables import Tables
-from pyswarm.worker.network.overlay.way import Encrypting, ways
-from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Door, Route, Watch
+from pyswarm.worker.network.overlay.way import Encrypting, remote_paths
+from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Route, RtnetlinkSocket, Watch
 from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
@@ -38,15 +38,15 @@ class Router:
 
     def __init__(self, path: Path, data_path: DataPath, encrypting: Encrypting) -> None:
         with ExitStack() as stack:
-            machine = stack.enter_context(Door())
-            self.space = stack.enter_context(closing(Space(path)))
+            machine = stack.enter_context(RtnetlinkSocket())
+            self.space = stack.enter_context(closing(OverlayNamespace(path)))
             self._tables = stack.enter_context(closing(Tables(self.space)))
             self._watch = stack.enter_context(closing(self.space.namespace.run(Watch)))
-            self._plugs = stack.enter_context(closing(Plugs(self.space, data_path)))
-            self._ways = ways(self.space, data_path, machine, encrypting)
+            self._veths = stack.enter_context(closing(OverlayVeths(self.space, data_path)))
+            self._remote_paths = remote_paths(self.space, data_path, machine, encrypting)
             self._opened = stack.pop_all()
-        self._is_in_step = False
-        self._keeps_apart = False
+        self._is_in_sync = False
+        self._has_isolation = False
         """Whether rules and settings were set up once, without which a container would reach every network."""
         self._was_touched = False
         """Whether another program has changed links or routes."""
@@ -55,42 +55,42 @@ class Router:
 
     def converge(self, views: Views) -> None:
         """Compare everything with the views and do what differs. A tunnel that fails keeps nothing else back."""
-        self._is_in_step = False
-        with self._at_work():
+        self._is_in_sync = False
+        with self._own_changes():
             self._tables.converge(views)
             self._converge_links(views)
-        self._is_in_step = True
+        self._is_in_sync = True
 
     def follow(self, views: Views, changes: Changes) -> None:
-        turns = {
+        deltas = {
             change.id: change.settings for change in changes.networks if change.settings.old != change.settings.new
         }
-        gone = [old for old, _ in turns.values() if old is not None]
-        come = {id: new for id, (_, new) in turns.items() if new is not None}
-        is_other = any(old is not None and new is not None for old, new in turns.values())
+        gone = [old for old, _ in deltas.values() if old is not None]
+        come = {id: new for id, (_, new) in deltas.items() if new is not None}
+        is_other = any(old is not None and new is not None for old, new in deltas.values())
         place = changes.place
         has_moved = place is not None and len({each and (each.number, each.port) for each in place}) > 1
-        if not self._is_in_step or is_other or has_moved or (come and self._plugs.is_any_on(set(come))):
+        if not self._is_in_sync or is_other or has_moved or (come and self._veths.is_any_on(set(come))):
             self.converge(views)
             return
-        self._is_in_step = False
+        self._is_in_sync = False
         try:
-            with self._at_work():
+            with self._own_changes():
                 # Routes name the gateway, and a backend must have its route before it gets connections.
                 self.space.follow(gone, come.values())
-                for way in self._ways:
-                    way.follow(views, changes)
+                for remote_path in self._remote_paths:
+                    remote_path.follow(views, changes)
                 self._tables.follow(views, changes)
         except (SwarmError, OSError) as error:
             log.warning("a change of the overlay was refused: all of it is compared", reason=str(error))
             self.converge(views)
-        self._is_in_step = True
+        self._is_in_sync = True
 
     def repair(self, views: Views) -> None:
         """Restore what other programs have changed; costs a few system calls if nothing has."""
         self.space.retired.sweep()
-        self._tables.spare()
-        if not self._is_in_step:
+        self._tables.release_idle_cache()
+        if not self._is_in_sync:
             return  # the caller that got the failure resyncs
         if self._tables.may_differ() and self._tables.converge(views):
             log_restored([f"nftables table {TABLE}"], namespace="overlay")
@@ -99,7 +99,7 @@ class Router:
         is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
         if self._watch.causes() or self._was_touched or is_due or not namespaces.is_pinned(self.space.path):
             started = time.thread_time()
-            with self._at_work():
+            with self._own_changes():
                 self._converge_links(views)
             self._compare_at = None
             self._compare_after_seconds = max(COMPARE_SECONDS, (time.thread_time() - started) / _COMPARE_SHARE)
@@ -107,31 +107,31 @@ class Router:
 
     def repair_details(self, views: Views) -> None:
         """Restore the containers' ends of links, and the tunnels' settings whose changes are not announced."""
-        self._plugs.restore_container_ends(lambda id: view.settings if (view := views.networks.get(id)) else None)
-        if self._is_in_step and namespaces.is_pinned(self.space.path):
+        self._veths.restore_container_ends(lambda id: view.settings if (view := views.networks.get(id)) else None)
+        if self._is_in_sync and namespaces.is_pinned(self.space.path):
             self.space.changes.clear()
-            for way in self._ways:
-                way.restore_unannounced()
+            for remote_path in self._remote_paths:
+                remote_path.restore_unannounced()
             log_restored(self.space.changes, namespace="overlay")
 
-    def plug(self, plug: Plug, network: NetworkSettings) -> None:
-        if not self._keeps_apart:
+    def attach(self, veth: OverlayVeth, network: NetworkSettings) -> None:
+        if not self._has_isolation:
             raise Unavailable(
                 "the rules that keep this node's networks apart are not set up: the worker's log says why"
             )
-        with self._at_work():
-            self._plugs.plug(plug, network)
+        with self._own_changes():
+            self._veths.attach(veth, network)
 
-    def unplug(self, container_id: str, network_id: str) -> None:
-        with self._at_work():
-            self._plugs.unplug(container_id, network_id)
+    def detach(self, container_id: str, network_id: str) -> None:
+        with self._own_changes():
+            self._veths.detach(container_id, network_id)
 
-    def plugged(self) -> dict[str, frozenset[str]]:
-        return self._plugs.networks_by_container()
+    def attached_networks(self) -> dict[str, frozenset[str]]:
+        return self._veths.networks_by_container()
 
     def remove(self) -> None:
-        for way in self._ways:
-            way.remove()
+        for remote_path in self._remote_paths:
+            remote_path.remove()
         self.space.remove()
 
     def close(self) -> None:
@@ -141,45 +141,45 @@ class Router:
         self._was_touched = True
         networks = {id: view.settings for id, view in views.networks.items()}
         routes = self.space.converge(networks.values())
-        self._keeps_apart = True
-        routes += self._plugs.converge(networks)
+        self._has_isolation = True
+        routes += self._veths.converge(networks)
         failures: list[FailedPrecondition | OSError] = []
-        for way in self._ways:
+        for remote_path in self._remote_paths:
             try:
-                way.converge(views)
+                remote_path.converge(views)
             except (FailedPrecondition, OSError) as error:
                 failures.append(error)
-            routes += way.routes()
+            routes += remote_path.routes()
         self._converge_routes(routes)
         if failures:
             raise failures[0]
         self._was_touched = False
 
     def _converge_routes(self, wanted: list[Route]) -> None:
-        door = self.space.door
-        encrypting = door.link(ENCRYPTING_DEVICE)
+        rtnl = self.space.rtnl
+        encrypting = rtnl.link(ENCRYPTING_DEVICE)
         had = {
             route
-            for route in door.routes()
+            for route in rtnl.routes()
             if route.protocol != KERNEL_PROTOCOL
             and (encrypting is None or route.link != encrypting.ifindex or route.gateway)
         }
         come = [route for route in wanted if route not in had]
         replaced = {_destination(route) for route in come}
-        door.ask([rtnetlink.put_route(route) for route in come], accept=GONE)
+        rtnl.ask([rtnetlink.put_route(route) for route in come], accept=GONE)
         gone = [route for route in had.difference(wanted) if _destination(route) not in replaced]
-        door.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+        rtnl.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
         self.space.changes += [*map(describe_route, come), *(f"no {describe_route(route)}" for route in gone)]
 
     @contextmanager
-    def _at_work(self) -> Iterator[None]:
+    def _own_changes(self) -> Iterator[None]:
         """Keep our own changes from being mistaken for another program's."""
         self._was_touched |= bool(self._watch.causes())
         try:
             yield
         finally:
             causes = self._watch.causes()
-            self._was_touched |= bool(causes - {0, self.space.door.port})
+            self._was_touched |= bool(causes - {0, self.space.rtnl.port})
             if causes and self._compare_at is None:
                 self._compare_at = time.monotonic() + self._compare_after_seconds
 

@@ -7,8 +7,8 @@ N, and adding or removing one changes at most three elements.
 
 from typing import Final, NamedTuple
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
-from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_DEVICE, PLAIN_TUNNEL, PLUG_PREFIX, VOID
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_DEVICE, PLAIN_TUNNEL, VETH_PREFIX, VOID
 
 TABLE: Final = "pyswarm_overlay"
 
@@ -23,7 +23,7 @@ SAME, PLAIN, ENCRYPTED = "same", "plain", "encrypted"
 HERE: Final = "here"
 """The address of a local endpoint of a network in `PLAIN`: a hash costs a packet a fraction of what ranges do."""
 
-DEALT_TCP, DEALT_OTHER = 1, 2
+BALANCED_TCP, BALANCED_OTHER = 1, 2
 """Conntrack mark bits of flows through a virtual IP, by which the kernel filters its table for them."""
 
 _SLOT_BITS = 16
@@ -81,16 +81,16 @@ def _draws(ip: str, slots: int) -> list[str]:
 
 
 def _hooked(ip: str) -> dict[str, list[str]]:
-    family, pair, plugs = _FAMILIES[ip], f"{ip} saddr . {ip} daddr", f'iifname "{PLUG_PREFIX}*"'
+    family, pair, veths = _FAMILIES[ip], f"{ip} saddr . {ip} daddr", f'iifname "{VETH_PREFIX}*"'
     reset = "meta l4proto tcp reject with tcp reset"
     foreign = f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop'
     # For IPv6 that is what `rp_filter` does for IPv4.
-    plugs_own = f"ip daddr != {OWN_RESOLVER}" if ip == "ip" else "fib saddr . iif oif exists"
+    valid_source = f"ip daddr != {EMBEDDED_DNS_ADDRESS}" if ip == "ip" else "fib saddr . iif oif exists"
     chains = {
         "arriving": [
             "type filter hook prerouting priority -300; policy accept;",
             # Each rule that a packet passes costs it time: what containers send meets one, what they are sent two.
-            f"{plugs} {plugs_own} accept",
+            f"{veths} {valid_source} accept",
             # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{HERE} accept',
             foreign,
@@ -106,7 +106,7 @@ def _hooked(ip: str) -> dict[str, list[str]]:
             "ct state established accept",
             # The machine would route the tunnel's packet by the slot that was drawn.
             "meta mark set 0",
-            f"ct state new ct status dnat ct mark set {DEALT_OTHER} meta l4proto tcp ct mark set {DEALT_TCP}",
+            f"ct state new ct status dnat ct mark set {BALANCED_OTHER} meta l4proto tcp ct mark set {BALANCED_TCP}",
             f"{pair} @{SAME} accept",
             foreign,
             reset,
@@ -120,19 +120,19 @@ def _hooked(ip: str) -> dict[str, list[str]]:
         ],
     }
     if ip == "ip":
-        question = f"{plugs} ip daddr {OWN_RESOLVER} meta l4proto {{ tcp, udp }} th dport 53"
+        dns_query = f"{veths} ip daddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53"
         wrapped = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
         # If tracked, two queries from one port race for their entry, and one of them is lost.
-        chains["arriving"] += [f"{question} notrack", f"{wrapped} notrack"]
+        chains["arriving"] += [f"{dns_query} notrack", f"{wrapped} notrack"]
         chains["entering"] += [
-            f"{each} accept" for each in (question, wrapped, f"ip daddr {OWN_RESOLVER} {family.echo}")
+            f"{each} accept" for each in (dns_query, wrapped, f"ip daddr {EMBEDDED_DNS_ADDRESS} {family.echo}")
         ]
         chains["leaving"] = [
             "type filter hook output priority -300; policy accept;",
-            f"ip saddr {OWN_RESOLVER} meta l4proto {{ tcp, udp }} th sport 53 notrack",
+            f"ip saddr {EMBEDDED_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th sport 53 notrack",
             f'oifname "{ENCRYPTING_DEVICE}" notrack',
         ]
     else:
-        chains["arriving"].append(f"{plugs} drop")
-    chains["entering"] += [f"{plugs} {reset}", f"{plugs} reject"]
+        chains["arriving"].append(f"{veths} drop")
+    chains["entering"] += [f"{veths} {reset}", f"{veths} reject"]
     return chains

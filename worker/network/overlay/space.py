@@ -21,9 +21,9 @@ from pyswarm.worker.network.rtnetlink import (
     LOCAL_TABLE,
     LOOPBACK_INDEX,
     MAIN_TABLE,
-    Door,
     Retired,
     Route,
+    RtnetlinkSocket,
     Rule,
 )
 
@@ -66,7 +66,7 @@ _OF_TRACKING = {
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
 }
 
-TRACKED_LEAST = 262_144
+CONNTRACK_MAX_MIN = 262_144
 """The minimum number of connections that the host must be able to track."""
 
 _DEFAULT_RULES = {0: LOCAL_TABLE, 32766: MAIN_TABLE}
@@ -77,14 +77,14 @@ _VOID_MTU = 65_535
 """A packet that is too large for a link never comes to the rule that refuses it."""
 
 
-class Space:
+class OverlayNamespace:
     """The namespace pinned at `path`, which is made unless it is there."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.door = namespaces.furnish(path, Door)
-        self.retired = Retired(self.door)
-        self.namespace = namespaces.Held(path)
+        self.rtnl = namespaces.create_and_run(path, RtnetlinkSocket)
+        self.retired = Retired(self.rtnl)
+        self.namespace = namespaces.NamespaceHandle(path)
         self.has_ipv6 = self.namespace.run((_SETTINGS / "ipv6").exists)
         self.changes: list[str] = []
         """What the current comparison of links and routes has changed, for the log."""
@@ -96,14 +96,14 @@ class Space:
             self.changes.append(f"bind mount {self.path}")
         self.changes += self.restore_sysctls()
         # The DNS server listens on 127.0.0.11.
-        self.changes += restore_link(self.door, "lo", LinkState(addresses=(("127.0.0.1", 8),)))
+        self.changes += restore_link(self.rtnl, "lo", LinkState(addresses=(("127.0.0.1", 8),)))
         self._restore_routing_rules()
-        self.door.ask([rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
-        void = self.door.existing_link(VOID)
+        self.rtnl.ask([rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
+        void = self.rtnl.existing_link(VOID)
         if not void.is_up or void.mtu != _VOID_MTU:
-            self.door.ask([rtnetlink.set_link(VOID, up=True, mtu=_VOID_MTU)])
+            self.rtnl.ask([rtnetlink.set_link(VOID, up=True, mtu=_VOID_MTU)])
             self.changes.append(f"link {VOID}")
-        own = (each for each in self.door.addresses() if each.link == LOOPBACK_INDEX)
+        own = (each for each in self.rtnl.addresses() if each.link == LOOPBACK_INDEX)
         had = {each.address for each in own if each.prefix_length == host_length(each.address)} - {"::1"}
         wanted = {address for network in networks for address in with_twin(network.gateway, network)}
         self._change_addresses(had - wanted, wanted - had)
@@ -114,7 +114,7 @@ class Space:
     def restore_sysctls(self) -> list[str]:
         """Set those of the whole namespace, and return the ones that differed. The kernel announces few changes."""
         values = _OF_IPV4 | _OF_TRACKING | (_OF_IPV6 if self.has_ipv6 else {})
-        return self.namespace.run(lambda: set_sysctls(values)) + _make_room_for_connections()
+        return self.namespace.run(lambda: set_sysctls(values)) + _raise_conntrack_limit()
 
     def set_link_sysctls(self, link: str, *, has_ipv6: bool, **ipv4: int) -> None:
         """Have a link forward, and set its other IPv4 sysctls. Does nothing for a link that was deleted."""
@@ -138,54 +138,54 @@ class Space:
     def remove(self) -> None:
         """Remove the links first: the namespace itself lives as long as any process has a socket in it."""
         self.retired.sweep()
-        links = [link.name for link in self.door.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
-        self.door.ask([rtnetlink.del_link(name) for name in links], accept=GONE)
+        links = [link.name for link in self.rtnl.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
+        self.rtnl.ask([rtnetlink.del_link(name) for name in links], accept=GONE)
         namespaces.remove(self.path)
 
     def close(self) -> None:
-        self.door.close()
+        self.rtnl.close()
         self.namespace.close()
 
     def _change_addresses(self, gone: set[str], come: set[str]) -> None:
-        self.door.ask([rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(gone)], accept=GONE)
+        self.rtnl.ask([rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(gone)], accept=GONE)
         new = [
             rtnetlink.new_address(LOOPBACK_INDEX, a, host_length(a), has_route=False)
             for a in sorted(come)
             if self.can_have(a)
         ]
-        self.door.ask(new, accept=EXISTS)
+        self.rtnl.ask(new, accept=EXISTS)
 
     def _restore_routing_rules(self) -> None:
         for family in (socket.AF_INET, socket.AF_INET6) if self.has_ipv6 else (socket.AF_INET,):
             try:
-                present = self.door.rules(family)
+                present = self.rtnl.rules(family)
             except OSError as error:
                 if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
                     raise
                 continue  # a kernel without policy routing has no rules to lose
             wanted = (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items())
             missing = [rule for rule in wanted if rule not in present]
-            self.door.ask(list(map(rtnetlink.new_rule, missing)), accept=EXISTS)
+            self.rtnl.ask(list(map(rtnetlink.new_rule, missing)), accept=EXISTS)
             self.changes += [f"routing rule {rule.priority}" for rule in missing]
 
     def _restore_local_routes(self, gateways: Iterable[str]) -> None:
-        present = {route[:2] for route in self.door.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
+        present = {route[:2] for route in self.rtnl.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
         missing = sorted({("127.0.0.0", 8), *((gateway, 32) for gateway in gateways)} - present)
-        self.door.ask([rtnetlink.put_route(rtnetlink.local_route(*each, LOOPBACK_INDEX)) for each in missing])
+        self.rtnl.ask([rtnetlink.put_route(rtnetlink.local_route(*each, LOOPBACK_INDEX)) for each in missing])
         self.changes += [f"local route {address}/{length}" for address, length in missing]
 
     def _set(self, settings: Mapping[str, int]) -> None:
         self.changes += self.namespace.run(lambda: set_sysctls(settings))
 
 
-def _make_room_for_connections() -> list[str]:
+def _raise_conntrack_limit() -> list[str]:
     limit = _SETTINGS / "netfilter/nf_conntrack_max"
-    if 0 < (most := int(limit.read_text())) < TRACKED_LEAST:
+    if 0 < (most := int(limit.read_text())) < CONNTRACK_MAX_MIN:
         try:
-            limit.write_text(str(TRACKED_LEAST))
+            limit.write_text(str(CONNTRACK_MAX_MIN))
         except OSError as error:
             # Only the machine's first namespace may: a node in a container has to do with what there is.
             log.debug("the limit of tracked connections stays as it is", most=most, reason=str(error))
         else:
-            return [f"net.netfilter.nf_conntrack_max={TRACKED_LEAST}"]
+            return [f"net.netfilter.nf_conntrack_max={CONNTRACK_MAX_MIN}"]
     return []

@@ -14,7 +14,7 @@ from pyswarm.worker.network.overlay import elements, rules
 from pyswarm.worker.network.overlay.balancing import Balancing
 from pyswarm.worker.network.overlay.elements import Elements, Listing
 from pyswarm.worker.network.overlay.rules import TABLE
-from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.overlay.space import OverlayNamespace
 from pyswarm.worker.network.scripts import Table
 from pyswarm.worker.network.views import Changes, Views
 
@@ -24,8 +24,8 @@ log = get_logger(__name__)
 class Tables:
     """Methods block, and are called by one thread."""
 
-    def __init__(self, space: Space) -> None:
-        self._door, self._namespace = space.door, space.namespace
+    def __init__(self, space: OverlayNamespace) -> None:
+        self._rtnl, self._namespace = space.rtnl, space.namespace
         self._filter = space.namespace.run(PacketFilter)
         self._families = ("ip", "ip6") if space.has_ipv6 else ("ip",)
         self._balancing = Balancing(Views(), {})
@@ -41,7 +41,7 @@ class Tables:
             self._fill(views, self._framed())
         except Internal as error:
             log.warning("failed to update the overlay's rules in place: recreating them", reason=error.message)
-            self._load(anew=self._families)
+            self._load(recreate=self._families)
             self._fill(views, {})
         self._is_whole = True
         return self._generation != generation_before
@@ -53,8 +53,8 @@ class Tables:
         """Whether the last `converge` failed, or another program has changed the namespace's rules since."""
         return not self._is_whole or self._filter.generation() != self._generation
 
-    def spare(self) -> None:
-        self._namespace.run(self._filter.spare)
+    def release_idle_cache(self) -> None:
+        self._namespace.run(self._filter.release_idle_cache)
 
     def close(self) -> None:
         self._filter.close()
@@ -62,25 +62,25 @@ class Tables:
     def _framed(self) -> Elements:
         """Have the chains be ours, and return the elements that there are."""
         listed = self._listed()
-        digest = self._door.existing_link("lo").alias
+        digest = self._rtnl.existing_link("lo").alias
         if digest != self._digest(listed):
             if digest:
                 log.warning("the overlay's chains were changed, or are another version's: they are replaced")
             names = {family: elements.read(rules.table(family)).names for family in self._families}
-            listed = self._load(anew=tuple(f for f in self._families if listed[f].names != names[f]))
+            listed = self._load(recreate=tuple(f for f in self._families if listed[f].names != names[f]))
         return {key: value for listing in listed.values() for key, value in listing.elements.items()}
 
-    def _load(self, *, anew: tuple[str, ...]) -> dict[str, Listing]:
+    def _load(self, *, recreate: tuple[str, ...]) -> dict[str, Listing]:
         """Replace all chains in one transaction. The elements stay, except in the tables listed in `recreate`."""
         self._run(
             "".join(
-                f"add table {family} {TABLE}\n{'delete' if family in anew else 'flush'} table {family} {TABLE}\n"
+                f"add table {family} {TABLE}\n{'delete' if family in recreate else 'flush'} table {family} {TABLE}\n"
                 + rules.table(family)
                 for family in self._families
             )
         )
         listed = self._listed()
-        self._door.ask([rtnetlink.set_link("lo", alias=self._digest(listed))])
+        self._rtnl.ask([rtnetlink.set_link("lo", alias=self._digest(listed))])
         return listed
 
     def _listed(self) -> dict[str, Listing]:

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from pyswarm.proto.model.network_views import OwnPlace, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import ENCRYPTED_VNI, OVERLAY_VNI, stand_in, tunnel_overhead_bytes
+from pyswarm.worker.network.data_path import ENCRYPTED_VNI, OVERLAY_VNI, tunnel_address, tunnel_overhead_bytes
 from pyswarm.worker.network.overlay import layout
 from pyswarm.worker.network.overlay.remotes import Hop, Remotes
-from pyswarm.worker.network.overlay.space import Space
-from pyswarm.worker.network.rtnetlink import GONE, Door, Route
-from pyswarm.worker.network.tunnel import End, Tunnel, stand_in6
-from pyswarm.worker.network.views import Changes, Turn, Views
+from pyswarm.worker.network.overlay.space import OverlayNamespace
+from pyswarm.worker.network.rtnetlink import GONE, Route, RtnetlinkSocket
+from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
+from pyswarm.worker.network.views import Changes, Delta, Views
 
 
 class Encrypting(Protocol):
@@ -31,7 +31,7 @@ class Encrypting(Protocol):
     def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
         """Have the device be in `namespace`, with its address, its route and these peers; return what was changed."""
 
-    def follow(self, turns: Iterable[Turn[Peer]], /) -> None:
+    def follow(self, deltas: Iterable[Delta[Peer]], /) -> None:
         """Take in peers that came, went or changed."""
 
     def remove(self, namespace: Path, /) -> None:
@@ -41,12 +41,12 @@ class Encrypting(Protocol):
         """Let go of sockets; the device stays."""
 
 
-class Way:
+class RemotePath:
     """For the networks that are not encrypted."""
 
     _is_encrypted = False
 
-    def __init__(self, space: Space, data_path: DataPath, tunnel: Tunnel) -> None:
+    def __init__(self, space: OverlayNamespace, data_path: DataPath, tunnel: Tunnel) -> None:
         self._space = space
         self._data_path = data_path
         self._tunnel = tunnel
@@ -71,20 +71,20 @@ class Way:
         return [self._route(address, hop) for address, hop in hops.items() if self._space.can_have(address)]
 
     def follow(self, views: Views, changes: Changes) -> None:
-        turns, had, wanted = self._remotes.follow(views, changes)
+        deltas, had, wanted = self._remotes.follow(views, changes)
         had, wanted = ({a: hop for a, hop in each.items() if self._space.can_have(a)} for each in (had, wanted))
         if not self._remotes.peers:
-            if turns:
+            if deltas:
                 self.remove()
             return
         if not self._tunnel.index:
             self._set_up(views.place)
-        elif turns:
-            self._follow_peers(turns)
+        elif deltas:
+            self._follow_peers(deltas)
         come = [self._route(address, hop) for address, hop in wanted.items() if had.get(address) != hop]
         gone = [self._route(address, hop) for address, hop in had.items() if address not in wanted]
-        self._space.door.ask([rtnetlink.put_route(route) for route in come])
-        self._space.door.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+        self._space.rtnl.ask([rtnetlink.put_route(route) for route in come])
+        self._space.rtnl.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
 
     def remove(self) -> None:
         self._tunnel.remove()
@@ -94,12 +94,12 @@ class Way:
 
     def _set_up_tunnel(self, place: OwnPlace, address: str, peers: Collection[Peer]) -> None:
         mtu = max(self._mtu(), layout.IPV6_MTU_MIN)
-        end = End(place.number, address, place.port, mtu, self._space.has_ipv6)
+        end = TunnelEnd(place.number, address, place.port, mtu, self._space.has_ipv6)
         self._space.changes += self._tunnel.converge(end, peers)
         self._space.trust(self._tunnel.name)
 
-    def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
-        self._tunnel.follow(turns)
+    def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
+        self._tunnel.follow(deltas)
 
     def _mtu(self) -> int:
         return layout.tunnel_mtu(self._data_path.address, self._data_path.mtu, is_encrypted=self._is_encrypted)
@@ -107,16 +107,18 @@ class Way:
     def _route(self, address: str, hop: Hop) -> Route:
         link = self._tunnel.index
         if ":" in address:
-            return Route(address, 128, link, stand_in6(hop.node_number), mtu=hop.mtu)
-        return Route(address, 32, link, stand_in(hop.node_number), is_on_link=True, mtu=hop.mtu, source=hop.gateway)
+            return Route(address, 128, link, tunnel_address6(hop.node_number), mtu=hop.mtu)
+        return Route(
+            address, 32, link, tunnel_address(hop.node_number), is_on_link=True, mtu=hop.mtu, source=hop.gateway
+        )
 
 
-class EncryptedWay(Way):
+class EncryptedRemotePath(RemotePath):
     """For the networks that are encrypted."""
 
     _is_encrypted = True
 
-    def __init__(self, space: Space, data_path: DataPath, tunnel: Tunnel, encrypting: Encrypting) -> None:
+    def __init__(self, space: OverlayNamespace, data_path: DataPath, tunnel: Tunnel, encrypting: Encrypting) -> None:
         super().__init__(space, data_path, tunnel)
         self._encrypting = encrypting
         self._place = OwnPlace()
@@ -134,25 +136,29 @@ class EncryptedWay(Way):
     def _set_up(self, place: OwnPlace) -> None:
         self._place = place
         self._set_up_encryption(place)
-        self._set_up_tunnel(place, stand_in(place.number), [_inside(peer) for peer in self._remotes.peers.values()])
+        self._set_up_tunnel(
+            place, tunnel_address(place.number), [_inside(peer) for peer in self._remotes.peers.values()]
+        )
 
     def _set_up_encryption(self, place: OwnPlace) -> None:
-        mtu = self._mtu() + tunnel_overhead_bytes(stand_in(place.number))
+        mtu = self._mtu() + tunnel_overhead_bytes(tunnel_address(place.number))
         peers = list(self._remotes.peers.values())
         self._space.changes += self._encrypting.converge(namespace=self._space.path, place=place, peers=peers, mtu=mtu)
 
-    def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
-        self._encrypting.follow(turns)
-        self._tunnel.follow([Turn(old and _inside(old), new and _inside(new)) for old, new in turns])
+    def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
+        self._encrypting.follow(deltas)
+        self._tunnel.follow([Delta(old and _inside(old), new and _inside(new)) for old, new in deltas])
 
 
-def ways(space: Space, data_path: DataPath, machine: Door, encrypting: Encrypting) -> tuple[Way, Way]:
+def remote_paths(
+    space: OverlayNamespace, data_path: DataPath, machine: RtnetlinkSocket, encrypting: Encrypting
+) -> tuple[RemotePath, RemotePath]:
     """Return both paths; `machine` is a netlink socket in the namespace that has the data address."""
-    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, space.door, made_at=(machine, space.path))
-    encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, space.door)
-    return Way(space, data_path, plain), EncryptedWay(space, data_path, encrypted, encrypting)
+    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, space.rtnl, made_at=(machine, space.path))
+    encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, space.rtnl)
+    return RemotePath(space, data_path, plain), EncryptedRemotePath(space, data_path, encrypted, encrypting)
 
 
 def _inside(peer: Peer) -> Peer:
     """Return a peer as it is known inside of the encrypting device."""
-    return replace(peer, address=stand_in(peer.number))
+    return replace(peer, address=tunnel_address(peer.number))

@@ -6,178 +6,184 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import NONE
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.names import Names
+from pyswarm.worker.names.names import DnsController
 from pyswarm.worker.network import namespaces, rtnetlink
-from pyswarm.worker.network.connected import asking_address, machines_servers
-from pyswarm.worker.network.following import Following
+from pyswarm.worker.network.connected import dns_source_address, host_dns_servers
+from pyswarm.worker.network.following import ViewSync
 from pyswarm.worker.network.node_network import NodeNetwork
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.own.entrance_rules import Entrances, entrances_of
-from pyswarm.worker.network.own.presence import Presence, Seat, arrivals, departures, seated
-from pyswarm.worker.network.own.presence_files import PresenceFiles
-from pyswarm.worker.network.own_name import lead_ports_to
-from pyswarm.worker.network.rtnetlink import GONE, Door, Route
+from pyswarm.worker.network.own.entrance_rules import ContainerAccess, access_of
+from pyswarm.worker.network.own.presence import Sandbox, SandboxAttachment, join_update, leave_update, with_attachments
+from pyswarm.worker.network.own.presence_files import SandboxFiles
+from pyswarm.worker.network.own_name import redirect_ports_to
+from pyswarm.worker.network.rtnetlink import GONE, Route, RtnetlinkSocket
 
 log = get_logger(__name__)
 
 
-class OwnContainers:
+class StandaloneSandboxes:
     """`present` are those that have joined, by id; it begins with what the last worker left."""
 
     def __init__(
-        self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: Names, following: Following
+        self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: DnsController, view_sync: ViewSync
     ) -> None:
-        self._files = PresenceFiles(paths)
+        self._files = SandboxFiles(paths)
         self._machine = machine
         self._overlay = overlay
-        self._names = names
-        self._following = following
-        self.present: dict[str, Presence] = {}
-        for id, presence in self._files.read().items():
-            if _has_namespace(presence) and not namespaces.is_pinned(machine.namespace_of(id)):
+        self._dns = names
+        self._view_sync = view_sync
+        self.present: dict[str, Sandbox] = {}
+        for id, sandbox in self._files.read().items():
+            if _has_namespace(sandbox) and not namespaces.is_pinned(machine.namespace_of(id)):
                 self._files.remove(id)  # the machine was started since
             else:
-                self.present[id] = presence
+                self.present[id] = sandbox
 
-    def wired(self) -> Mapping[str, Presence]:
+    def with_namespace(self) -> Mapping[str, Sandbox]:
         """Return those that have a namespace of their own."""
-        return {id: presence for id, presence in self.present.items() if _has_namespace(presence)}
+        return {id: sandbox for id, sandbox in self.present.items() if _has_namespace(sandbox)}
 
-    async def mend(self) -> None:
+    async def repair(self) -> None:
         """Remove links that a predecessor created but did not record, and recreate those that were deleted since."""
-        plugged = await self._overlay.plugged()
-        for id in filter(is_own_id, sorted({*plugged, *self.present})):
-            seats = self.present[id].seats if id in self.present else ()
-            for network_id in set(plugged.get(id, ())) - {seat.network_id for seat in seats}:
-                await self._overlay.unplug(id, network_id=network_id)
-            for seat in seats:
-                if seat.network_id not in plugged.get(id, ()):
+        attached = await self._overlay.attached_networks()
+        for id in filter(is_standalone_id, sorted({*attached, *self.present})):
+            attachments = self.present[id].seats if id in self.present else ()
+            for network_id in set(attached.get(id, ())) - {attachment.network_id for attachment in attachments}:
+                await self._overlay.detach(id, network_id=network_id)
+            for attachment in attachments:
+                if attachment.network_id not in attached.get(id, ()):
                     try:
-                        await self._plug(id, seat)
+                        await self._attach(id, attachment)
                     except (SwarmError, OSError) as error:  # one container's lack keeps no worker from starting
                         log.warning("a container's link cannot be made again", container=id, reason=str(error))
 
-    async def put(self, wanted: Presence) -> Presence:
+    async def put(self, wanted: Sandbox) -> Sandbox:
         """Apply a container's desired sandbox, and return it with its address. A failure rolls it back."""
         had = self.present.get(wanted.id)
         try:
-            made = await self._turn(had, wanted) if _has_namespace(wanted) else wanted
-            self._files.write(made)
+            applied = await self._apply(had, wanted) if _has_namespace(wanted) else wanted
+            self._files.write(applied)
         except BaseException:
             if had is None:
                 await self._clear(wanted)
             elif _has_namespace(had):
                 await self._roll_back(wanted, had)
             raise
-        self.present[made.id] = made
-        return made
+        self.present[applied.id] = applied
+        return applied
 
     async def remove(self, id: str) -> None:
         """Take all of it away; does nothing for a container that has nothing."""
-        if (presence := self.present.get(id)) is not None:
-            await self._clear(presence)
+        if (sandbox := self.present.get(id)) is not None:
+            await self._clear(sandbox)
             self._files.remove(id)
             del self.present[id]
 
     async def leave_cluster(self) -> None:
         """Take all containers off the cluster's networks."""
-        for presence in list(self.present.values()):
-            if (seats := tuple(seat for seat in presence.seats if seat.is_of_node)) != presence.seats:
-                await self.put(seated(presence, seats, is_on_bridge=presence.is_on_bridge))
+        for sandbox in list(self.present.values()):
+            if (
+                attachments := tuple(attachment for attachment in sandbox.seats if attachment.is_of_node)
+            ) != sandbox.seats:
+                await self.put(with_attachments(sandbox, attachments, is_on_bridge=sandbox.is_on_bridge))
 
-    async def _roll_back(self, wanted: Presence, had: Presence) -> None:
-        restored = self.present[had.id] = await self._turn(wanted, had)
+    async def _roll_back(self, wanted: Sandbox, had: Sandbox) -> None:
+        restored = self.present[had.id] = await self._apply(wanted, had)
         if restored != had:  # a link that had to be made again may have another address
             self._files.write(restored)
 
-    async def _turn(self, had: Presence | None, wanted: Presence) -> Presence:
+    async def _apply(self, had: Sandbox | None, wanted: Sandbox) -> Sandbox:
         id, before = wanted.id, had.seats if had is not None else ()
         is_relinked = had is not None and had.joining.link != wanted.joining.link
         if is_relinked:
-            await self._machine.let_in(id, Entrances())  # before its address is free for another container
+            await self._machine.set_access(id, ContainerAccess())  # before its address is free for another container
         attached = await self._machine.attach(id, wanted.joining)
-        made = replace(wanted, address=attached.address, gateway=attached.gateway)
-        gone, come = [s for s in before if s not in made.seats], [s for s in made.seats if s not in before]
-        for seat in gone:
-            await self._overlay.unplug(id, network_id=seat.network_id)
-        if before or made.seats:
-            await self._following.apply(departures(gone, self._following.views))
-            await self._following.apply(arrivals([made], self._following.views))
-        for seat in come:
-            await self._plug(id, seat)
+        applied = replace(wanted, address=attached.address, gateway=attached.gateway)
+        gone, come = [s for s in before if s not in applied.seats], [s for s in applied.seats if s not in before]
+        for attachment in gone:
+            await self._overlay.detach(id, network_id=attachment.network_id)
+        if before or applied.seats:
+            await self._view_sync.apply(leave_update(gone, self._view_sync.views))
+            await self._view_sync.apply(join_update([applied], self._view_sync.views))
+        for attachment in come:
+            await self._attach(id, attachment)
         if gone or come or is_relinked:
-            asks_from = await asyncio.to_thread(_lead, made, attached.namespace, gone)
-            await self._admit(made, attached.namespace, asks_from)
-        if before or made.seats or made.ports:
-            await self._machine.let_in(id, entrances_of(made))
-        return made
+            dns_source = await asyncio.to_thread(_set_up_routes, applied, attached.namespace, gone)
+            await self._admit(applied, attached.namespace, dns_source)
+        if before or applied.seats or applied.ports:
+            await self._machine.set_access(id, access_of(applied))
+        return applied
 
-    async def _plug(self, id: str, seat: Seat) -> None:
-        await self._overlay.plug(
+    async def _attach(self, id: str, attachment: SandboxAttachment) -> None:
+        await self._overlay.attach(
             id,
             self._machine.namespace_of(id),
-            network_id=seat.network_id,
-            address=seat.address,
-            link=seat.link,
-            hardware_address=seat.hardware_address,
+            network_id=attachment.network_id,
+            address=attachment.address,
+            link=attachment.link,
+            hardware_address=attachment.hardware_address,
         )
 
-    async def _admit(self, presence: Presence, namespace: Path, asks_from: str) -> None:
-        if not presence.seats:
-            await self._names.dismiss(presence.id)
+    async def _admit(self, sandbox: Sandbox, namespace: Path, dns_source: str) -> None:
+        if not sandbox.seats:
+            await self._dns.dismiss(sandbox.id)
             return
-        given = presence.dns_servers or (presence.gateway, *machines_servers())
-        await self._names.admit(
-            presence.id,
+        given = sandbox.dns_servers or (sandbox.gateway, *host_dns_servers())
+        await self._dns.admit(
+            sandbox.id,
             namespace,
-            address=asks_from,
-            dns_servers=presence.dns_servers,
-            dns_search=presence.dns_search,
-            redirects=None if presence.has_names else given,
-            links=[link for seat in presence.seats for link in seat.links],
+            address=dns_source,
+            dns_servers=sandbox.dns_servers,
+            dns_search=sandbox.dns_search,
+            redirects=None if sandbox.has_names else given,
+            links=[link for attachment in sandbox.seats for link in attachment.links],
         )
 
-    async def _clear(self, presence: Presence) -> None:
-        if presence.seats or presence.ports:
-            await self._machine.let_in(presence.id, Entrances())
-        if presence.seats:
-            await self._names.dismiss(presence.id)
-            await self._overlay.unplug(presence.id)
-            await self._following.apply(departures(presence.seats, self._following.views))
-        if _has_namespace(presence):
-            await self._machine.detach(presence.id)
+    async def _clear(self, sandbox: Sandbox) -> None:
+        if sandbox.seats or sandbox.ports:
+            await self._machine.set_access(sandbox.id, ContainerAccess())
+        if sandbox.seats:
+            await self._dns.dismiss(sandbox.id)
+            await self._overlay.detach(sandbox.id)
+            await self._view_sync.apply(leave_update(sandbox.seats, self._view_sync.views))
+        if _has_namespace(sandbox):
+            await self._machine.detach(sandbox.id)
 
 
-def _has_namespace(presence: Presence) -> bool:
-    return presence.alone_on in ("", NONE)
+def _has_namespace(sandbox: Sandbox) -> bool:
+    return sandbox.alone_on in ("", NONE)
 
 
-def _lead(presence: Presence, namespace: Path, gone: Collection[Seat]) -> str:
+def _set_up_routes(sandbox: Sandbox, namespace: Path, gone: Collection[SandboxAttachment]) -> str:
     """Route the gateways of local networks to the host, and redirect the container's ports to its first address.
 
     Return the source address of its DNS queries, "" if it is on no network with DNS.
     """
-    if not presence.joining.link:
+    if not sandbox.joining.link:
         return ""  # the routes went with the link
 
     def route() -> str:
-        with Door() as door:
-            index = door.existing_state(presence.joining.link).ifindex
+        with RtnetlinkSocket() as rtnl:
+            index = rtnl.existing_state(sandbox.joining.link).ifindex
             old, new = (
-                [Route(seat.network.gateway, 32, index, presence.gateway) for seat in seats if seat.is_of_node]
-                for seats in (gone, presence.seats)
+                [
+                    Route(attachment.network.gateway, 32, index, sandbox.gateway)
+                    for attachment in attachments
+                    if attachment.is_of_node
+                ]
+                for attachments in (gone, sandbox.seats)
             )
-            door.ask(list(map(rtnetlink.del_route, old)), accept=GONE)
-            door.ask(list(map(rtnetlink.put_route, new)))
-        return asking_address() if presence.seats else ""
+            rtnl.ask(list(map(rtnetlink.del_route, old)), accept=GONE)
+            rtnl.ask(list(map(rtnetlink.put_route, new)))
+        return dns_source_address() if sandbox.seats else ""
 
-    asks_from = namespaces.visit(namespace, route)
-    if presence.has_names:
-        first = presence.seats[0].address if presence.seats else presence.address
-        lead_ports_to(first, namespace=namespace, link=presence.joining.link, on_link=presence.address)
-    return asks_from
+    dns_source = namespaces.visit(namespace, route)
+    if sandbox.has_names:
+        first = sandbox.seats[0].address if sandbox.seats else sandbox.address
+        redirect_ports_to(first, namespace=namespace, link=sandbox.joining.link, on_link=sandbox.address)
+    return dns_source

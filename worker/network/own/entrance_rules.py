@@ -11,7 +11,7 @@ from typing import NamedTuple
 from pyswarm.worker.network.machine.ipam import address6_of
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, IPV6, Family
 from pyswarm.worker.network.machine.ports import BoundPort, Opened, Port, Target
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Sandbox
 from pyswarm.worker.network.scripts import Table, elements
 
 _NAME = "pyswarm_own"
@@ -28,7 +28,7 @@ class Entry(NamedTuple):
     value: str
 
 
-class Entrances(NamedTuple):
+class ContainerAccess(NamedTuple):
     """Of one container. `gateways` are the machine's addresses on its networks, with the lengths of their prefixes."""
 
     entries: frozenset[Entry] = frozenset()
@@ -45,12 +45,12 @@ def table_of(family: Family) -> Table:
 TABLES = tuple(map(table_of, FAMILIES))
 
 
-def entrances_of(presence: Presence) -> Entrances:
+def access_of(sandbox: Sandbox) -> ContainerAccess:
     entries, udp_ports, bound_ports = set[Entry](), set[tuple[Family, int]](), set[BoundPort]()
     opened = set[tuple[Port, Target]]()
-    for port in presence.open_ports:
+    for port in sandbox.open_ports:
         family = IPV6 if ":" in port.host_address else IPV4
-        address = presence.address if family == IPV4 else address6_of(presence.address)
+        address = sandbox.address if family == IPV4 else address6_of(sandbox.address)
         opened.add((Port(family, port.protocol, port.host_port), Target(address, port.target_port)))
         target = f"{address} . {port.target_port}"
         key = f"{port.protocol} . {port.host_port}"
@@ -62,10 +62,14 @@ def entrances_of(presence: Presence) -> Entrances:
                 bound_ports.add(BoundPort(port.host_address, port.protocol, port.host_port))
         if port.protocol == "udp":
             udp_ports.add((family, port.host_port))
-    seats = [seat for seat in presence.seats if seat.is_of_node]
-    entries.update(Entry(IPV4, "containers", seat.address, presence.address) for seat in seats)
-    gateways = frozenset((seat.network.gateway, IPv4Network(seat.network.subnet).prefixlen) for seat in seats)
-    return Entrances(frozenset(entries), gateways, frozenset(udp_ports), frozenset(bound_ports), frozenset(opened))
+    attachments = [attachment for attachment in sandbox.seats if attachment.is_of_node]
+    entries.update(Entry(IPV4, "containers", attachment.address, sandbox.address) for attachment in attachments)
+    gateways = frozenset(
+        (attachment.network.gateway, IPv4Network(attachment.network.subnet).prefixlen) for attachment in attachments
+    )
+    return ContainerAccess(
+        frozenset(entries), gateways, frozenset(udp_ports), frozenset(bound_ports), frozenset(opened)
+    )
 
 
 def change(*, gone: Iterable[Entry], come: Iterable[Entry]) -> str:
@@ -103,8 +107,8 @@ table {table} {{
 
 
 def _lines(verb: str, entries: Iterable[Entry], table: Table | None) -> str:
-    found: dict[tuple[Table, str], list[str]] = {}
+    by_map: dict[tuple[Table, str], list[str]] = {}
     for entry in sorted(entries):
         text = entry.key if verb == "delete" else f"{entry.key} : {entry.value}"
-        found.setdefault((table or table_of(entry.family), entry.map), []).append(text)
-    return "".join(elements(verb, where, name, some) for (where, name), some in found.items())
+        by_map.setdefault((table or table_of(entry.family), entry.map), []).append(text)
+    return "".join(elements(verb, where, name, some) for (where, name), some in by_map.items())

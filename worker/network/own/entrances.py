@@ -15,44 +15,44 @@ from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.machine import listeners
 from pyswarm.worker.network.machine.plan import FAMILIES
 from pyswarm.worker.network.machine.ports import Port
-from pyswarm.worker.network.machine.tracked import Tracked
+from pyswarm.worker.network.machine.tracked import TrackedFlows
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.own import entrance_rules as rules
-from pyswarm.worker.network.own.entrance_rules import Entrances
+from pyswarm.worker.network.own.entrance_rules import ContainerAccess
 from pyswarm.worker.network.routes import GATEWAYS_LINK
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Door
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, RtnetlinkSocket
 
 log = get_logger(__name__)
 
 _HARDWARE_ADDRESS = "02:50:ff:ff:ff:fe"
-_NONE = Entrances()
+_NONE = ContainerAccess()
 
 
-class OwnEntrances:
+class HostAccess:
     """Tables and link are there from the first container that needs them until the next start."""
 
-    def __init__(self, packet_filter: PacketFilter, tracked: Tracked, firewall: Firewall) -> None:
+    def __init__(self, packet_filter: PacketFilter, tracked: TrackedFlows, firewall: Firewall) -> None:
         self._firewall = firewall
         self._filter = packet_filter
         self._tracked = tracked
-        self._of: dict[str, Entrances] = {}
+        self._of: dict[str, ContainerAccess] = {}
         self._gateways: Counter[tuple[str, int]] = Counter()
         self._tables: set[scripts.Table] = set()
-        self._is_in_doubt = False
-        self._written = dumps.Census()
+        self._needs_rewrite = False
+        self._written = dumps.RuleCounts()
 
-    def start(self, entrances: Mapping[str, Entrances]) -> None:
+    def start(self, entrances: Mapping[str, ContainerAccess]) -> None:
         """Replace all access rules by these, without interrupting traffic."""
         self._of = {id: each for id, each in entrances.items() if each != _NONE}
         self._gateways = Counter(gateway for each in self._of.values() for gateway in each.gateways)
         self._update_firewall()
-        self._write_anew()
+        self._rewrite()
         self._converge_gateways()
-        with Door() as door:
-            if not self._gateways and door.link(GATEWAYS_LINK) is not None:
-                door.ask([rtnetlink.del_link(GATEWAYS_LINK)], accept=GONE)
+        with RtnetlinkSocket() as rtnl:
+            if not self._gateways and rtnl.link(GATEWAYS_LINK) is not None:
+                rtnl.ask([rtnetlink.del_link(GATEWAYS_LINK)], accept=GONE)
 
-    def put(self, id: str, wanted: Entrances = _NONE) -> None:
+    def put(self, id: str, wanted: ContainerAccess = _NONE) -> None:
         """Replace one container's access rules."""
         had = self._of.pop(id, _NONE)
         if wanted != _NONE:
@@ -67,16 +67,16 @@ class OwnEntrances:
             self._converge_gateways()
         self._change(had.entries - wanted.entries, wanted.entries - had.entries)
         # Only the first packet is DNATed: a client that keeps sending would never reach the port's new owner.
-        is_own = cache(listeners.is_own)
-        turned = [Port(family, "udp", number) for family, number in had.udp_ports ^ wanted.udp_ports]
-        self._tracked.forget(turned, lambda _, conversation: is_own(conversation.address))
+        is_own = cache(listeners.is_local_address)
+        toggled = [Port(family, "udp", number) for family, number in had.udp_ports ^ wanted.udp_ports]
+        self._tracked.forget(toggled, lambda _, entry: is_own(entry.address))
         # A tracked connection would lead to the next container at that address, whether it publishes the port or not.
         self._tracked.forget_connections_to(had.opened - wanted.opened)
 
-    def look(self, *, have_rules_changed: bool) -> None:
+    def resync(self, *, have_rules_changed: bool) -> None:
         """Restore what others have removed."""
-        if self._is_in_doubt or (have_rules_changed and not self._written.holds()):
-            self._write_anew()
+        if self._needs_rewrite or (have_rules_changed and not self._written.is_intact()):
+            self._rewrite()
         if self._gateways:
             self._converge_gateways()
 
@@ -87,7 +87,7 @@ class OwnEntrances:
         )
 
     def _change(self, gone: Collection[rules.Entry], come: Collection[rules.Entry]) -> None:
-        if not self._is_in_doubt and all(rules.table_of(entry.family) in self._tables for entry in come):
+        if not self._needs_rewrite and all(rules.table_of(entry.family) in self._tables for entry in come):
             try:
                 if script := rules.change(gone=gone, come=come):
                     self._filter.run(script)
@@ -95,28 +95,28 @@ class OwnEntrances:
                 log.warning("the rules of containers' ports are not as they were left", reason=str(error))
             else:
                 return
-        self._write_anew()
+        self._rewrite()
 
-    def _write_anew(self) -> None:
-        self._is_in_doubt = True
+    def _rewrite(self) -> None:
+        self._needs_rewrite = True
         entries = [entry for each in self._of.values() for entry in each.entries]
         families = [family for family in FAMILIES if any(entry.family == family for entry in entries)]
         self._tables, listed = set(map(rules.table_of, families)), dumps.tables()
-        steps = [scripts.removal_for_good([table for table in rules.TABLES if table not in self._tables], listed)]
+        steps = [scripts.removal_with_shadows([table for table in rules.TABLES if table not in self._tables], listed)]
         for family in families:
             whole = partial(rules.whole, family=family, entries=entries)
             steps += scripts.replacement(rules.table_of(family), whole, listed)
         for step in filter(None, steps):
             self._filter.run(step)
-        self._is_in_doubt, self._written = False, dumps.Census(self._tables)
+        self._needs_rewrite, self._written = False, dumps.RuleCounts(self._tables)
 
     def _converge_gateways(self) -> None:
-        with Door() as door:
+        with RtnetlinkSocket() as rtnl:
             if self._gateways:
-                door.ask([rtnetlink.new_bridge(GATEWAYS_LINK, _HARDWARE_ADDRESS)], accept=EXISTS)
-            if (link := door.link(GATEWAYS_LINK)) is None:
+                rtnl.ask([rtnetlink.new_bridge(GATEWAYS_LINK, _HARDWARE_ADDRESS)], accept=EXISTS)
+            if (link := rtnl.link(GATEWAYS_LINK)) is None:
                 return
-            own = (each for each in door.addresses() if each.link == link.ifindex and ":" not in each.address)
+            own = (each for each in rtnl.addresses() if each.link == link.ifindex and ":" not in each.address)
             had, wanted = {(each.address, each.prefix_length) for each in own}, set(self._gateways)
-            door.ask([rtnetlink.del_address(link.ifindex, *each) for each in sorted(had - wanted)], accept=GONE)
-            door.ask([rtnetlink.new_address(link.ifindex, *each) for each in sorted(wanted - had)], accept=EXISTS)
+            rtnl.ask([rtnetlink.del_address(link.ifindex, *each) for each in sorted(had - wanted)], accept=GONE)
+            rtnl.ask([rtnetlink.new_address(link.ifindex, *each) for each in sorted(wanted - had)], accept=EXISTS)

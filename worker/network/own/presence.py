@@ -5,16 +5,16 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkSettings, Share
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.own_containers import PortBinding
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.views import News, Views
+from pyswarm.worker.network.views import NetworkUpdate, Views
 from pyswarm.worker.network.wiring import free_link
 
 
-class Seat(Struct, frozen=True, omit_defaults=True):
+class SandboxAttachment(Struct, frozen=True, omit_defaults=True):
     """An attachment to a local or cluster network. `links` are (alias, name), for this container only."""
 
     network_id: str
@@ -27,10 +27,10 @@ class Seat(Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_of_node(self) -> bool:
-        return is_own_id(self.network_id)
+        return is_standalone_id(self.network_id)
 
 
-class Presence(Struct, frozen=True, omit_defaults=True):
+class Sandbox(Struct, frozen=True, omit_defaults=True):
     """One that is `alone_on` host or "container:ID" has no namespace of its own; one on none has no link.
 
     Nor has one that was disconnected from its last network. Its `ports` stay reserved, and are closed.
@@ -46,7 +46,7 @@ class Presence(Struct, frozen=True, omit_defaults=True):
     is_on_bridge: bool = False
     address: str = ""
     gateway: str = ""
-    seats: tuple[Seat, ...] = ()
+    seats: tuple[SandboxAttachment, ...] = ()
     ports: tuple[PortBinding, ...] = ()
     dns_servers: tuple[str, ...] = ()
     dns_search: tuple[str, ...] = ()
@@ -57,47 +57,51 @@ class Presence(Struct, frozen=True, omit_defaults=True):
         return self.ports if self.joining.link else ()
 
 
-def seated(presence: Presence, seats: tuple[Seat, ...], *, is_on_bridge: bool) -> Presence:
+def with_attachments(sandbox: Sandbox, seats: tuple[SandboxAttachment, ...], *, is_on_bridge: bool) -> Sandbox:
     """Return the sandbox on these networks, with the matching link to the host and isolation settings."""
-    joining = presence.joining
+    joining = sandbox.joining
     if seats or is_on_bridge:
         if not joining.link:
-            has_ipv6 = joining.has_ipv6 or any(seat.network.subnet6 for seat in seats)
-            joining = Joining(link=free_link([seat.link for seat in seats]), has_ipv6=has_ipv6)
-        may_call_out = is_on_bridge or any(not seat.network.is_internal for seat in seats)
+            has_ipv6 = joining.has_ipv6 or any(attachment.network.subnet6 for attachment in seats)
+            joining = Joining(link=free_link([attachment.link for attachment in seats]), has_ipv6=has_ipv6)
+        may_call_out = is_on_bridge or any(not attachment.network.is_internal for attachment in seats)
         joining = replace(joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
     else:
         joining = Joining(link="", has_ipv6=joining.has_ipv6)  # its IPv6 ports need that when it is connected again
-    return replace(presence, seats=seats, is_on_bridge=is_on_bridge, joining=joining)
+    return replace(sandbox, seats=seats, is_on_bridge=is_on_bridge, joining=joining)
 
 
-def arrivals(presences: Iterable[Presence], views: Views) -> News:
+def join_update(sandboxes: Iterable[Sandbox], views: Views) -> NetworkUpdate:
     """Return the update that adds containers to the views of local networks; a network appears with its first one."""
-    told, known = [], set[str]()
-    for presence in presences:
-        for seat in presence.seats:
-            if seat.is_of_node:
-                is_new = seat.network_id not in views.networks and seat.network_id not in known
-                known.add(seat.network_id)
-                endpoint = Endpoint(seat.address, 0, presence.id, presence.name, seat.aliases, is_serving=True)
-                told.append(NetworkNews(seat.network_id, seat.network if is_new else None, (endpoint,)))
-    return News(networks=tuple(told))
+    updates, known = [], set[str]()
+    for sandbox in sandboxes:
+        for attachment in sandbox.seats:
+            if attachment.is_of_node:
+                is_new = attachment.network_id not in views.networks and attachment.network_id not in known
+                known.add(attachment.network_id)
+                endpoint = Endpoint(
+                    attachment.address, 0, sandbox.id, sandbox.name, attachment.aliases, is_serving=True
+                )
+                updates.append(NetworkNews(attachment.network_id, attachment.network if is_new else None, (endpoint,)))
+    return NetworkUpdate(networks=tuple(updates))
 
 
-def departures(seats: Iterable[Seat], views: Views) -> News:
+def leave_update(seats: Iterable[SandboxAttachment], views: Views) -> NetworkUpdate:
     """Return the update that removes one container's attachments from the views. A network goes with its last one."""
     left = [
-        (seat, len(view.endpoints))
-        for seat in seats
-        if seat.is_of_node and (view := views.networks.get(seat.network_id)) and seat.address in view.endpoints
+        (attachment, len(view.endpoints))
+        for attachment in seats
+        if attachment.is_of_node
+        and (view := views.networks.get(attachment.network_id))
+        and attachment.address in view.endpoints
     ]
-    return News(
+    return NetworkUpdate(
         networks=tuple(NetworkNews(s.network_id, gone_endpoints=(s.address,)) for s, count in left if count > 1),
-        gone_networks=tuple(seat.network_id for seat, count in left if count == 1),
+        gone_networks=tuple(attachment.network_id for attachment, count in left if count == 1),
     )
 
 
-def shadowing(present: Iterable[Presence], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
+def shadowing(present: Iterable[Sandbox], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
     holders = {(port.host_port, port.protocol): each.name for each in present for port in each.open_ports}
     both = sorted(holders.keys() & {(share.port, share.protocol) for share in shares}) if holders else []

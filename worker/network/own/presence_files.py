@@ -6,31 +6,31 @@ from msgspec import DecodeError, json
 
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Sandbox
 
 log = get_logger(__name__)
 
 
-class PresenceFiles:
+class SandboxFiles:
     def __init__(self, paths: NodePaths) -> None:
         self._directory = paths.own_networks
 
-    def read(self) -> dict[str, Presence]:
+    def read(self) -> dict[str, Sandbox]:
         """Return them by id. One that is damaged is named in the log, and removed."""
-        found = {}
+        sandboxes = {}
         for file in sorted(self._directory.glob("*.json")):
             try:
-                found[file.stem] = json.decode(file.read_bytes(), type=Presence)
+                sandboxes[file.stem] = json.decode(file.read_bytes(), type=Sandbox)
             except DecodeError as error:
                 log.warning("removing a container's damaged network sandbox file", file=file, error=error)
                 file.unlink()
-        return found
+        return sandboxes
 
-    def write(self, presence: Presence) -> None:
+    def write(self, sandbox: Sandbox) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
-        aside = self._file(presence.id).with_suffix(".new")
-        aside.write_bytes(json.encode(presence))
-        aside.rename(self._file(presence.id))
+        temporary = self._file(sandbox.id).with_suffix(".new")
+        temporary.write_bytes(json.encode(sandbox))
+        temporary.rename(self._file(sandbox.id))
 
     def remove(self, id: str) -> None:
         self._file(id).unlink(missing_ok=True)

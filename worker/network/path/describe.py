@@ -21,11 +21,11 @@ from pyswarm.worker.network.mesh import support as mesh_support
 from pyswarm.worker.network.nft import run_once
 from pyswarm.worker.network.path import keys
 from pyswarm.worker.network.routes import foreign_networks, routes
-from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, Door, Vxlan
+from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, RtnetlinkSocket, Vxlan
 
 log = get_logger(__name__)
 
-_USUAL_MTU = 1500
+_DEFAULT_MTU = 1500
 
 _RULES = """\
 table ip trial {
@@ -53,11 +53,11 @@ def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
     Without an `address`, it is the one that packets for `towards` would come from, and empty while there is no route.
     Both may be names, and have a port.
     """
-    found = _resolved(address) if address else _source_towards(_resolved(towards))
-    kernel = _tried(paths.run / "trial")
+    data_address = _resolved(address) if address else _source_towards(_resolved(towards))
+    kernel = _test_kernel(paths.run / "trial")
     return DataPath(
-        address=found,
-        mtu=_mtu_at(found),
+        address=data_address,
+        mtu=_mtu_at(data_address),
         routed=tuple(map(str, foreign_networks(routes()))),
         public_key="" if kernel.overlay or kernel.wireguard else _public_key(paths),
         has_overlay=not kernel.overlay,
@@ -72,20 +72,20 @@ def _resolved(text: str) -> str:
     if not host:
         return ""
     try:
-        found = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_DGRAM)
+        results = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError) as error:
         log.warning("the node's address for containers' packets cannot be found", name=host, reason=str(error))
         return ""
-    return str(ip_address(found[0][4][0]))
+    return str(ip_address(results[0][4][0]))
 
 
 def _source_towards(address: str) -> str:
     if not address:
         return ""
     try:
-        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as asking:
-            asking.connect((address, DEFAULT_DATA_PATH_PORT))  # chooses a route, and sends nothing
-            return str(asking.getsockname()[0])
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.connect((address, DEFAULT_DATA_PATH_PORT))  # chooses a route, and sends nothing
+            return str(sock.getsockname()[0])
     except OSError as error:
         log.warning("the node has no address for containers' packets yet", towards=address, reason=str(error))
         return ""
@@ -93,9 +93,9 @@ def _source_towards(address: str) -> str:
 
 def _mtu_at(address: str) -> int:
     """An address on the loopback, as routed networks have them, says nothing of the links that packets leave by."""
-    with Door() as door:
-        indexes = {each.link for each in door.addresses() if each.address == address} - {LOOPBACK_INDEX}
-        return min((link.mtu for link in door.links() if link.ifindex in indexes), default=_USUAL_MTU)
+    with RtnetlinkSocket() as rtnl:
+        indexes = {each.link for each in rtnl.addresses() if each.address == address} - {LOOPBACK_INDEX}
+        return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)
 
 
 def _public_key(paths: NodePaths) -> str:
@@ -107,14 +107,14 @@ def _public_key(paths: NodePaths) -> str:
 
 
 @cache
-def _tried(scratch: Path) -> _Kernel:
+def _test_kernel(scratch: Path) -> _Kernel:
     def inside() -> tuple[str, str]:
         namespaces.remove(scratch)  # from here on this thread alone keeps the namespace
         return _overlay_lacks(), _refusal("the kernel has no WireGuard", lambda: _make("wireguard"))
 
     try:
         namespaces.remove(scratch)
-        overlay, wireguard = namespaces.furnish(scratch, inside)
+        overlay, wireguard = namespaces.create_and_run(scratch, inside)
     except OSError as error:
         overlay = wireguard = f"no network namespace can be made ({error.strerror})"
     kernel = _Kernel(overlay, overlay or mesh_support.lacks(), wireguard)
@@ -140,14 +140,14 @@ def _refusal(words: str, attempt: Callable[[], None]) -> str:
 
 
 def _make_tunnel() -> None:
-    with Door() as door:
+    with RtnetlinkSocket() as rtnl:
         vxlan = Vxlan(OVERLAY_VNI, DEFAULT_DATA_PATH_PORT, "240.0.0.1")
-        door.ask([rtnetlink.new_vxlan("tunnel", tunnel_hardware_address(1), vxlan)])
+        rtnl.ask([rtnetlink.new_vxlan("tunnel", tunnel_hardware_address(1), vxlan)])
 
 
 def _make(kind: str) -> None:
-    with Door() as door:
-        door.ask([rtnetlink.new_link(kind, kind)])
+    with RtnetlinkSocket() as rtnl:
+        rtnl.ask([rtnetlink.new_link(kind, kind)])
 
 
 def _load_rules() -> None:

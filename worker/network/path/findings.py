@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
-from pyswarm.worker.network.path.rounds import Target, Tunnel, Verdict, Way
+from pyswarm.worker.network.path.rounds import PeerPath, Target, Tunnel, Verdict
 
 _NAMED_MAX = 3
 
@@ -19,7 +19,7 @@ class Fault(NamedTuple):
     target: Target
 
 
-def troubles_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[NetworkTrouble]:
+def problems_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[NetworkTrouble]:
     """Return what is wrong between the node `own` and its peers; `port` is the data path port."""
     alike: dict[tuple[int, str], list[Fault]] = {}
     for fault in faults:
@@ -27,18 +27,18 @@ def troubles_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[Networ
         is_of_other_family = (":" in fault.target.peer.address) != (":" in own.address)
         alike.setdefault((its_port, "" if is_of_other_family else fault.verdict.name), []).append(fault)
     return [
-        _trouble(found, own, its_port) if verdict else _other_family(found, own)
-        for (its_port, verdict), found in sorted(alike.items())
+        _problem(group, own, its_port) if verdict else _other_family(group, own)
+        for (its_port, verdict), group in sorted(alike.items())
     ]
 
 
-def isolation_of(probed: Collection[Way], silent: Collection[Way], *, port: int) -> list[NetworkTrouble]:
+def isolation_of(probed: Collection[PeerPath], silent: Collection[PeerPath], *, port: int) -> list[NetworkTrouble]:
     """Return a problem for each UDP port on which this node has several peers and reaches none of them."""
     problems = []
     for is_encrypted in (False, True):
-        ways = [way for way in probed if (way.tunnel is Tunnel.ENCRYPTED) == is_encrypted]
-        peer_count, its_port = len({way.number for way in ways}), port + is_encrypted
-        if peer_count >= _PEERS_FOR_ISOLATION and all(way in silent for way in ways):
+        paths = [path for path in probed if (path.tunnel is Tunnel.ENCRYPTED) == is_encrypted]
+        peer_count, its_port = len({path.number for path in paths}), port + is_encrypted
+        if peer_count >= _PEERS_FOR_ISOLATION and all(path in silent for path in paths):
             # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
             problems.append(NetworkTrouble(f"this node reaches none of its peers on udp {its_port}", _open(its_port)))
     return problems
@@ -53,7 +53,7 @@ def without_offload(own: Peer, devices: Collection[str]) -> NetworkTrouble:
     )
 
 
-def _trouble(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
+def _problem(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
     names, is_one = _names(faults)
     match faults[0].verdict:
         case Verdict.UNHEARD:

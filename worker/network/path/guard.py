@@ -15,14 +15,14 @@ from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import dumps
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import keep_looking, log_restored
+from pyswarm.worker.network.looking import log_restored, run_periodically
 from pyswarm.worker.network.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.network.path import guard_rules
 from pyswarm.worker.network.path.guard_rules import TABLE, Address, Ports
 from pyswarm.worker.network.scripts import removal
 from pyswarm.worker.network.views import Changes, Views
 
-LOOK_SECONDS = 2.0
+RESYNC_SECONDS = 2.0
 """How often to check whether other programs have changed the host's rules."""
 
 
@@ -37,7 +37,7 @@ class Guard:
         """What the table is to guard; None while there is to be none."""
         self._peers: Counter[Address] = Counter()
         """Two peers briefly share an address when a machine rejoins, or takes over another's address."""
-        self._looked_at = 0
+        self._checked_generation = 0
         """Which generation of the machine's rules is known to hold the table."""
 
     async def converge(self, views: Views) -> None:
@@ -47,23 +47,23 @@ class Guard:
         if changes.peers or changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
             await self._run(lambda: self._follow(views, changes))
 
-    async def keep(self) -> None:
+    async def run(self) -> None:
         """Restore the rules periodically until cancelled: reloading another firewall may remove them."""
-        await keep_looking(
-            self.look, seconds=LOOK_SECONDS, at="the rules for the data path port", failures=self.failures
+        await run_periodically(
+            self.resync, seconds=RESYNC_SECONDS, at="the rules for the data path port", failures=self.failures
         )
 
-    async def look(self) -> None:
+    async def resync(self) -> None:
         """Restore what others have changed, and remove a table that has no peers any more."""
         if self._ports is not None:
-            await self._run(self._look)
+            await self._run(self._resync)
 
     async def remove_everything(self) -> None:
         await self.converge(Views())
 
     async def close(self) -> None:
         """Close the kernel socket; the rules stay."""
-        await self._run(self._close_door)
+        await self._run(self._close_filter)
         self._thread.shutdown()
 
     # -- in the guard's thread
@@ -82,7 +82,7 @@ class Guard:
             if views.peers:
                 self._converge(views)
             return
-        came, went = _addresses(turn.new for turn in changes.peers), _addresses(turn.old for turn in changes.peers)
+        came, went = _addresses(delta.new for delta in changes.peers), _addresses(delta.old for delta in changes.peers)
         added = [address for address in came if address not in self._peers]
         self._peers.update(came)
         self._peers.subtract(went)
@@ -103,18 +103,18 @@ class Guard:
         is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
         return Ports(views.place.port, is_encrypted, guard_rules.address_of(self._data_path.address))
 
-    def _look(self) -> None:
+    def _resync(self) -> None:
         if not self._peers:
             self._ports = None
             self._compare()
-        elif (generation := self._filter.generation()) != self._looked_at:
+        elif (generation := self._filter.generation()) != self._checked_generation:
             # The comparison knows rules by their comments, so it misses an inserted rule or a changed policy.
             was_changed = TABLE in self._filter.take_foreign_changes().tables
             if self._compare(rewrites_rules=was_changed):
                 log_restored([f"nftables table {TABLE}"])
-            self._looked_at = generation
+            self._checked_generation = generation
         if "_filter" in vars(self):
-            self._filter.spare()
+            self._filter.release_idle_cache()
 
     def _compare(self, *, rewrites_rules: bool = False) -> bool:
         """Do what differs between the kernel's table and the wanted one; return whether anything did."""
@@ -134,7 +134,7 @@ class Guard:
             self._filter.run(script)
         return bool(scripts)
 
-    def _close_door(self) -> None:
+    def _close_filter(self) -> None:
         if "_filter" in vars(self):
             self._filter.close()
 
@@ -143,5 +143,5 @@ class Guard:
 
 
 def _addresses(peers: Iterable[Peer | None]) -> Counter[Address]:
-    found = (guard_rules.address_of(peer.address) for peer in peers if peer is not None)
-    return Counter(address for address in found if address is not None)
+    addresses = (guard_rules.address_of(peer.address) for peer in peers if peer is not None)
+    return Counter(address for address in addresses if address is not None)

@@ -96,7 +96,7 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
     port, to_port = ports.port, f"udp dport {ports.port}"
     ours = f"{to_port} {_VNI} {_OURS}"
     links = ", ".join(f'"{name}"' for name in _LINKS_OF_NO_PEER)
-    judge = [
+    source_checks = [
         (f"iifname {{ {links} }} drop", "containers and this machine are no peers"),
         ("fib daddr type != local accept", "only passes through"),
         *((f"{family} saddr @{name} notrack accept", f"from {name}") for family, name in _FAMILIES),
@@ -107,8 +107,10 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
     if ports.address is not None:
         # Nearly all packets are these: one rule decides, without a route lookup.
         family, name = _FAMILIES[ports.address.version == 6]
-        usual = f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
-        arriving.insert(0, (usual, f"for {ports.address}"))
+        fast_path = (
+            f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
+        )
+        arriving.insert(0, (fast_path, f"for {ports.address}"))
     leaving = [
         # Not of the mesh: its packets bear the socket of the program whose connection they carry.
         (f"{to_port} {_VNI} {OVERLAY_VNI} meta skuid != 0 drop", "forged by a user"),
@@ -122,7 +124,7 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
         leaving.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))
     return {
-        "judge": ("", judge),
+        "judge": ("", source_checks),
         "prerouting": ("prerouting priority raw", arriving),
         "output": ("output priority raw", leaving),
         "postrouting": ("postrouting priority srcnat + 10", [(f"ct status snat {ours} drop", "masqueraded")]),

@@ -39,12 +39,12 @@ def public_key(private: bytes) -> str:
 def _make(file: Path) -> None:
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     # Readable by its owner alone from the first byte on. Of two threads that make one, the first one's counts.
-    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f"{file.name}.") as aside:
-        aside.write(X25519PrivateKey.generate().private_bytes_raw())
-        aside.flush()
-        os.fsync(aside.fileno())
+    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f"{file.name}.") as temporary:
+        temporary.write(X25519PrivateKey.generate().private_bytes_raw())
+        temporary.flush()
+        os.fsync(temporary.fileno())
         try:
-            os.link(aside.name, file)
+            os.link(temporary.name, file)
         except FileExistsError:
             return
     sync_directory(file.parent)

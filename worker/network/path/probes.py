@@ -11,7 +11,7 @@ from enum import IntEnum
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
-from pyswarm.worker.network.data_path import stand_in, tunnel_hardware_address
+from pyswarm.worker.network.data_path import tunnel_address, tunnel_hardware_address
 
 GROUP = IPv4Address("224.0.0.254")
 GROUP_AT = 30
@@ -55,7 +55,7 @@ def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
     """Return what a packet socket is to send. `full_bytes` is the length of a full packet."""
     kind = Kind.SMALL if probe.is_answer else probe.kind
     length = max(_SMALL_BYTES, full_bytes if kind is Kind.FULL else 0)
-    source = IPv4Address(stand_in(probe.sender)).packed
+    source = IPv4Address(tunnel_address(probe.sender)).packed
     body = _BODY.pack(_MARK, probe.kind, probe.is_answer) + bytes(length - _SMALL_BYTES)
 
     def ip_header(checksum: int) -> bytes:

@@ -7,7 +7,7 @@ peer in front of the user and therefore wait much longer; this one only steers n
 from collections.abc import Container
 from dataclasses import dataclass
 
-from pyswarm.worker.network.path.rounds import Way
+from pyswarm.worker.network.path.rounds import PeerPath
 
 MISSES_UNREACHABLE = 3
 """Consecutive unanswered probes after which new connections avoid a peer."""
@@ -35,37 +35,37 @@ class Reachability:
     """A peer is reachable until probes show otherwise."""
 
     def __init__(self) -> None:
-        self.unreachable: set[Way] = set()
-        self.silent: set[Way] = set()
-        self._histories: dict[Way, _History] = {}
+        self.unreachable: set[PeerPath] = set()
+        self.silent: set[PeerPath] = set()
+        self._histories: dict[PeerPath, _History] = {}
 
-    def retain(self, ways: Container[Way]) -> None:
+    def retain(self, paths: Container[PeerPath]) -> None:
         """Forget all other paths."""
-        self._histories = {way: history for way, history in self._histories.items() if way in ways}
+        self._histories = {path: history for path, history in self._histories.items() if path in paths}
         self.unreachable &= self._histories.keys()
         self.silent &= self._histories.keys()
 
-    def record_probe(self, way: Way) -> None:
+    def record_probe(self, path: PeerPath) -> None:
         """A probe is being sent, so the previous one is lost unless it was answered."""
-        history = self._histories.setdefault(way, _History())
+        history = self._histories.setdefault(path, _History())
         if history.awaits_answer:
             history.misses, history.answers = history.misses + 1, 0
         history.awaits_answer = True
-        if history.misses >= MISSES_UNREACHABLE and way not in self.unreachable:
-            self.unreachable.add(way)
+        if history.misses >= MISSES_UNREACHABLE and path not in self.unreachable:
+            self.unreachable.add(path)
             doubled = 2 * history.answers_to_recover or ANSWERS_TO_RECOVER
             history.answers_to_recover = min(doubled, _ANSWERS_TO_RECOVER_MAX)
         if history.misses >= MISSES_SILENT:
-            self.silent.add(way)
+            self.silent.add(path)
 
-    def record_answer(self, way: Way) -> None:
+    def record_answer(self, path: PeerPath) -> None:
         """Only the first answer to a probe counts: several kinds are sent together."""
-        history = self._histories.get(way)
+        history = self._histories.get(path)
         if history is None or not history.awaits_answer:
             return
         history.awaits_answer, history.misses, history.answers = False, 0, history.answers + 1
-        self.silent.discard(way)
+        self.silent.discard(path)
         if history.answers >= history.answers_to_recover:
-            self.unreachable.discard(way)
+            self.unreachable.discard(path)
         if history.answers >= _ANSWERS_TO_FORGET_RELAPSES:
             history.answers_to_recover = 0

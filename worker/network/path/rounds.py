@@ -26,11 +26,11 @@ ATTEMPT_SECONDS = 2.0
 ATTEMPTS_AT_ONCE = 64
 """Per second. Half are reserved for retries: with more paths than that allows, rounds are less frequent."""
 
-_TOLD_SECONDS = 10.0
+_PROPAGATION_SECONDS = 10.0
 _ANSWERS_FOR_A_VERDICT = 8
 """So many small probes are answered before another kind, sent along with each, counts as one that does not pass."""
 
-_USUAL_MTU = 1500
+_DEFAULT_MTU = 1500
 
 
 class Tunnel(IntEnum):
@@ -39,7 +39,7 @@ class Tunnel(IntEnum):
     ENCRYPTED = ENCRYPTED_VNI
 
 
-class Way(NamedTuple):
+class PeerPath(NamedTuple):
     tunnel: Tunnel
     number: int
 
@@ -61,9 +61,9 @@ class Verdict(Enum):
     ONLY_SMALL = auto()
 
 
-def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
+def paths_of(views: Views, own: DataPath) -> dict[PeerPath, Target]:
     """Return the paths that this node must probe."""
-    ways: dict[Way, Target] = {}
+    paths: dict[PeerPath, Target] = {}
     groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _partners_in_mesh(views), 0)]
     groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
     for tunnel, peers, mtu in groups:
@@ -71,11 +71,11 @@ def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
         for number in peers:
             if (peer := views.peers.get(number)) is None:
                 continue  # this node
-            both_take = min(own.mtu or _USUAL_MTU, peer.mtu or _USUAL_MTU) - overhead
-            way, full_bytes = Way(tunnel, number), min(both_take, mtu or both_take)
-            if way not in ways or ways[way].full_bytes < full_bytes:
-                ways[way] = Target(peer, full_bytes)
-    return ways
+            both_take = min(own.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU) - overhead
+            path, full_bytes = PeerPath(tunnel, number), min(both_take, mtu or both_take)
+            if path not in paths or paths[path].full_bytes < full_bytes:
+                paths[path] = Target(peer, full_bytes)
+    return paths
 
 
 def tunnels_of(views: Views) -> frozenset[Tunnel]:
@@ -85,11 +85,11 @@ def tunnels_of(views: Views) -> frozenset[Tunnel]:
     return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
 
 
-def changes_ways(changes: Changes) -> bool:
+def changes_paths(changes: Changes) -> bool:
     """Whether these changes may affect paths or tunnels. A node that is already a peer may join a network."""
-    if changes.peers or changes.mesh_peers or changes.place or any(None in turn for turn in changes.shares):
+    if changes.peers or changes.mesh_peers or changes.place or any(None in delta for delta in changes.shares):
         return True
-    return any(None in each.settings or any(None in turn for turn in each.endpoints) for each in changes.networks)
+    return any(None in each.settings or any(None in delta for delta in each.endpoints) for each in changes.networks)
 
 
 def _partners_in_mesh(views: Views) -> list[int]:
@@ -117,96 +117,96 @@ class _Round:
 
 class Rounds:
     def __init__(self) -> None:
-        self._rounds: dict[Way, _Round] = {}
-        self._schedule: list[tuple[float, int, Way]] = []
+        self._rounds: dict[PeerPath, _Round] = {}
+        self._schedule: list[tuple[float, int, PeerPath]] = []
         self._tickets = count(1)
-        self.faults: dict[Way, Verdict] = {}
+        self.faults: dict[PeerPath, Verdict] = {}
         """The last verdict of each path that is not open."""
         self.reached_in_mesh: set[int] = set()
         """The peers whose last verdict in the mesh's tunnel was OPEN, even if they are no longer probed."""
 
-    def want(self, ways: Mapping[Way, Target], now: float) -> None:
+    def want(self, paths: Mapping[PeerPath, Target], now: float) -> None:
         """Probe these paths from now on. The state of one whose target has changed is reset."""
-        for way in [way for way, known in self._rounds.items() if ways.get(way) != known.target]:
-            del self._rounds[way]
-            self.faults.pop(way, None)
-        for way, target in ways.items():
-            if way not in self._rounds:
-                self._begin(way, target, None, at=now)
+        for path in [path for path, known in self._rounds.items() if paths.get(path) != known.target]:
+            del self._rounds[path]
+            self.faults.pop(path, None)
+        for path, target in paths.items():
+            if path not in self._rounds:
+                self._begin(path, target, None, at=now)
 
-    def target_of(self, way: Way) -> Target:
-        return self._rounds[way].target
+    def target_of(self, path: PeerPath) -> Target:
+        return self._rounds[path].target
 
-    def ways(self) -> Collection[Way]:
+    def paths(self) -> Collection[PeerPath]:
         return self._rounds.keys()
 
-    def has(self, way: Way) -> bool:
-        return way in self._rounds
+    def has(self, path: PeerPath) -> bool:
+        return path in self._rounds
 
-    def verdict_of(self, way: Way) -> Verdict | None:
+    def verdict_of(self, path: PeerPath) -> Verdict | None:
         """Return None during the path's first round."""
-        return self._rounds[way].verdict
+        return self._rounds[path].verdict
 
-    def begin_anew(self, way: Way, now: float) -> None:
+    def restart(self, path: PeerPath, now: float) -> None:
         """Reset the state of a path."""
-        self._begin(way, self._rounds[way].target, None, at=now)
+        self._begin(path, self._rounds[path].target, None, at=now)
 
-    def attempts(self, now: float) -> Iterator[tuple[Way, list[Kind]]]:
+    def attempts(self, now: float) -> Iterator[tuple[PeerPath, list[Kind]]]:
         """Yield what must be sent now, and conclude the rounds that have used up their attempts."""
         left = ATTEMPTS_AT_ONCE
         while left and self._schedule and self._schedule[0][0] <= now:
-            _, ticket, way = heapq.heappop(self._schedule)
-            known = self._rounds.get(way)
+            _, ticket, path = heapq.heappop(self._schedule)
+            known = self._rounds.get(path)
             if known is None or known.ticket != ticket:
                 continue
-            if known.attempts >= self._patience():
-                self._begin(way, known.target, _verdict_on_silence(known), at=now)
+            if known.attempts >= self._max_attempts():
+                self._begin(path, known.target, _verdict_on_timeout(known), at=now)
                 continue
             left -= 1
             known.attempts += 1
-            heapq.heappush(self._schedule, (now + ATTEMPT_SECONDS, ticket, way))
-            yield way, sorted(known.missing | {Kind.SMALL})
+            heapq.heappush(self._schedule, (now + ATTEMPT_SECONDS, ticket, path))
+            yield path, sorted(known.missing | {Kind.SMALL})
 
-    def heard(self, way: Way) -> None:
+    def heard(self, path: PeerPath) -> None:
         """Record the peer's own probe. It counts only after a failed attempt, since the path may have closed since."""
-        if way in self._rounds and self._rounds[way].attempts > 1:
-            self._rounds[way].is_heard = True
+        if path in self._rounds and self._rounds[path].attempts > 1:
+            self._rounds[path].is_heard = True
 
-    def answered(self, way: Way, kind: Kind, now: float) -> None:
-        known = self._rounds.get(way)
+    def answered(self, path: PeerPath, kind: Kind, now: float) -> None:
+        known = self._rounds.get(path)
         if known is None or not known.attempts:
             return
         known.missing.discard(kind)
         known.small_answers += kind is Kind.SMALL
         if known.verdict in (Verdict.UNHEARD, Verdict.DEAF):
             known.verdict = None
-            del self.faults[way]
+            del self.faults[path]
         if not known.missing:
             pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_AT_ONCE)
-            self._begin(way, known.target, Verdict.OPEN, at=now + pause)
+            self._begin(path, known.target, Verdict.OPEN, at=now + pause)
         elif known.small_answers > _ANSWERS_FOR_A_VERDICT:
             verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in known.missing else Verdict.ONLY_SMALL
-            self._begin(way, known.target, verdict, at=now + ATTEMPT_SECONDS)
+            self._begin(path, known.target, verdict, at=now + ATTEMPT_SECONDS)
 
-    def _begin(self, way: Way, target: Target, verdict: Verdict | None, *, at: float) -> None:
+    def _begin(self, path: PeerPath, target: Target, verdict: Verdict | None, *, at: float) -> None:
         ticket = next(self._tickets)
-        self._rounds[way] = _Round(target, ticket, verdict)
-        heapq.heappush(self._schedule, (at, ticket, way))
+        self._rounds[path] = _Round(target, ticket, verdict)
+        heapq.heappush(self._schedule, (at, ticket, path))
         if verdict in (None, Verdict.OPEN):
-            self.faults.pop(way, None)
+            self.faults.pop(path, None)
         elif verdict is not None:
-            self.faults[way] = verdict
-        if way.tunnel is Tunnel.MESH and verdict is Verdict.OPEN:
-            self.reached_in_mesh.add(way.number)
-        elif way.tunnel is Tunnel.MESH and verdict is not None:
-            self.reached_in_mesh.discard(way.number)
+            self.faults[path] = verdict
+        if path.tunnel is Tunnel.MESH and verdict is Verdict.OPEN:
+            self.reached_in_mesh.add(path.number)
+        elif path.tunnel is Tunnel.MESH and verdict is not None:
+            self.reached_in_mesh.discard(path.number)
 
-    def _patience(self) -> float:
+    def _max_attempts(self) -> float:
         """Return how many attempts a round has."""
-        return (_TOLD_SECONDS + 2 * grace_seconds(period_seconds(1.0, len(self._rounds)))) / ATTEMPT_SECONDS
+        return (_PROPAGATION_SECONDS + 2 * grace_seconds(period_seconds(1.0, len(self._rounds)))) / ATTEMPT_SECONDS
 
 
-def _verdict_on_silence(over: _Round) -> Verdict | None:
+def _verdict_on_timeout(over: _Round) -> Verdict | None:
     if len(over.missing) < len(Kind):
         return over.verdict  # some were answered, and too few to tell what the others lack
     return Verdict.DEAF if over.is_heard else Verdict.UNHEARD

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pyswarm.worker.network import ethtool
 from pyswarm.worker.network.path import probes
 from pyswarm.worker.network.path.probes import Probe
-from pyswarm.worker.network.rtnetlink import Door, Link
+from pyswarm.worker.network.rtnetlink import Link, RtnetlinkSocket
 
 _PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
 _ATTACH_FILTER, _FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER = 26, 32, 33
@@ -37,8 +37,8 @@ _FILTER = (
 
 def tap(vni: int) -> "Tap | None":
     """Return a tap of the tunnel with that identifier in the calling thread's namespace, if one is up there."""
-    with Door() as door:
-        link = next((each for each in door.links() if each.vxlan and each.vxlan.vni == vni and each.is_up), None)
+    with RtnetlinkSocket() as rtnl:
+        link = next((each for each in rtnl.links() if each.vxlan and each.vxlan.vni == vni and each.is_up), None)
     return Tap(link) if link is not None else None
 
 

@@ -15,16 +15,16 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import OwnPlace, Peer
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces, netlink, rtnetlink
-from pyswarm.worker.network.data_path import stand_in
+from pyswarm.worker.network.data_path import tunnel_address
 from pyswarm.worker.network.path import keys
 from pyswarm.worker.network.path import wireguard_messages as messages
-from pyswarm.worker.network.path.wireguard_messages import Device, Partner
-from pyswarm.worker.network.rtnetlink import GONE, Door, Link, Route
-from pyswarm.worker.network.views import Turn
+from pyswarm.worker.network.path.wireguard_messages import Device, WireGuardPeer
+from pyswarm.worker.network.rtnetlink import GONE, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.views import Delta
 
 DEVICE = "pswwg"
 
-_STAND_INS_PREFIX_LENGTH = 8
+_TUNNEL_ADDRESS_PREFIX_LENGTH = 8
 _GENERIC_NETLINK = 16
 _ANSWER_BYTES = 64 * 1024
 
@@ -44,34 +44,37 @@ class WireGuard:
         """
         private_key = keys.private_key(self._paths)
         changed = []
-        with namespaces.within(namespace, Door) as door:
-            link = door.link(DEVICE) or _make(door, namespace)
+        with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
+            link = rtnl.link(DEVICE) or _make(rtnl, namespace)
             with closing(namespaces.within(namespace, _Control)) as control:
                 present = control.read()
                 try:
                     if (present.public_key, present.port) != (keys.public_key(private_key), place.port + 1):
-                        control.ask(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
+                        control.request(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
                         changed.append(f"{DEVICE} key and port")
                     if present.partners != (partners := _partners(peers, place)):
                         control.change(present.partners, partners)
                         changed.append(f"{DEVICE} peers")
                     if not link.is_up or link.mtu != mtu:
-                        door.ask([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
+                        rtnl.ask([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
                         changed.append(f"link {DEVICE}")
                 except OSError as error:
                     if error.errno != errno.EADDRINUSE:
                         raise
                     raise _port_in_use(place.port + 1) from error
-            _give_address(door, link, stand_in(place.number))
+            _give_address(rtnl, link, tunnel_address(place.number))
         self._set_up = namespace, place
         return changed
 
-    def follow(self, turns: Iterable[Turn[Peer]]) -> None:
+    def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
         """Take in peers that came, went, or have another address or key, after a `converge`."""
         assert self._set_up is not None, "converge comes first"
         namespace, place = self._set_up
-        listed = list(turns)
-        had, wanted = _partners((turn.old for turn in listed), place), _partners((turn.new for turn in listed), place)
+        listed = list(deltas)
+        had, wanted = (
+            _partners((delta.old for delta in listed), place),
+            _partners((delta.new for delta in listed), place),
+        )
         if had != wanted:
             with closing(namespaces.within(namespace, _Control)) as control:
                 control.change(had, wanted)
@@ -80,8 +83,8 @@ class WireGuard:
         """Remove the device, and so its UDP socket, if it is there."""
         self._set_up = None
         if namespaces.is_pinned(namespace):
-            with namespaces.within(namespace, Door) as door:
-                door.ask([rtnetlink.del_link(DEVICE)], accept=GONE)
+            with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
+                rtnl.ask([rtnetlink.del_link(DEVICE)], accept=GONE)
 
     def close(self) -> None:
         """Follow no more; the device stays."""
@@ -96,14 +99,14 @@ class _Control:
         self._family = 0
 
     def read(self) -> Device:
-        return messages.decode_device(self.ask(messages.get_device(DEVICE), netlink.DUMP))
+        return messages.decode_device(self.request(messages.get_device(DEVICE), netlink.DUMP))
 
-    def change(self, had: dict[bytes, Partner], wanted: dict[bytes, Partner]) -> None:
+    def change(self, had: dict[bytes, WireGuardPeer], wanted: dict[bytes, WireGuardPeer]) -> None:
         put = [partner for key, partner in wanted.items() if had.get(key) != partner]
         for body in messages.set_partners(DEVICE, put=put, gone=sorted(had.keys() - wanted.keys())):
-            self.ask(body)
+            self.request(body)
 
-    def ask(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:
+    def request(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:
         """Return the answers. Raises OSError."""
         if not self._family:
             (answer,) = self._exchange(messages.CONTROLLER, netlink.ACK, messages.get_family())
@@ -126,13 +129,13 @@ class _Control:
                     return answers
 
 
-def _partners(peers: Iterable[Peer | None], place: OwnPlace) -> dict[bytes, Partner]:
-    found = (messages.partner_of(peer, place.port + 1) for peer in peers if peer and peer.number != place.number)
-    return {partner.key: partner for partner in found if partner is not None}
+def _partners(peers: Iterable[Peer | None], place: OwnPlace) -> dict[bytes, WireGuardPeer]:
+    candidates = (messages.partner_of(peer, place.port + 1) for peer in peers if peer and peer.number != place.number)
+    return {partner.key: partner for partner in candidates if partner is not None}
 
 
-def _make(door: Door, namespace: Path) -> Link:
-    with Door() as machine, namespace.open("rb") as opened:
+def _make(rtnl: RtnetlinkSocket, namespace: Path) -> Link:
+    with RtnetlinkSocket() as machine, namespace.open("rb") as opened:
         try:
             machine.ask([rtnetlink.new_link(DEVICE, "wireguard", namespace=opened.fileno())])
         except OSError as error:
@@ -142,17 +145,17 @@ def _make(door: Door, namespace: Path) -> Link:
                 "this node's kernel has no WireGuard, without which it carries no packet of an encrypted network",
                 remedy="Load it with `modprobe wireguard`, or start the machine with a kernel that has it.",
             ) from error
-    return door.existing_link(DEVICE)
+    return rtnl.existing_link(DEVICE)
 
 
-def _give_address(door: Door, link: Link, address: str) -> None:
+def _give_address(rtnl: RtnetlinkSocket, link: Link, address: str) -> None:
     """Make this the device's only IPv4 address, and add the route to all tunnel addresses."""
-    present = [each for each in door.addresses() if each.link == link.ifindex and ":" not in each.address]
+    present = [each for each in rtnl.addresses() if each.link == link.ifindex and ":" not in each.address]
     requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
     if len(requests) == len(present):
         requests.append(rtnetlink.new_address(link.ifindex, address, 32))
     # The kernel takes a route that is there already as no change.
-    door.ask([*requests, rtnetlink.put_route(Route(stand_in(0), _STAND_INS_PREFIX_LENGTH, link.ifindex))])
+    rtnl.ask([*requests, rtnetlink.put_route(Route(tunnel_address(0), _TUNNEL_ADDRESS_PREFIX_LENGTH, link.ifindex))])
 
 
 def _port_in_use(port: int) -> FailedPrecondition:

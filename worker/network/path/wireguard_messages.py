@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, ip_address
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network.data_path import stand_in
+from pyswarm.worker.network.data_path import tunnel_address
 from pyswarm.worker.network.netlink import aligned, attribute, attributes, nested, text
 from pyswarm.worker.network.rtnetlink import wire
 
@@ -30,7 +30,7 @@ _PEERS_AT_ONCE = 256
 """An attribute holds 64 KiB, and a peer takes 112 bytes."""
 
 
-class Partner(NamedTuple):
+class WireGuardPeer(NamedTuple):
     """A peer as WireGuard knows it: where its packets go, and the (address, prefix length) they may have inside."""
 
     key: bytes
@@ -44,16 +44,18 @@ class Device(NamedTuple):
 
     public_key: str
     port: int
-    partners: dict[bytes, Partner]
+    partners: dict[bytes, WireGuardPeer]
 
 
-def partner_of(peer: Peer, port: int) -> Partner | None:
+def partner_of(peer: Peer, port: int) -> WireGuardPeer | None:
     """Return None for a peer without a key or an address: nothing is sent to it, and nothing taken from it."""
     try:
         key, address = base64.b64decode(peer.public_key, validate=True), ip_address(ip_address(peer.address).packed)
     except ValueError:
         return None
-    return Partner(key, str(address), port, ((stand_in(peer.number), 32),)) if len(key) == _KEY_BYTES else None
+    return (
+        WireGuardPeer(key, str(address), port, ((tunnel_address(peer.number), 32),)) if len(key) == _KEY_BYTES else None
+    )
 
 
 def get_family() -> bytes:
@@ -72,7 +74,7 @@ def set_device(name: str, *, private_key: bytes, port: int) -> bytes:
     return _setting(name, attribute(_PRIVATE_KEY, private_key), attribute(_PORT, struct.pack("=H", port)))
 
 
-def set_partners(name: str, *, put: Sequence[Partner], gone: Sequence[bytes]) -> Iterator[bytes]:
+def set_partners(name: str, *, put: Sequence[WireGuardPeer], gone: Sequence[bytes]) -> Iterator[bytes]:
     """Yield the messages that add or change some peers and remove others by key. Sessions with the rest continue."""
     entries = [nested(0, attribute(_PEER_KEY, key), wire.number(_PEER_FLAGS, _REMOVE)) for key in gone]
     entries += map(_partner, put)
@@ -83,13 +85,13 @@ def set_partners(name: str, *, put: Sequence[Partner], gone: Sequence[bytes]) ->
 def decode_device(bodies: Iterable[bytes]) -> Device:
     """Merge the messages of a dump: a peer may be continued in the next one."""
     own: dict[int, bytes] = {}
-    partners: dict[bytes, Partner] = {}
+    partners: dict[bytes, WireGuardPeer] = {}
     for body in bodies:
-        found = attributes(body[_HEAD.size :])
-        own |= found
-        for entry in _entries(found.get(_PEERS, b"")):
+        attrs = attributes(body[_HEAD.size :])
+        own |= attrs
+        for entry in _entries(attrs.get(_PEERS, b"")):
             key = entry[_PEER_KEY]
-            begun = partners.get(key) or Partner(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
+            begun = partners.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
             allowed = _entries(entry.get(_PEER_ALLOWED, b""))
             more = tuple((wire.read_address(each[_ALLOWED_ADDRESS]), each[_ALLOWED_LENGTH][0]) for each in allowed)
             partners[key] = begun._replace(allowed=begun.allowed + more)
@@ -100,7 +102,7 @@ def _setting(name: str, *settings: bytes) -> bytes:
     return _HEAD.pack(_SET_DEVICE, _VERSION) + text(_NAME, name) + b"".join(settings)
 
 
-def _partner(partner: Partner) -> bytes:
+def _partner(partner: WireGuardPeer) -> bytes:
     allowed = (
         nested(
             0,

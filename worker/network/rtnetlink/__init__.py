@@ -6,7 +6,7 @@ rtnetlink(7).
 """
 
 from pyswarm.worker.network.rtnetlink.addresses import Address, del_address, new_address
-from pyswarm.worker.network.rtnetlink.door import EXISTS, GONE, Door
+from pyswarm.worker.network.rtnetlink.door import EXISTS, GONE, RtnetlinkSocket
 from pyswarm.worker.network.rtnetlink.links import (
     ALIAS_BYTES,
     LOOPBACK_INDEX,
@@ -18,8 +18,8 @@ from pyswarm.worker.network.rtnetlink.links import (
     new_link,
     new_veth,
     new_vxlan,
+    port_hairpin,
     port_isolated,
-    port_sends_back,
     port_up,
     release_port,
     route_loopback_addresses,
@@ -67,7 +67,6 @@ __all__ = [
     "STATIC_PROTOCOL",
     "UNREACHABLE",
     "Address",
-    "Door",
     "FdbEntry",
     "Link",
     "Neighbour",
@@ -75,6 +74,7 @@ __all__ = [
     "Request",
     "Retired",
     "Route",
+    "RtnetlinkSocket",
     "Rule",
     "Vxlan",
     "Watch",
@@ -93,8 +93,8 @@ __all__ = [
     "new_rule",
     "new_veth",
     "new_vxlan",
+    "port_hairpin",
     "port_isolated",
-    "port_sends_back",
     "port_up",
     "put_fdb_entry",
     "put_neighbour",

@@ -51,5 +51,5 @@ def decode_address(body: bytes) -> Address | None:
     family, prefix_length, _, _, index = _HEAD.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return None
-    found = attributes(body[_HEAD.size :])
-    return Address(index, wire.read_address(found.get(_LOCAL) or found.get(_ADDRESS)), prefix_length)
+    attrs = attributes(body[_HEAD.size :])
+    return Address(index, wire.read_address(attrs.get(_LOCAL) or attrs.get(_ADDRESS)), prefix_length)

@@ -36,24 +36,24 @@ EXISTS = (errno.EEXIST,)
 GONE = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
 """Refusals that mean that there is nothing to do: a link, a neighbour or rule, a route, an address is not there."""
 
-_NETLINK_LEVEL, _SHORT_REFUSALS, _REFUSALS_IN_WORDS, _DUMPS_ARE_FILTERED = 270, 10, 11, 12
+_NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 270, 10, 11, 12
 _WORDS = 1
 _WORDS_AT = 4 + netlink.HEADER.size
 
 _ANSWER_BYTES = 64 * 1024
-_AT_ONCE = 128
+_BATCH_SIZE = 128
 """Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
 
-_LOOK_AGAIN_SECONDS = 0.001
+_POLL_SECONDS = 0.001
 _FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
-class Door:
+class RtnetlinkSocket:
     """A netlink socket in the network namespace of the thread that made it; it stays there."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
-        for option in (_SHORT_REFUSALS, _REFUSALS_IN_WORDS, _DUMPS_ARE_FILTERED):
+        for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK):
             self._socket.setsockopt(_NETLINK_LEVEL, option, 1)
         self._socket.bind((0, 0))
         self.port: int = self._socket.getsockname()[0]
@@ -66,8 +66,8 @@ class Door:
         """
         refusals = [
             refusal
-            for start in range(0, len(requests), _AT_ONCE)
-            for refusal in self._refusals(requests[start : start + _AT_ONCE], start + 1)
+            for start in range(0, len(requests), _BATCH_SIZE)
+            for refusal in self._refusals(requests[start : start + _BATCH_SIZE], start + 1)
             if netlink.refusal(refusal[1]) not in accept
         ]
         if refusals:
@@ -98,15 +98,15 @@ class Door:
         """
         return self.existing_state(name).carries
 
-    def await_passage(self, name: str, *, deadline: float) -> bool:
+    def await_carrier(self, name: str, *, deadline: float) -> bool:
         """Wait until a link passes packets on; return whether it does by `deadline`, of the monotonic clock."""
         while not self.carries(name):
             if time.monotonic() >= deadline:
                 return False
-            time.sleep(_LOOK_AGAIN_SECONDS)
+            time.sleep(_POLL_SECONDS)
         return True
 
-    def merge_no_packets(self, name: str) -> None:
+    def disable_gro(self, name: str) -> None:
         """Disable generic receive offload on a link (`ethtool -K NAME gro off`). Raises OSError."""
         ethtool.ask(self._socket, name, ethtool.SET_RECEIVE_OFFLOAD, 0)
 
@@ -127,8 +127,8 @@ class Door:
     def routes(self, table: int = MAIN_TABLE, *, link: int = 0) -> list[Route]:
         """Return the routes of one table, IPv4 and IPv6: all, or those through `link`."""
         # A kernel without IPv6 answers the question for that family with the routes of all others.
-        found = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
-        return list(dict.fromkeys(route for some in found for route in some if route.table == table))
+        by_family = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
+        return list(dict.fromkeys(route for some in by_family for route in some if route.table == table))
 
     def rules(self, family: int) -> list[Rule]:
         return self._dump(get_rules(family), decode_rule)
@@ -136,7 +136,7 @@ class Door:
     def close(self) -> None:
         self._socket.close()
 
-    def __enter__(self) -> "Door":
+    def __enter__(self) -> "RtnetlinkSocket":
         return self
 
     def __exit__(
@@ -163,32 +163,32 @@ class Door:
                 for number, (kind, flags, body) in enumerate(requests, start=first)
             )
         )
-        found = []
+        errors = []
         while True:
             for kind, number, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
                 if kind == netlink.ERROR and netlink.refusal(body):
-                    found.append((number, body))
+                    errors.append((number, body))
                 if kind == netlink.ERROR and number == last:
-                    return found
+                    return errors
 
     def _dump(self, request: Request, decode: Callable[[bytes], T | None]) -> list[T]:
-        asked, flags, body = request
-        self._socket.send(netlink.message(asked, flags | netlink.REQUEST | netlink.DUMP, 1, body))
-        told: list[bytes] = []
+        request_type, flags, body = request
+        self._socket.send(netlink.message(request_type, flags | netlink.REQUEST | netlink.DUMP, 1, body))
+        bodies: list[bytes] = []
         while True:
             for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
                 if kind not in (netlink.DONE, netlink.ERROR):
-                    told.append(answer)
+                    bodies.append(answer)
                 elif netlink.refusal(answer) in (0, errno.ENOENT):  # a table without routes does not exist
-                    return [each for each in map(decode, told) if each is not None]
+                    return [each for each in map(decode, bodies) if each is not None]
                 else:
-                    raise _error(f"for all of type {asked}", answer)
+                    raise _error(f"for all of type {request_type}", answer)
 
 
-def _existing(found: T | None, name: str) -> T:
-    if found is None:
+def _existing(link: T | None, name: str) -> T:
+    if link is None:
         raise OSError(errno.ENODEV, f"rtnetlink request for {name}: {os.strerror(errno.ENODEV)}")
-    return found
+    return link
 
 
 def _error(request: str, body: bytes) -> OSError:

@@ -13,7 +13,7 @@ _ADDRESS, _NAME, _MTU, _MASTER, _STATE, _INFO, _ALIAS, _GROUP, _NAMESPACE = 1, 3
 _PEER_NAMESPACE_ID = 37
 _STATE_UP = 6
 _INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
-_PORT_SENDS_BACK, _PORT_ISOLATED = 4, 33
+_PORT_HAIRPIN, _PORT_ISOLATED = 4, 33
 _VXLAN_ID, _VXLAN_LOCAL, _VXLAN_LEARNING, _VXLAN_PORT, _VXLAN_LOCAL6 = 1, 4, 7, 15, 17
 _OF_FAMILIES, _IPV4_SETTINGS, _ROUTE_LOCALNET = 26, 1, 26
 _UP = 0x1
@@ -139,9 +139,9 @@ def release_port(name: str) -> Request:
     return _NEWLINK, 0, _link(name) + wire.number(_MASTER, 0)
 
 
-def port_sends_back(name: str) -> Request:
+def port_hairpin(name: str) -> Request:
     """Enable hairpin mode: the bridge may send packets back out of the port on which they arrived."""
-    return _port(name, attribute(_PORT_SENDS_BACK, b"\1"))
+    return _port(name, attribute(_PORT_HAIRPIN, b"\1"))
 
 
 def port_isolated(name: str, *, is_isolated: bool = True) -> Request:
@@ -183,24 +183,24 @@ def decode_state(body: bytes) -> State:
 
 def decode_link(body: bytes) -> Link:
     _, _, index, flags, _ = _LINK.unpack_from(body)
-    found = attributes(body[_LINK.size :])
-    info = attributes(found.get(_INFO, b""))
+    attrs = attributes(body[_LINK.size :])
+    info = attributes(attrs.get(_INFO, b""))
     kind = read_text(info.get(_INFO_KIND))
     port = attributes(info.get(_INFO_PORT_DATA, b"")) if read_text(info.get(_INFO_PORT_KIND)) == "bridge" else {}
     return Link(
         ifindex=index,
-        name=read_text(found[_NAME]),
+        name=read_text(attrs[_NAME]),
         kind=kind,
-        hardware_address=found.get(_ADDRESS, b"").hex(":"),
-        mtu=wire.read_number(found.get(_MTU)),
+        hardware_address=attrs.get(_ADDRESS, b"").hex(":"),
+        mtu=wire.read_number(attrs.get(_MTU)),
         is_up=bool(flags & _UP),
-        carries=found[_STATE][0] == _STATE_UP,
-        alias=read_text(found.get(_ALIAS)),
+        carries=attrs[_STATE][0] == _STATE_UP,
+        alias=read_text(attrs.get(_ALIAS)),
         vxlan=_decode_vxlan(attributes(info[_INFO_DATA])) if kind == "vxlan" else None,
-        master=wire.read_number(found.get(_MASTER)),
-        has_hairpin=port.get(_PORT_SENDS_BACK) == b"\1",
+        master=wire.read_number(attrs.get(_MASTER)),
+        has_hairpin=port.get(_PORT_HAIRPIN) == b"\1",
         is_isolated=port.get(_PORT_ISOLATED) == b"\1",
-        peer_namespace_id=wire.read_number(found[_PEER_NAMESPACE_ID]) if _PEER_NAMESPACE_ID in found else None,
+        peer_namespace_id=wire.read_number(attrs[_PEER_NAMESPACE_ID]) if _PEER_NAMESPACE_ID in attrs else None,
     )
 
 

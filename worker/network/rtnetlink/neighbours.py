@@ -64,16 +64,16 @@ def decode_neighbour(body: bytes) -> Neighbour | None:
     _, link, state, _, _ = _HEAD.unpack_from(body)
     if not state & _PERMANENT:
         return None
-    found = attributes(body[_HEAD.size :])
-    return Neighbour(link, wire.read_address(found[_DESTINATION]), found.get(_HARDWARE, b"").hex(":"))
+    attrs = attributes(body[_HEAD.size :])
+    return Neighbour(link, wire.read_address(attrs[_DESTINATION]), attrs.get(_HARDWARE, b"").hex(":"))
 
 
 def decode_fdb_entry(body: bytes) -> FdbEntry | None:
     """Return None for one that leads to no other machine."""
-    found = attributes(body[_HEAD.size :])
-    if _DESTINATION not in found:
+    attrs = attributes(body[_HEAD.size :])
+    if _DESTINATION not in attrs:
         return None
-    return FdbEntry(_HEAD.unpack_from(body)[1], found[_HARDWARE].hex(":"), wire.read_address(found[_DESTINATION]))
+    return FdbEntry(_HEAD.unpack_from(body)[1], attrs[_HARDWARE].hex(":"), wire.read_address(attrs[_DESTINATION]))
 
 
 def _pair(address: str, hardware_address: str) -> bytes:

@@ -6,24 +6,24 @@ container's namespace, which no caller waits for; `sweep` deletes the rest.
 """
 
 from pyswarm.worker.network.rtnetlink import links
-from pyswarm.worker.network.rtnetlink.door import GONE, Door
+from pyswarm.worker.network.rtnetlink.door import GONE, RtnetlinkSocket
 
 
 class Retired:
     """The retired links in the namespace of `rtnl`, including a predecessor's. The caller owns the socket."""
 
-    def __init__(self, door: Door) -> None:
-        self._door = door
+    def __init__(self, rtnl: RtnetlinkSocket) -> None:
+        self._rtnl = rtnl
         self._may_be_any = True
 
     def add(self, name: str) -> None:
         """Have a link pass nothing and its name be free, if it is there. Its other end stays for now."""
-        if (link := self._door.state(name)) is not None:
+        if (link := self._rtnl.state(name)) is not None:
             self._may_be_any = True
-            self._door.ask(links.retire_link(link.ifindex), accept=GONE)
+            self._rtnl.ask(links.retire_link(link.ifindex), accept=GONE)
 
     def sweep(self) -> None:
         """Remove them, with their other ends."""
         if self._may_be_any:
-            self._door.ask([links.del_retired_links()], accept=GONE)
+            self._rtnl.ask([links.del_retired_links()], accept=GONE)
             self._may_be_any = False

@@ -15,7 +15,7 @@ _RULE_PRIORITY, _RULE_MARK, _RULE_TABLE, _RULE_MASK, _RULE_PROTOCOL = 6, 10, 15,
 _TO_TABLE = 1
 _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 253, 254, 255
 _ON_LINK = 4
-_USUAL_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
+_DEFAULT_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
 
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
@@ -87,22 +87,22 @@ def get_routes(family: int, table: int, link: int) -> Request:
 def decode_route(body: bytes) -> Route | None:
     """Return None for a route that is none of IP."""
     family, length, _, _, _, protocol, _, kind, flags = _HEAD.unpack_from(body)
-    if family not in _USUAL_METRIC:
+    if family not in _DEFAULT_METRIC:
         return None
-    found = attributes(body[_HEAD.size :])
-    metric = wire.read_number(found.get(_METRIC))
+    attrs = attributes(body[_HEAD.size :])
+    metric = wire.read_number(attrs.get(_METRIC))
     return Route(
-        destination=wire.read_address(found.get(_DESTINATION)) or ("0.0.0.0" if family == socket.AF_INET else "::"),
+        destination=wire.read_address(attrs.get(_DESTINATION)) or ("0.0.0.0" if family == socket.AF_INET else "::"),
         prefix_length=length,
-        link=wire.read_number(found.get(_LINK)) if kind == UNICAST else 0,
-        gateway=wire.read_address(found.get(_GATEWAY)),
+        link=wire.read_number(attrs.get(_LINK)) if kind == UNICAST else 0,
+        gateway=wire.read_address(attrs.get(_GATEWAY)),
         is_on_link=bool(flags & _ON_LINK),
-        mtu=wire.read_number(attributes(found.get(_METRICS, b"")).get(_METRIC_MTU)),
-        source=wire.read_address(found.get(_SOURCE)),
-        table=wire.read_number(found.get(_TABLE)),
+        mtu=wire.read_number(attributes(attrs.get(_METRICS, b"")).get(_METRIC_MTU)),
+        source=wire.read_address(attrs.get(_SOURCE)),
+        table=wire.read_number(attrs.get(_TABLE)),
         protocol=protocol,
         kind=kind,
-        metric=0 if metric == _USUAL_METRIC[family] else metric,
+        metric=0 if metric == _DEFAULT_METRIC[family] else metric,
     )
 
 
@@ -124,10 +124,10 @@ def get_rules(family: int) -> Request:
 
 def decode_rule(body: bytes) -> Rule:
     """Decode a rule; its other selectors are ignored."""
-    found = attributes(body[_HEAD.size :])
-    numbers = (wire.read_number(found.get(kind)) for kind in (_RULE_PRIORITY, _RULE_TABLE, _RULE_MARK, _RULE_MASK))
+    attrs = attributes(body[_HEAD.size :])
+    numbers = (wire.read_number(attrs.get(kind)) for kind in (_RULE_PRIORITY, _RULE_TABLE, _RULE_MARK, _RULE_MASK))
     priority, table, mark, mask = numbers
-    return Rule(body[0], priority, table, mark, mask, found.get(_RULE_PROTOCOL, b"\0")[0])
+    return Rule(body[0], priority, table, mark, mask, attrs.get(_RULE_PROTOCOL, b"\0")[0])
 
 
 def _route(route: Route, scope: int) -> bytes:

@@ -37,20 +37,20 @@ class Watch:
 
         Changes to retired links are ignored.
         """
-        found: set[int] = set()
+        ports: set[int] = set()
         while True:
             try:
-                told = self._socket.recv(_READ_BYTES)
+                message = self._socket.recv(_READ_BYTES)
             except BlockingIOError:
-                return found
+                return ports
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
                     raise
-                found.add(0)  # more has changed than the socket holds
+                ports.add(0)  # more has changed than the socket holds
             else:
-                _, kind, _, _, port = netlink.HEADER.unpack_from(told)
-                if kind != _SETTINGS_ARE_GONE and not is_of_retired_link(kind, told[netlink.HEADER.size :]):
-                    found.add(port)
+                _, kind, _, _, port = netlink.HEADER.unpack_from(message)
+                if kind != _SETTINGS_ARE_GONE and not is_of_retired_link(kind, message[netlink.HEADER.size :]):
+                    ports.add(port)
 
     def close(self) -> None:
         self._socket.close()

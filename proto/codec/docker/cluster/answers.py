@@ -19,23 +19,23 @@ _NOT_PUBLIC: Final = ("UpdateConfig", "RollbackConfig", *(f"TaskTemplate.{path}"
 """Workers do not receive these fields, and must not show defaults in their place."""
 
 
-def service_answer(
+def service_response(
     service: Service, networks: Mapping[str, Network], *, insert_defaults: bool = False, is_whole: bool = True
 ) -> Json:
-    found = service_json(service, networks)
-    found["Spec"] = shown_spec(service.spec, service.as_sent, insert_defaults=insert_defaults)
+    result = service_json(service, networks)
+    result["Spec"] = shown_spec(service.spec, service.as_sent, insert_defaults=insert_defaults)
     if not is_whole:
-        without(found["Spec"], _NOT_PUBLIC)
+        without(result["Spec"], _NOT_PUBLIC)
     if service.previous_spec is not None:
-        found["PreviousSpec"] = docker_spec(service.previous_spec)
-    if not found["Endpoint"]["Ports"]:
-        del found["Endpoint"]["Ports"]
-    _escape_messages(found.get("UpdateStatus", {}))
+        result["PreviousSpec"] = docker_spec(service.previous_spec)
+    if not result["Endpoint"]["Ports"]:
+        del result["Endpoint"]["Ports"]
+    _escape_messages(result.get("UpdateStatus", {}))
     if _is_of_an_earlier_change(service):
-        del found["UpdateStatus"]
-    elif "UpdateStatus" in found and not service.update_status.started_at:
-        del found["UpdateStatus"]["StartedAt"]
-    return found
+        del result["UpdateStatus"]
+    elif "UpdateStatus" in result and not service.update_status.started_at:
+        del result["UpdateStatus"]["StartedAt"]
+    return result
 
 
 def _is_of_an_earlier_change(service: Service) -> bool:
@@ -47,7 +47,7 @@ def _is_of_an_earlier_change(service: Service) -> bool:
     return (before.task_template, before.endpoint_spec) == (spec.task_template, spec.endpoint_spec)
 
 
-class TaskAnswers:
+class TaskResponses:
     """Builds the task responses of one list. The part shared by the tasks of a revision is built once."""
 
     def __init__(
@@ -71,8 +71,8 @@ class TaskAnswers:
 
     def of(self, task: Task) -> Json:
         service, revision = self.origin_of(task)
-        found = task_json(task, revision, self._networks, spec=self._specs.get(task.revision_id, {}))
-        status = found["Status"]
+        result = task_json(task, revision, self._networks, spec=self._specs.get(task.revision_id, {}))
+        status = result["Status"]
         _escape_messages(status)
         if status.get("ContainerStatus", {}).get("ContainerID"):
             status["ContainerStatus"]["ContainerID"] = shown_id(status["ContainerStatus"]["ContainerID"])
@@ -80,29 +80,29 @@ class TaskAnswers:
             # Proxies send requests to every task that Docker calls running.
             status |= {"State": "starting", "Message": "it runs, and is not ready for connections"}
         ports = revision.ports if revision is not None and task.state is TaskState.RUNNING else ()
-        own = ports_json([port for port in ports if port.publish_mode is PublishMode.HOST])
-        status["PortStatus"] = {"Ports": own} if own else {}
+        host_ports = ports_json([port for port in ports if port.publish_mode is PublishMode.HOST])
+        status["PortStatus"] = {"Ports": host_ports} if host_ports else {}
         if task.job_iteration or (service is not None and service.spec.mode.is_job):
-            found["JobIteration"] = {"Index": task.job_iteration}
+            result["JobIteration"] = {"Index": task.job_iteration}
         if service is not None and service.spec.mode.replicated_job is not None and task.slot:
             # Docker counts a job's slots from 0, and its command waits for each of those.
-            found["Slot"] = task.slot - 1
+            result["Slot"] = task.slot - 1
         # `docker service ps` reads the image of every task.
-        return {"Labels": {}, "Spec": {"ContainerSpec": {}}, **found}
+        return {"Labels": {}, "Spec": {"ContainerSpec": {}}, **result}
 
 
-def node_answer(node: Node, tls_info: Json) -> Json:
-    found = without(node_json(node), ("Role", "Spec.DrainTimeout"))
-    found["Description"]["TLSInfo"] = tls_info
-    _escape_messages(found["Status"])
+def node_response(node: Node, tls_info: Json) -> Json:
+    result = without(node_json(node), ("Role", "Spec.DrainTimeout"))
+    result["Description"]["TLSInfo"] = tls_info
+    _escape_messages(result["Status"])
     # An agent of the first release reports no data path, and has fewer drivers.
     if node.description.data_path is not None:
         plugins = [{"Type": kind, "Name": name} for kind, names in DRIVERS.items() for name in names]
-        found["Description"]["Engine"]["Plugins"] = plugins
+        result["Description"]["Engine"]["Plugins"] = plugins
     # Docker's clients wait for the tasks of every node that is not down.
     if node.status.state is NodeState.DISCONNECTED:
-        found["Status"]["State"] = "down"
-    return found
+        result["Status"]["State"] = "down"
+    return result
 
 
 def _escape_messages(status: Json) -> None:

@@ -13,7 +13,7 @@ _SUBJECT = 5
 
 def tls_info(root_pem: str) -> Json:
     """Return the `TLSInfo` of an X.509 v3 certificate; for anything else, only `TrustRoot`."""
-    found: Json = {"TrustRoot": root_pem}
+    info: Json = {"TrustRoot": root_pem}
     try:
         der = base64.b64decode("".join(line for line in root_pem.splitlines() if not line.startswith("-")))
         at = _content(der, _content(der, 0)[0])[0]
@@ -21,10 +21,10 @@ def tls_info(root_pem: str) -> Json:
             at = _content(der, at)[1]
         for name in ("CertIssuerSubject", "CertIssuerPublicKey"):
             end = _content(der, at)[1]
-            found[name], at = base64.b64encode(der[at:end]).decode(), end
+            info[name], at = base64.b64encode(der[at:end]).decode(), end
     except (ValueError, IndexError):
         return {"TrustRoot": root_pem}
-    return found
+    return info
 
 
 def _content(der: bytes, at: int) -> tuple[int, int]:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.codec.docker.cluster.docker_form import at, docker_spec, without
 from pyswarm.proto.codec.docker.cluster.read_service import read_service
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.gpu_shares import task_problems, with_gpus_reserved
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.spec import ServiceSpec
@@ -44,7 +44,7 @@ _KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
 }
 """Clients of an older API version drop these fields unintentionally."""
 
-_PLACES: Final[Mapping[str, Callable[[Any], str]]] = {
+_ELEMENT_KEYS: Final[Mapping[str, Callable[[Any], str]]] = {
     "mounts": lambda mount: mount.target,
     "secrets": lambda reference: reference.path,
     "configs": lambda reference: reference.path,
@@ -57,11 +57,11 @@ _UNORDERED: Final = frozenset({"ports", "ulimits", "extra_hosts", "constraints",
 _OPTIONAL: Final[Mapping[str, Struct]] = {"confinement": Confinement(), "tuning": Tuning()}
 
 
-def changed_spec(stored: ServiceSpec, said: Reading, *, version: tuple[int, int]) -> ServiceSpec:
+def merge_service_update(stored: ServiceSpec, request: RecordingObject, *, version: tuple[int, int]) -> ServiceSpec:
     """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
     unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if version < since for path in paths)
-    shown = read_service(Reading(without(docker_spec(stored), unknown)))
-    sent = read_service(said)
+    shown = read_service(RecordingObject(without(docker_spec(stored), unknown)))
+    sent = read_service(request)
     template = sent.task_template
     # Clients learn the platforms when they ask the registry, which they need not do for an image that stays.
     if template.container_spec.image == shown.task_template.container_spec.image and not template.placement.platforms:
@@ -71,7 +71,7 @@ def changed_spec(stored: ServiceSpec, said: Reading, *, version: tuple[int, int]
     # The GPU count per task is a pyswarm-only field, and needs its reservation.
     if any(task_problems(spec.task_template)):
         spec = replace(spec, task_template=with_gpus_reserved(spec.task_template))
-    if at(said.said, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
+    if at(request.recorded, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
         container = replace(spec.task_template.container_spec, new_privileges=False)
         return replace(spec, task_template=replace(spec.task_template, container_spec=container))
     return spec
@@ -79,20 +79,20 @@ def changed_spec(stored: ServiceSpec, said: Reading, *, version: tuple[int, int]
 
 def _merged(stored: S, shown: S, sent: S) -> S:
     names = (name for name in stored.__struct_fields__ if getattr(shown, name) != getattr(sent, name))
-    changes = {name: _member(name, *(getattr(each, name) for each in (stored, shown, sent))) for name in names}
+    changes = {name: _merged_field(name, *(getattr(each, name) for each in (stored, shown, sent))) for name in names}
     return replace(stored, **changes)
 
 
-def _member(name: str, stored: Any, shown: Any, sent: Any) -> Any:
+def _merged_field(name: str, stored: Any, shown: Any, sent: Any) -> Any:
     """Return the new value of a field that was sent differently than it was shown."""
     if (empty := _OPTIONAL.get(name)) is not None:
         merged = _merged(stored or empty, shown or empty, sent or empty)
         return None if merged == empty else merged
     if all(isinstance(each, Struct) for each in (stored, shown, sent)):
         return _merged(stored, shown, sent)
-    if name in _PLACES:
-        known = {_PLACES[name](was): (own, was) for own, was in zip(stored, shown, strict=True)}
-        sent = tuple(_merged(*pair, each) if (pair := known.get(_PLACES[name](each))) else each for each in sent)
+    if name in _ELEMENT_KEYS:
+        known = {_ELEMENT_KEYS[name](was): (stored_item, was) for stored_item, was in zip(stored, shown, strict=True)}
+        sent = tuple(_merged(*pair, each) if (pair := known.get(_ELEMENT_KEYS[name](each))) else each for each in sent)
         return stored if _in_any_order(sent) == _in_any_order(stored) else sent
     if name == "networks":
         return _networks(stored, sent)
@@ -108,8 +108,8 @@ def _networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]
     """A client names a network by its id or its name; the managers put them in order."""
     known = {name: each for each in stored for name in (each.network_name, each.network_id)}
     return tuple(
-        _merged(own, replace(own, network_id="", network_name=each.network_name), each)
-        if (own := known.get(each.network_name))
+        _merged(stored_item, replace(stored_item, network_id="", network_name=each.network_name), each)
+        if (stored_item := known.get(each.network_name))
         else each
         for each in sent
     )

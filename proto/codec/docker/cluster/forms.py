@@ -18,5 +18,5 @@ def meta_json(stored: Service | Node | Task | Network | Secret | Config | Cluste
     }
 
 
-def without_empty(members: Mapping[str, Any]) -> Json:
-    return {key: value for key, value in members.items() if value not in (None, "", 0, False, [], {})}
+def without_empty(fields: Mapping[str, Any]) -> Json:
+    return {key: value for key, value in fields.items() if value not in (None, "", 0, False, [], {})}

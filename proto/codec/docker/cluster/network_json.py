@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.proto.codec.docker.cluster.forms import Json
-from pyswarm.proto.codec.network_address import twin_of
-from pyswarm.proto.codec.own_ids import is_own_id
+from pyswarm.proto.codec.network_address import derive_ipv6
+from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.model.networks import BUILT_IN, OVERLAY, Subnet
 from pyswarm.proto.model.objects import Network
 
@@ -36,8 +36,8 @@ def with_prefix(address: str, network: Network | None) -> Sequence[str]:
     subnets = [each.subnet for each in network.subnets] if network is not None else []
     if not address or not subnets:
         return [address]
-    twins = [twin_of(address, subnet=subnets[0], subnet6=subnet6) for subnet6 in subnets[1:]]
-    return [f"{each}/{subnet.partition('/')[2]}" for each, subnet in zip((address, *twins), subnets, strict=True)]
+    addresses6 = [derive_ipv6(address, subnet=subnets[0], subnet6=subnet6) for subnet6 in subnets[1:]]
+    return [f"{each}/{subnet.partition('/')[2]}" for each, subnet in zip((address, *addresses6), subnets, strict=True)]
 
 
 def driver_of(network: Network) -> str:
@@ -46,14 +46,14 @@ def driver_of(network: Network) -> str:
 
 def scope_of(network: Network) -> str:
     """Return the network's scope. Docker reports a config-only network as local."""
-    return "local" if is_own_id(network.id) or network.id in BUILT_IN or network.spec.config_only else "swarm"
+    return "local" if is_standalone_id(network.id) or network.id in BUILT_IN or network.spec.config_only else "swarm"
 
 
 def subnet_json(subnet: Subnet) -> Json:
-    members = {
+    fields = {
         "Subnet": subnet.subnet,
         "IPRange": subnet.ip_range,
         "Gateway": subnet.gateway,
         "AuxiliaryAddresses": dict(subnet.aux_addresses),
     }
-    return {name: value for name, value in members.items() if value}
+    return {name: value for name, value in fields.items() if value}

@@ -13,7 +13,7 @@ def node_json(node: Node) -> Json:
     """Return the node as `GET /nodes/ID` gives it."""
     description = node.description
     messages = (node.status.message, *(condition.with_remedy for condition in node.status.conditions))
-    found: Json = {
+    result: Json = {
         **meta_json(node),
         "Spec": {
             "Name": node.spec.name or None,
@@ -58,9 +58,9 @@ def node_json(node: Node) -> Json:
         ),
     }
     if description.allocatable is not None:
-        found["Description"]["Allocatable"] = resources_json(description.allocatable)
+        result["Description"]["Allocatable"] = resources_json(description.allocatable)
     if (path := description.data_path) is not None:
-        found["Description"]["DataPath"] = without_empty(
+        result["Description"]["DataPath"] = without_empty(
             {
                 "Addr": path.address,
                 "MTU": path.mtu,
@@ -70,13 +70,13 @@ def node_json(node: Node) -> Json:
                 "Lacks": path.lacks,
             }
         )
-    found["Spec"] = {key: value for key, value in found["Spec"].items() if value is not None}
+    result["Spec"] = {key: value for key, value in result["Spec"].items() if value is not None}
     if node.manager_status is not None:
-        found["ManagerStatus"] = without_empty(
+        result["ManagerStatus"] = without_empty(
             {
                 "Leader": node.manager_status.leader or None,
                 "Reachability": node.manager_status.reachability.name.lower(),
                 "Addr": node.manager_status.addr,
             }
         )
-    return found
+    return result

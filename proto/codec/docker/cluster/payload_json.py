@@ -4,7 +4,7 @@ import base64
 from typing import TypeVar
 
 from pyswarm.proto.codec.docker.cluster.forms import Json, meta_json
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 
@@ -21,11 +21,11 @@ def payload_json(payload: Secret | Config) -> Json:
     return {**meta_json(payload), "Spec": spec}
 
 
-def read_payload(said: Reading, kind: type[P]) -> P:
+def read_payload(body: RecordingObject, kind: type[P]) -> P:
     """Raises InvalidArgument naming the member that is malformed or not supported."""
-    templating = said.inner("Templating")
-    if said.inner("Driver").text("Name"):
-        raise said.refused("Driver", "The managers keep every secret: give its Data.")
+    templating = body.inner("Templating")
+    if body.inner("Driver").text("Name"):
+        raise body.refused("Driver", "The managers keep every secret: give its Data.")
     if templating.text_map("Options"):
         raise templating.refused("Options", "The template driver has none: leave them out.")
-    return kind(said.text("Name"), said.text_map("Labels"), said.data("Data"), templating.text("Name"))
+    return kind(body.text("Name"), body.text_map("Labels"), body.data("Data"), templating.text("Name"))

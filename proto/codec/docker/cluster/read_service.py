@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.docker.cluster.read_container import read_container
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.own_ids import built_in_id
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
@@ -39,130 +39,130 @@ _BUILT_IN: Final = {built_in_id(name): name for name in BUILT_IN}
 _RUNTIMES: Final = {"container": None}
 
 
-def read_service(said: Reading) -> ServiceSpec:
+def read_service(body: RecordingObject) -> ServiceSpec:
     """Raises InvalidArgument naming the field that is malformed or not supported."""
-    template = _template(said.inner("TaskTemplate"))
-    endpoint = said.inner("EndpointSpec")
+    template = _template(body.inner("TaskTemplate"))
+    endpoint = body.inner("EndpointSpec")
     return ServiceSpec(
-        name=said.text("Name"),
-        labels=said.text_map("Labels"),
+        name=body.text("Name"),
+        labels=body.text_map("Labels"),
         # Clients before API 1.25 name networks beside the template.
-        task_template=replace(template, networks=template.networks or _networks(said)),
-        mode=_mode(said.inner("Mode")),
-        update_config=_update(said.inner("UpdateConfig")),
-        rollback_config=_update(said.inner("RollbackConfig")),
+        task_template=replace(template, networks=template.networks or _networks(body)),
+        mode=_mode(body.inner("Mode")),
+        update_config=_update(body.inner("UpdateConfig")),
+        rollback_config=_update(body.inner("RollbackConfig")),
         endpoint_spec=EndpointSpec(endpoint.text("Mode").lower() or "vip", tuple(map(_port, endpoint.each("Ports")))),
     )
 
 
-def read_word(said: Reading, name: str, usual: E) -> E:
+def read_enum(body: RecordingObject, name: str, default: E) -> E:
     """Return the value of an enumeration that Docker writes as `on-failure`."""
-    return said.choice(name, {each.name.lower().replace("_", "-"): each for each in type(usual) if each}, usual)
+    return body.choice(name, {each.name.lower().replace("_", "-"): each for each in type(default) if each}, default)
 
 
-def _template(said: Reading) -> TaskSpec:
-    said.choice("Runtime", _RUNTIMES, None)
+def _template(body: RecordingObject) -> TaskSpec:
+    body.choice("Runtime", _RUNTIMES, None)
     for name in ("PluginSpec", "NetworkAttachmentSpec"):
-        if name in said:
-            raise said.refused(name, "A service runs containers: give a ContainerSpec.")
+        if name in body:
+            raise body.unsupported(name, "A service runs containers: give a ContainerSpec.")
     container, resources, log = (
-        read_container(said.inner("ContainerSpec")),
-        said.inner("Resources"),
-        said.inner("LogDriver"),
+        read_container(body.inner("ContainerSpec")),
+        body.inner("Resources"),
+        body.inner("LogDriver"),
     )
-    if (swappiness := resources.whole_or("MemorySwappiness", -1)) != -1:
+    if (swappiness := resources.integer_or("MemorySwappiness", -1)) != -1:
         container = replace(container, tuning=Tuning(swappiness=str(swappiness)))
     return TaskSpec(
         container_spec=container,
         resources=ResourceRequirements(
-            replace(_resources(resources.inner("Limits")), swap_bytes=resources.whole("SwapBytes")),
+            replace(_resources(resources.inner("Limits")), swap_bytes=resources.integer("SwapBytes")),
             _resources(resources.inner("Reservations")),
         ),
-        restart_policy=_restart(said.inner("RestartPolicy")),
-        placement=_placement(said.inner("Placement")),
-        force_update=said.whole("ForceUpdate"),
+        restart_policy=_restart(body.inner("RestartPolicy")),
+        placement=_placement(body.inner("Placement")),
+        force_update=body.integer("ForceUpdate"),
         log_driver=LogDriver(log.text("Name"), log.text_map("Options")),
-        networks=_networks(said),
+        networks=_networks(body),
     )
 
 
-def _resources(said: Reading) -> Resources:
-    pids = said.whole("Pids")
+def _resources(body: RecordingObject) -> Resources:
+    pids = body.integer("Pids")
     return Resources(
-        nano_cpus=said.whole("NanoCPUs"),
-        memory_bytes=said.whole("MemoryBytes"),
+        nano_cpus=body.integer("NanoCPUs"),
+        memory_bytes=body.integer("MemoryBytes"),
         pids=PIDS_MAX if pids == -1 else pids,
-        generic=tuple(map(_generic, said.each("GenericResources"))),
+        generic=tuple(map(_generic, body.each("GenericResources"))),
     )
 
 
-def _generic(said: Reading) -> GenericResource:
-    if (named := said.inner("NamedResourceSpec")).is_given:
+def _generic(body: RecordingObject) -> GenericResource:
+    if (named := body.inner("NamedResourceSpec")).is_given:
         return GenericResource(named.text("Kind"), name=named.text("Value"))
-    counted = said.inner("DiscreteResourceSpec")
-    return GenericResource(counted.text("Kind"), counted.whole("Value"))
+    counted = body.inner("DiscreteResourceSpec")
+    return GenericResource(counted.text("Kind"), counted.integer("Value"))
 
 
-def _restart(said: Reading) -> RestartPolicy:
-    usual = RestartPolicy()
+def _restart(body: RecordingObject) -> RestartPolicy:
+    default = RestartPolicy()
     return RestartPolicy(
-        condition=read_word(said, "Condition", usual.condition),
-        delay_seconds=said.seconds("Delay", usual.delay_seconds),
-        max_attempts=said.whole("MaxAttempts"),
-        window_seconds=said.seconds("Window"),
+        condition=read_enum(body, "Condition", default.condition),
+        delay_seconds=body.seconds("Delay", default.delay_seconds),
+        max_attempts=body.integer("MaxAttempts"),
+        window_seconds=body.seconds("Window"),
     )
 
 
-def _placement(said: Reading) -> Placement:
+def _placement(body: RecordingObject) -> Placement:
     return Placement(
-        constraints=said.texts("Constraints"),
-        preferences=tuple(each.inner("Spread").text("SpreadDescriptor") for each in said.each("Preferences")),
-        max_replicas=said.whole("MaxReplicas"),
-        platforms=tuple(Platform(each.text("Architecture"), each.text("OS")) for each in said.each("Platforms")),
+        constraints=body.texts("Constraints"),
+        preferences=tuple(each.inner("Spread").text("SpreadDescriptor") for each in body.each("Preferences")),
+        max_replicas=body.integer("MaxReplicas"),
+        platforms=tuple(Platform(each.text("Architecture"), each.text("OS")) for each in body.each("Platforms")),
     )
 
 
-def _networks(said: Reading) -> tuple[NetworkReference, ...]:
+def _networks(body: RecordingObject) -> tuple[NetworkReference, ...]:
     """The managers find a network by its name or id alike."""
     return tuple(
         NetworkReference(
             "", _BUILT_IN.get(target := each.text("Target"), target), each.texts("Aliases"), each.text_map("DriverOpts")
         )
-        for each in said.each("Networks")
+        for each in body.each("Networks")
     )
 
 
-def _mode(said: Reading) -> ServiceMode:
-    replicated, job = said.inner("Replicated"), said.inner("ReplicatedJob")
-    at_once = job.whole_or("MaxConcurrent", 1)
+def _mode(body: RecordingObject) -> ServiceMode:
+    replicated, job = body.inner("Replicated"), body.inner("ReplicatedJob")
+    at_once = job.integer_or("MaxConcurrent", 1)
     mode = ServiceMode(
-        replicated=ReplicatedMode(replicated.whole_or("Replicas", 1)) if replicated.is_given else None,
-        global_mode=GlobalMode() if said.inner("Global").is_given else None,
-        replicated_job=ReplicatedJob(at_once, job.whole_or("TotalCompletions", at_once)) if job.is_given else None,
-        global_job=GlobalJob() if said.inner("GlobalJob").is_given else None,
+        replicated=ReplicatedMode(replicated.integer_or("Replicas", 1)) if replicated.is_given else None,
+        global_mode=GlobalMode() if body.inner("Global").is_given else None,
+        replicated_job=ReplicatedJob(at_once, job.integer_or("TotalCompletions", at_once)) if job.is_given else None,
+        global_job=GlobalJob() if body.inner("GlobalJob").is_given else None,
     )
     return mode if mode.count else ServiceMode(replicated=ReplicatedMode())
 
 
-def _update(said: Reading) -> UpdateConfig:
-    usual = UpdateConfig()
-    if not said.is_given:
-        return usual
+def _update(body: RecordingObject) -> UpdateConfig:
+    default = UpdateConfig()
+    if not body.is_given:
+        return default
     return UpdateConfig(
-        parallelism=said.whole("Parallelism"),
-        delay_seconds=said.seconds("Delay"),
-        failure_action=read_word(said, "FailureAction", usual.failure_action),
-        monitor_seconds=said.seconds("Monitor") or usual.monitor_seconds,
-        max_failure_ratio=said.fraction("MaxFailureRatio"),
-        order=read_word(said, "Order", usual.order),
+        parallelism=body.integer("Parallelism"),
+        delay_seconds=body.seconds("Delay"),
+        failure_action=read_enum(body, "FailureAction", default.failure_action),
+        monitor_seconds=body.seconds("Monitor") or default.monitor_seconds,
+        max_failure_ratio=body.fraction("MaxFailureRatio"),
+        order=read_enum(body, "Order", default.order),
     )
 
 
-def _port(said: Reading) -> PortConfig:
+def _port(body: RecordingObject) -> PortConfig:
     return PortConfig(
-        name=said.text("Name"),
-        protocol=said.text("Protocol").lower() or "tcp",
-        target_port=said.whole("TargetPort"),
-        published_port=said.whole("PublishedPort"),
-        publish_mode=read_word(said, "PublishMode", PublishMode.INGRESS),
+        name=body.text("Name"),
+        protocol=body.text("Protocol").lower() or "tcp",
+        target_port=body.integer("TargetPort"),
+        published_port=body.integer("PublishedPort"),
+        publish_mode=read_enum(body, "PublishMode", PublishMode.INGRESS),
     )

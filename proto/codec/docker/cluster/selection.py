@@ -18,7 +18,7 @@ TASK_FILTERS: Final = ("desired-state", "id", "label", "name", "node", "runtime"
 NODE_FILTERS: Final = ("id", "label", "membership", "name", "node.label", "role")
 PAYLOAD_FILTERS: Final = ("id", "label", "name", "names")
 
-_WORDS: Final = {
+_ALLOWED_VALUES: Final = {
     "mode": MODES,
     "role": ("manager", "worker"),
     "membership": ("accepted", "pending"),
@@ -26,9 +26,9 @@ _WORDS: Final = {
 }
 
 
-def check_words(filters: Filters) -> None:
+def check_filter_values(filters: Filters) -> None:
     """Raise InvalidArgument for an unknown mode, role, membership or state."""
-    for key, words in _WORDS.items():
+    for key, words in _ALLOWED_VALUES.items():
         if wrong := [value for value in filters.values(key) if value not in words]:
             raise InvalidArgument(f"Invalid {key} filter: '{wrong[0]}'", remedy=f"There are: {', '.join(words)}.")
 
@@ -39,7 +39,7 @@ def stack_in(filters: Filters) -> str:
     return next((value for name, _, value in labels if name == STACK_LABEL), "")
 
 
-def is_service_kept(service: Service, filters: Filters) -> bool:
+def service_matches(service: Service, filters: Filters) -> bool:
     spec = service.spec
     return (
         filters.begins("id", service.id)
@@ -50,7 +50,7 @@ def is_service_kept(service: Service, filters: Filters) -> bool:
     )
 
 
-def is_task_kept(
+def task_matches(
     task: Task,
     service: Service | None,
     revision: Revision | None,
@@ -77,7 +77,7 @@ def is_task_kept(
     )
 
 
-def is_node_kept(node: Node, filters: Filters) -> bool:
+def node_matches(node: Node, filters: Filters) -> bool:
     return (
         filters.begins("id", node.id)
         and filters.begins("name", node.description.hostname, node.spec.name)
@@ -88,7 +88,7 @@ def is_node_kept(node: Node, filters: Filters) -> bool:
     )
 
 
-def is_payload_kept(payload: Secret | Config, filters: Filters) -> bool:
+def payload_matches(payload: Secret | Config, filters: Filters) -> bool:
     name = payload.spec.name
     return (
         filters.begins("id", payload.id)

@@ -22,20 +22,20 @@ from pyswarm.proto.model.states import UpdateOrder, UpdateState, VolumePolicy
 
 def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
     """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id."""
-    found: Json = {
+    result: Json = {
         **meta_json(service),
         "Spec": spec_json(service.spec),
         "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
         "Endpoint": {"Spec": _endpoint(service.spec), "Ports": ports_json(service.ports)},
     }
     if service.virtual_addresses:
-        found["Endpoint"]["VirtualIPs"] = [
+        result["Endpoint"]["VirtualIPs"] = [
             {"NetworkID": each.network_id, "Addr": with_prefix(each.address, networks.get(each.network_id))[0]}
             for each in service.virtual_addresses
         ]
     status = service.update_status
     if status.state is not UpdateState.UNSET:
-        found["UpdateStatus"] = without_empty(
+        result["UpdateStatus"] = without_empty(
             {
                 "State": status.state.name.lower(),
                 "StartedAt": rfc3339_micros(status.started_at),
@@ -45,14 +45,14 @@ def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
         )
     job = service.job_status
     if service.spec.mode.is_job:
-        found["JobStatus"] = _run(job)
+        result["JobStatus"] = _run(job)
     if service.spec.schedule is not None:
         cron = service.cron
-        found["CronStatus"] = without_empty(
+        result["CronStatus"] = without_empty(
             {"LastMoment": rfc3339_micros(cron.last_at) if cron.last_at else None, "Message": cron.message}
         )
-        found["EarlierRuns"] = [_run(run) for run in service.runs]
-    return without_empty(found)
+        result["EarlierRuns"] = [_run(run) for run in service.runs]
+    return without_empty(result)
 
 
 def _run(run: JobStatus) -> Json:
@@ -70,7 +70,7 @@ def _run(run: JobStatus) -> Json:
 
 def spec_json(spec: ServiceSpec) -> Json:
     """Return a service's spec. A mode is written even when it has no fields; a job has no update settings."""
-    found = {
+    result = {
         "Name": spec.name,
         "Labels": dict(spec.labels),
         "TaskTemplate": template_json(spec.task_template),
@@ -80,7 +80,7 @@ def spec_json(spec: ServiceSpec) -> Json:
         "EndpointSpec": _endpoint(spec),
     }
     if (schedule := spec.schedule) is not None:
-        found["Schedule"] = without_empty(
+        result["Schedule"] = without_empty(
             {
                 "Cron": schedule.expression,
                 "TimeZone": schedule.time_zone,
@@ -92,7 +92,7 @@ def spec_json(spec: ServiceSpec) -> Json:
             }
         )
     if spec.move_config != MoveConfig():
-        found["MoveConfig"] = without_empty(
+        result["MoveConfig"] = without_empty(
             {
                 "Parallelism": spec.move_config.parallelism,
                 "Order": move_order(spec.move_config),
@@ -100,15 +100,15 @@ def spec_json(spec: ServiceSpec) -> Json:
             }
         )
     if spec.volume_policy is not VolumePolicy.UNSET:
-        found["VolumePolicy"] = spec.volume_policy.name.lower()
+        result["VolumePolicy"] = spec.volume_policy.name.lower()
     if spec.depends_on:
-        found["DependsOn"] = {
+        result["DependsOn"] = {
             each.service: {"Condition": each.condition.name.lower(), "Required": not each.is_optional}
             for each in spec.depends_on
         }
     if spec.mode.is_job:
-        del found["UpdateConfig"], found["RollbackConfig"]
-    return found
+        del result["UpdateConfig"], result["RollbackConfig"]
+    return result
 
 
 def _mode(mode: ServiceMode) -> Json:

@@ -7,8 +7,8 @@ import msgspec
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.docker.cluster.forms import Json, meta_json
-from pyswarm.proto.codec.docker.cluster.read_service import read_word
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.read_service import read_enum
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.docker.times import nanoseconds
 from pyswarm.proto.codec.validate import validate_cluster_spec
 from pyswarm.proto.errors import InvalidArgument
@@ -70,59 +70,59 @@ def cluster_warnings(spec: ClusterSpec) -> list[str]:
     return [f"WARNING: the swarm's setting {path} is kept, and has no effect" for path in paths]
 
 
-def read_cluster(said: Reading, stored: ClusterSpec | None = None) -> ClusterSpec:
+def read_cluster(body: RecordingObject, stored: ClusterSpec | None = None) -> ClusterSpec:
     """Return the spec of a new cluster, or what the `stored` one becomes. Raises InvalidArgument.
 
     A number that is left out, or 0, stays what it is. A setting that would have no effect is refused, unless an
     earlier release has stored it: clients send back what they have read.
     """
-    before, authority = stored or ClusterSpec(), said.inner("CAConfig")
-    if said.text("Name") not in ("", _NAME):
+    before, authority = stored or ClusterSpec(), body.inner("CAConfig")
+    if body.text("Name") not in ("", _NAME):
         raise InvalidArgument(f'swarm spec must be named "{_NAME}"', remedy="Leave the name out.")
     for name in ("SigningCACert", "SigningCAKey"):
         if authority.text(name):
-            raise authority.refused(name, _NO_ROTATION)
+            raise authority.unsupported(name, _NO_ROTATION)
     kept = {}
-    for path, value in _without_effect(said):
+    for path, value in _without_effect(body):
         if _pruned(value) != _pruned(msgspec.json.decode(before.without_effect.get(path, "null"))):
-            raise said.refused(path, _REMEDIES[path.partition(".")[0]])
+            raise body.unsupported(path, _REMEDIES[path.partition(".")[0]])
         kept[path] = before.without_effect[path]
-    history = said.inner("Orchestration").whole_or("TaskHistoryRetentionLimit", before.task_history_retention_limit)
-    encryption = said.inner("EncryptionConfig")
+    history = body.inner("Orchestration").integer_or("TaskHistoryRetentionLimit", before.task_history_retention_limit)
+    encryption = body.inner("EncryptionConfig")
     return replace(
         before,
-        labels=said.text_map("Labels"),
+        labels=body.text_map("Labels"),
         task_history_retention_limit=history,
-        heartbeat_period_seconds=said.inner("Dispatcher").seconds("HeartbeatPeriod") or before.heartbeat_period_seconds,
+        heartbeat_period_seconds=body.inner("Dispatcher").seconds("HeartbeatPeriod") or before.heartbeat_period_seconds,
         node_cert_expiry_seconds=authority.seconds("NodeCertExpiry") or before.node_cert_expiry_seconds,
         autolock=encryption.flag("AutoLockManagers") if "AutoLockManagers" in encryption else before.autolock,
         without_effect=kept,
     )
 
 
-def subnet_size_of(body: Reading) -> int:
+def subnet_size_of(body: RecordingObject) -> int:
     """Return the `SubnetSize` that the user of an init request asked for; 0 for none."""
-    size = body.whole("SubnetSize")
+    size = body.integer("SubnetSize")
     return 0 if size == _CLI_SUBNET_SIZE and not body.texts("DefaultAddrPool") else size
 
 
-def check_recovery(body: Reading) -> None:
+def check_recovery(body: RecordingObject) -> None:
     """Raise InvalidArgument for a field of a `ForceNewCluster` request that cannot take effect."""
     fixed = {
         "DefaultAddrPool": body.texts("DefaultAddrPool"),
         "SubnetSize": subnet_size_of(body),
-        "DataPathPort": body.whole("DataPathPort"),
+        "DataPathPort": body.integer("DataPathPort"),
     }
     if given := [name for name, value in fixed.items() if value]:
         raise InvalidArgument(
             f"{' and '.join(given)} cannot be changed with ForceNewCluster",
             remedy="Leave it out: the cluster keeps its address pools and its data path port.",
         )
-    read_word(body, "Availability", Availability.ACTIVE)
+    read_enum(body, "Availability", Availability.ACTIVE)
     validate_cluster_spec(read_recovered_cluster(body, ClusterSpec()))
 
 
-def read_recovered_cluster(body: Reading, stored: ClusterSpec) -> ClusterSpec:
+def read_recovered_cluster(body: RecordingObject, stored: ClusterSpec) -> ClusterSpec:
     """Merge a `ForceNewCluster` request into the stored spec.
 
     Docker's CLI sends `AutoLockManagers: false` and no labels by default, so those leave the cluster as it is.
@@ -139,31 +139,31 @@ def _pruned(value: Any) -> Any:
     return {key: item for key, item in value.items() if item} if isinstance(value, Mapping) else value
 
 
-def _without_effect(said: Reading) -> Iterator[tuple[str, Any]]:
-    raft, authority, log = said.inner("Raft"), said.inner("CAConfig"), said.inner("TaskDefaults").inner("LogDriver")
-    for name, usual in _RAFT.items():
-        if (number := raft.whole(name)) not in (0, usual):
+def _without_effect(body: RecordingObject) -> Iterator[tuple[str, Any]]:
+    raft, authority, log = body.inner("Raft"), body.inner("CAConfig"), body.inner("TaskDefaults").inner("LogDriver")
+    for name, default in _RAFT.items():
+        if (number := raft.integer(name)) not in (0, default):
             yield f"Raft.{name}", number
-    if number := authority.whole("ForceRotate"):
+    if number := authority.integer("ForceRotate"):
         yield _FORCE_ROTATE, number
     if others := authority.each("ExternalCAs"):
         yield "CAConfig.ExternalCAs", [_external(each) for each in others]
     if authority.inner("ExternalCA"):  # docker-py's spelling below API 1.25
         yield "CAConfig.ExternalCA", [_external(authority.inner("ExternalCA"))]
     if any([log.text("Name"), log.text_map("Options")]):
-        yield "TaskDefaults.LogDriver", log.said
+        yield "TaskDefaults.LogDriver", log.recorded
 
 
-def _external(said: Reading) -> Mapping[str, Any]:
-    return {**{name: said.text(name) for name in ("Protocol", "URL", "CACert")}, "Options": said.text_map("Options")}
+def _external(body: RecordingObject) -> Mapping[str, Any]:
+    return {**{name: body.text(name) for name in ("Protocol", "URL", "CACert")}, "Options": body.text_map("Options")}
 
 
-def read_node(said: Reading, stored: NodeSpec) -> NodeSpec:
+def read_node(body: RecordingObject, stored: NodeSpec) -> NodeSpec:
     """Return what a node's spec becomes. Raises InvalidArgument."""
     return replace(
         stored,
-        name=said.text("Name"),
-        labels=said.text_map("Labels"),
-        role=read_word(said, "Role", stored.role),
-        availability=read_word(said, "Availability", stored.availability),
+        name=body.text("Name"),
+        labels=body.text_map("Labels"),
+        role=read_enum(body, "Role", stored.role),
+        availability=read_enum(body, "Availability", stored.availability),
     )

@@ -73,10 +73,10 @@ def template_json(task: TaskSpec) -> Json:
 
 
 def _file(file: FileTarget) -> Json:
-    told: Json = {"Name": file.name, "UID": file.uid, "GID": file.gid, "Mode": file.mode}
+    result: Json = {"Name": file.name, "UID": file.uid, "GID": file.gid, "Mode": file.mode}
     if file.in_place:
-        told |= {"Propagation": "in-place", "Signal": file.signal}
-    return told
+        result |= {"Propagation": "in-place", "Signal": file.signal}
+    return result
 
 
 def _container(container: ContainerSpec) -> Json:
@@ -130,15 +130,15 @@ def _container(container: ContainerSpec) -> Json:
 
 
 def _privileges(container: ContainerSpec) -> Json:
-    found: Json = {"NoNewPrivileges": False} if container.new_privileges else {}
+    privileges: Json = {"NoNewPrivileges": False} if container.new_privileges else {}
     confinement = container.confinement or Confinement()
     if confinement.seccomp == UNCONFINED:
-        found["Seccomp"] = {"Mode": UNCONFINED}
+        privileges["Seccomp"] = {"Mode": UNCONFINED}
     elif confinement.seccomp:
-        found["Seccomp"] = {"Mode": "custom", "Profile": base64.b64encode(confinement.seccomp.encode()).decode()}
+        privileges["Seccomp"] = {"Mode": "custom", "Profile": base64.b64encode(confinement.seccomp.encode()).decode()}
     if confinement.apparmor == UNCONFINED:
-        found["AppArmor"] = {"Mode": "disabled"}
-    return found
+        privileges["AppArmor"] = {"Mode": "disabled"}
+    return privileges
 
 
 def _named(value: Any) -> Any:
@@ -171,10 +171,10 @@ def _mount(mount: Mount) -> Json:
             "Options": [each.split("=", 1) for each in mount.tmpfs_options if not each.startswith("mode=")],
         },
     }
-    place = {"Type": mount.type.name.lower(), "Source": mount.source, "Target": mount.target}
+    basics = {"Type": mount.type.name.lower(), "Source": mount.source, "Target": mount.target}
     return without_empty(
         {
-            **place,
+            **basics,
             "ReadOnly": mount.read_only,
             "Exclusive": mount.exclusive,
             **{name: without_empty(each) for name, each in options.items()},
@@ -202,10 +202,10 @@ def resources_json(resources: Resources) -> Json:
             "MemoryBytes": resources.memory_bytes,
             "Pids": resources.pids if resources.pids < PIDS_MAX else 0,
             "GenericResources": [
-                {"NamedResourceSpec": {"Kind": piece.kind, "Value": piece.name}}
-                if piece.name
-                else {"DiscreteResourceSpec": {"Kind": piece.kind, "Value": piece.count}}
-                for piece in resources.generic
+                {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.name}}
+                if resource.name
+                else {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
+                for resource in resources.generic
             ],
         }
     )

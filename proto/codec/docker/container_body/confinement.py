@@ -2,20 +2,20 @@
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.security_options import SecurityOptions
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import MASKED_PATHS, READONLY_PATHS, Confinement, Device, DeviceRequest
 
 
-def confinement_of(host: Members, security: SecurityOptions) -> Confinement | None:
-    confinement = security.over(
+def confinement_of(host: JsonObject, security: SecurityOptions) -> Confinement | None:
+    confinement = security.apply_to(
         Confinement(
             privileged=host.flag("Privileged"),
             devices=tuple(map(_device, host.each("Devices"))),
             device_rules=host.texts("DeviceCgroupRules"),
             device_requests=tuple(map(_request, host.each("DeviceRequests"))),
-            shm_size_bytes=host.whole("ShmSize"),
+            shm_size_bytes=host.integer("ShmSize"),
             pid_namespace=host.text("PidMode"),
             ipc_namespace=host.text("IpcMode"),
             uts_namespace=host.text("UTSMode"),
@@ -32,21 +32,21 @@ def confinement_of(host: Members, security: SecurityOptions) -> Confinement | No
     return None if confinement == Confinement() else confinement
 
 
-def _device(device: Members) -> Device:
+def _device(device: JsonObject) -> Device:
     return Device(device.text("PathOnHost"), device.text("PathInContainer"), device.text("CgroupPermissions"))
 
 
-def _request(request: Members) -> DeviceRequest:
+def _request(request: JsonObject) -> DeviceRequest:
     """`Capabilities` are alternatives, each a list of what a device must have. The first is taken."""
     alternatives = request.value("Capabilities") or []
     if not isinstance(alternatives, list):
-        raise InvalidArgument(f"invalid JSON: {request.place('Capabilities')} has a value that is not an array")
+        raise InvalidArgument(f"invalid JSON: {request.path_of('Capabilities')} has a value that is not an array")
     lists = [
-        Members({"Capabilities": each}, "HostConfig.DeviceRequests").texts("Capabilities") for each in alternatives
+        JsonObject({"Capabilities": each}, "HostConfig.DeviceRequests").texts("Capabilities") for each in alternatives
     ]
     return DeviceRequest(
         driver=request.text("Driver"),
-        count=request.whole("Count"),
+        count=request.integer("Count"),
         ids=request.texts("DeviceIDs"),
         capabilities=lists[0] if lists else (),
         options=request.text_map("Options"),

@@ -7,7 +7,7 @@ from pyswarm.proto.codec.docker.container_body.confinement import confinement_of
 from pyswarm.proto.codec.docker.container_body.endpoints import endpoints_of, exposed_ports, port_bindings
 from pyswarm.proto.codec.docker.container_body.limits import limit_warnings, limits_of, restart_of, tuning_of
 from pyswarm.proto.codec.docker.container_body.mounts import mounts_of
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.security_options import parse_security_options
 from pyswarm.proto.codec.validate_surroundings import parse_host
 from pyswarm.proto.errors import InvalidArgument
@@ -19,7 +19,7 @@ Version = tuple[int, int]
 
 RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
 """Names that all mean the one runtime there is."""
-USUAL_GRACE_SECONDS: Final = 10
+DEFAULT_GRACE_SECONDS: Final = 10
 ATTACHED: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
 """These only record which streams the client attaches to at start; the node ignores them."""
 _REFUSED: Final = {
@@ -36,11 +36,11 @@ _REFUSED: Final = {
 }
 
 
-def read_creation(body: Members, *, name: str, version: Version) -> tuple[OwnSpec, list[str]]:
+def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tuple[OwnSpec, list[str]]:
     """Return the container that is asked for, and warnings. Raises InvalidArgument."""
     if not body.text("Image"):
-        said = "no image was specified" if body else "Config cannot be empty in order to create a container"
-        raise InvalidArgument(said, remedy="Name the image in the member Image.")
+        message = "no image was specified" if body else "Config cannot be empty in order to create a container"
+        raise InvalidArgument(message, remedy="Name the image in the member Image.")
     host = body.inner("HostConfig")
     _refuse_unsupported(host)
     for member in ATTACHED:
@@ -73,7 +73,7 @@ def read_creation(body: Members, *, name: str, version: Version) -> tuple[OwnSpe
     return spec, warnings
 
 
-def _refuse_unsupported(host: Members) -> None:
+def _refuse_unsupported(host: JsonObject) -> None:
     for member, (words, remedy) in _REFUSED.items():
         if host.value(member):
             raise InvalidArgument(words, remedy=remedy)
@@ -88,9 +88,9 @@ def _refuse_unsupported(host: Members) -> None:
     host.text("ContainerIDFile")  # the client writes that file
 
 
-def _container_spec(body: Members, host: Members, version: Version) -> ContainerSpec:
+def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> ContainerSpec:
     security, tuning = parse_security_options(host.texts("SecurityOpt")), tuning_of(host)
-    grace = body.whole("StopTimeout") if "StopTimeout" in body else USUAL_GRACE_SECONDS
+    grace = body.integer("StopTimeout") if "StopTimeout" in body else DEFAULT_GRACE_SECONDS
     return ContainerSpec(
         image=body.text("Image"),
         command=_entrypoint(body),
@@ -117,17 +117,17 @@ def _container_spec(body: Members, host: Members, version: Version) -> Container
         extra_hosts=tuple(map(parse_host, host.texts("ExtraHosts"))),
         sysctls=host.text_map("Sysctls"),
         ulimits=tuple(
-            Ulimit(each.text("Name"), each.whole("Soft"), each.whole("Hard")) for each in host.each("Ulimits")
+            Ulimit(each.text("Name"), each.integer("Soft"), each.integer("Hard")) for each in host.each("Ulimits")
         ),
         groups=host.texts("GroupAdd"),
-        oom_score_adj=host.whole("OomScoreAdj"),
+        oom_score_adj=host.integer("OomScoreAdj"),
         new_privileges=security.new_privileges is not False,
         confinement=confinement_of(host, security),
         tuning=None if tuning == Tuning() else tuning,
     )
 
 
-def _entrypoint(body: Members) -> tuple[str, ...]:
+def _entrypoint(body: JsonObject) -> tuple[str, ...]:
     """`--entrypoint ""` is sent as one empty word, and does without the image's command too."""
     words = body.words("Entrypoint")
     if words == ("",) and not body.words("Cmd"):
@@ -143,10 +143,10 @@ def _working_directory(path: str) -> str:
     return path
 
 
-def _healthcheck(check: Members, version: Version) -> HealthConfig:
+def _healthcheck(check: JsonObject, version: Version) -> HealthConfig:
     test = check.texts("Test")
-    seconds = {name: check.whole(name) / 1e9 for name in ("Interval", "Timeout", "StartPeriod", "StartInterval")}
-    retries = check.whole("Retries")
+    seconds = {name: check.integer(name) / 1e9 for name in ("Interval", "Timeout", "StartPeriod", "StartInterval")}
+    retries = check.integer("Retries")
     if test[:1] == ("NONE",):
         return HealthConfig(test=("NONE",))
     for name, length in seconds.items():
@@ -162,8 +162,8 @@ def _healthcheck(check: Members, version: Version) -> HealthConfig:
     )
 
 
-def _console_size(host: Members) -> tuple[int, ...]:
-    size = host.wholes("ConsoleSize")
+def _console_size(host: JsonObject) -> tuple[int, ...]:
+    size = host.integers("ConsoleSize")
     if size and (len(size) != 2 or not all(0 <= count <= 0xFFFF for count in size)):
         raise InvalidArgument("invalid HostConfig.ConsoleSize", remedy="Write [rows, columns].")
     return size if any(size) else ()

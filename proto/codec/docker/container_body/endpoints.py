@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import OF_CONTAINER, OF_THE_NODE
@@ -15,7 +15,7 @@ _PORT_MAX: Final = 65535
 _PROTOCOLS: Final = ("tcp", "udp", "sctp")
 _PORTS_MAX: Final = 2 * _PORT_MAX
 """Limits the expansion of port ranges, which take only a few bytes to write."""
-_WITH_ANOTHERS: Final = {
+_CONTAINER_MODE_CONFLICTS: Final = {
     "Hostname": "conflicting options: hostname and the network mode",
     "MacAddress": "conflicting options: mac-address and the network mode",
     "ExposedPorts": "conflicting options: port exposing and the container type network mode",
@@ -28,7 +28,7 @@ _WITH_ANOTHERS: Final = {
 """Fields of `Config` and `HostConfig` that conflict with joining another container's network."""
 
 
-def endpoints_of(body: Members, version: tuple[int, int]) -> tuple[OwnEndpoint, ...]:
+def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[OwnEndpoint, ...]:
     """Return at least one endpoint. If `EndpointsConfig` names networks, `NetworkMode` only selects the first."""
     host = body.inner("HostConfig")
     mode = "none" if body.flag("NetworkDisabled") else _network(host.text("NetworkMode"))
@@ -58,7 +58,7 @@ def endpoints_of(body: Members, version: tuple[int, int]) -> tuple[OwnEndpoint, 
     return (replace(first, links=links, hardware_address=first.hardware_address or hardware_address), *rest)
 
 
-def endpoint_of(network: str, settings: Members) -> OwnEndpoint:
+def endpoint_of(network: str, settings: JsonObject) -> OwnEndpoint:
     """Return the endpoint that Docker's `EndpointSettings` request. Its other fields are inspect output,
     and ignored.
     """
@@ -87,41 +87,45 @@ def _link(text: str) -> str:
     return f"{name}:{alias.rpartition('/')[2] or name}"
 
 
-def _refuse_conflicts(mode: str, body: Members, host: Members) -> None:
+def _refuse_conflicts(mode: str, body: JsonObject, host: JsonObject) -> None:
     if mode == OF_CONTAINER:
         raise InvalidArgument("invalid network mode: invalid container format container:<name|id>", remedy="Name it.")
     if mode.startswith(OF_CONTAINER):
-        for member, words in _WITH_ANOTHERS.items():
+        for member, words in _CONTAINER_MODE_CONFLICTS.items():
             if body.value(member) or host.value(member):
                 raise InvalidArgument(words, remedy="Give that to the container whose network it is.")
     if mode == OF_THE_NODE and host.texts("Links"):
-        raise InvalidArgument(_WITH_ANOTHERS["Links"].replace("container type network", "host type networking"))
+        raise InvalidArgument(
+            _CONTAINER_MODE_CONFLICTS["Links"].replace("container type network", "host type networking")
+        )
     if mode == OF_THE_NODE and body.text("MacAddress"):
-        raise InvalidArgument(_WITH_ANOTHERS["MacAddress"], remedy="The node's interfaces keep their addresses.")
+        raise InvalidArgument(
+            _CONTAINER_MODE_CONFLICTS["MacAddress"], remedy="The node's interfaces keep their addresses."
+        )
 
 
-def exposed_ports(body: Members) -> tuple[str, ...]:
-    found: dict[str, None] = {}
+def exposed_ports(body: JsonObject) -> tuple[str, ...]:
+    exposed: dict[str, None] = {}
     count = 0
     for key in body.by_key("ExposedPorts"):
         ports, protocol = _container_ports(key)
         _check_count(count := count + len(ports))
-        found |= dict.fromkeys(f"{port}/{protocol}" for port in ports)
-    return tuple(found)
+        exposed |= dict.fromkeys(f"{port}/{protocol}" for port in ports)
+    return tuple(exposed)
 
 
-def port_bindings(host: Members) -> tuple[PortBinding, ...]:
-    found: list[PortBinding] = []
+def port_bindings(host: JsonObject) -> tuple[PortBinding, ...]:
+    result: list[PortBinding] = []
     bindings = host.inner("PortBindings")
     for key in bindings.sent:
         ports, protocol = _container_ports(key)
         for binding in bindings.each(key):
-            _check_count(len(found) + len(ports))
+            _check_count(len(result) + len(ports))
             published = _range(binding.text("HostPort") or "0")
             last = published[-1] if len(published) > 1 else 0
             address = _address(binding.text("HostIp"))
-            found += [PortBinding(protocol, port, address, published[0], last) for port in ports]
-    return tuple(dict.fromkeys(found))
+            result += [PortBinding(protocol, port, address, published[0], last) for port in ports]
+    return tuple(dict.fromkeys(result))
 
 
 def _container_ports(key: str) -> tuple[range, str]:

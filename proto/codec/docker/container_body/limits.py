@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.device_text import merged_limits
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import DeviceLimits, Tuning
 from pyswarm.proto.model.own_containers import RESTART_POLICIES, OwnRestart
@@ -29,9 +29,9 @@ TUNED: Final = {
 """Docker's names of the numbers in `Tuning`."""
 
 
-def limits_of(host: Members) -> Resources:
+def limits_of(host: JsonObject) -> Resources:
     """Without `MemorySwap`, which counts memory and swap together, it may swap as much as it has memory."""
-    memory, both = _memory(host), host.whole("MemorySwap")
+    memory, both = _memory(host), host.integer("MemorySwap")
     if both > 0 and not memory:
         raise InvalidArgument(
             "You should always set the Memory limit when using Memoryswap limit, see usage", remedy="Give both."
@@ -40,13 +40,13 @@ def limits_of(host: Members) -> Resources:
     return Resources(_nano_cpus(host), memory, _pids(host), swap_bytes=swap)
 
 
-def updated_limits(host: Members, old: Resources) -> Resources:
+def updated_limits(host: JsonObject, old: Resources) -> Resources:
     """Return the limits after an update, in which 0 leaves a field unchanged, including `MemorySwap`."""
     memory = _memory(host) or old.memory_bytes
-    both = host.whole("MemorySwap") or memory_and_swap(old)
+    both = host.integer("MemorySwap") or memory_and_swap(old)
     if not memory and both > 0:
         return limits_of(host)  # which refuses that
-    if not host.whole("MemorySwap") and 0 < both < memory:
+    if not host.integer("MemorySwap") and 0 < both < memory:
         raise InvalidArgument(
             "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time",
             remedy="",
@@ -65,8 +65,8 @@ def memory_and_swap(limits: Resources) -> int:
     return -1 if limits.swap_bytes < 0 else limits.memory_bytes and limits.memory_bytes + limits.swap_bytes
 
 
-def _memory(host: Members) -> int:
-    memory = host.whole("Memory")
+def _memory(host: JsonObject) -> int:
+    memory = host.integer("Memory")
     if memory and memory < MEMORY_LIMIT_MIN_BYTES:
         raise InvalidArgument("Minimum memory limit allowed is 6MB", remedy="Give more, or no limit.")
     return memory
@@ -80,46 +80,48 @@ def _swap(memory: int, both: int) -> int:
     return -1 if both < 0 else both - memory
 
 
-def _nano_cpus(host: Members) -> int:
-    if host.whole("NanoCpus") < 0:
+def _nano_cpus(host: JsonObject) -> int:
+    if host.integer("NanoCpus") < 0:
         raise InvalidArgument("Range of CPUs is from 0.01 to the number that the node has", remedy="Give 0 for all.")
-    return host.whole("NanoCpus")
+    return host.integer("NanoCpus")
 
 
-def _pids(host: Members) -> int:
-    return min(host.whole("PidsLimit"), PIDS_MAX) if host.whole("PidsLimit") > 0 else PIDS_MAX
+def _pids(host: JsonObject) -> int:
+    return min(host.integer("PidsLimit"), PIDS_MAX) if host.integer("PidsLimit") > 0 else PIDS_MAX
 
 
-def tuning_of(host: Members) -> Tuning:
-    weights = [DeviceLimits(each.text("Path"), weight=each.whole("Weight")) for each in host.each("BlkioWeightDevice")]
+def tuning_of(host: JsonObject) -> Tuning:
+    weights = [
+        DeviceLimits(each.text("Path"), weight=each.integer("Weight")) for each in host.each("BlkioWeightDevice")
+    ]
     rates = [
-        DeviceLimits(each.text("Path"), **{field: each.whole("Rate")})
+        DeviceLimits(each.text("Path"), **{field: each.integer("Rate")})
         for member, field in RATES.items()
         for each in host.each(member)
     ]
-    has_swappiness = "MemorySwappiness" in host and host.whole("MemorySwappiness") != -1
+    has_swappiness = "MemorySwappiness" in host and host.integer("MemorySwappiness") != -1
     tuning = Tuning(
         cpuset_cpus=host.text("CpusetCpus"),
         cpuset_mems=host.text("CpusetMems"),
-        swappiness=str(host.whole("MemorySwappiness")) if has_swappiness else "",
+        swappiness=str(host.integer("MemorySwappiness")) if has_swappiness else "",
         oom_kill_disable=host.flag("OomKillDisable"),
         device_limits=merged_limits([*weights, *rates]),
         cgroup_parent=host.text("CgroupParent"),
     )
-    return replace(tuning, **{field: host.whole(member) for member, field in TUNED.items()})
+    return replace(tuning, **{field: host.integer(member) for member, field in TUNED.items()})
 
 
-def limit_warnings(host: Members, version: tuple[int, int]) -> list[str]:
+def limit_warnings(host: JsonObject, version: tuple[int, int]) -> list[str]:
     """Return warnings for fields that have no effect on any node."""
-    warnings = [f"{name} is for Windows. It is discarded." for name in ("CpuCount", "CpuPercent") if host.whole(name)]
-    if (host.whole("KernelMemory") and version < (1, 42)) or host.whole("KernelMemoryTCP"):
+    warnings = [f"{name} is for Windows. It is discarded." for name in ("CpuCount", "CpuPercent") if host.integer(name)]
+    if (host.integer("KernelMemory") and version < (1, 42)) or host.integer("KernelMemoryTCP"):
         warnings.append("A kernel memory limit is not supported. Limitation discarded.")
     return warnings
 
 
-def restart_of(host: Members) -> OwnRestart:
+def restart_of(host: JsonObject) -> OwnRestart:
     policy = host.inner("RestartPolicy")
-    name, count = policy.text("Name"), policy.whole("MaximumRetryCount")
+    name, count = policy.text("Name"), policy.integer("MaximumRetryCount")
     if name not in ("", *RESTART_POLICIES):
         raise InvalidArgument(f"invalid restart policy '{name}'", remedy=f"Use {', '.join(RESTART_POLICIES)}.")
     if count and name not in ("", "on-failure"):

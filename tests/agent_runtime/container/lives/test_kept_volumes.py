@@ -37,7 +37,7 @@ async def host(shared_host: RuntimeHost) -> AsyncIterator[RuntimeHost]:
 async def test_an_anonymous_volume_is_there_and_filled_before_the_start_and_outlives_its_container(
     host: RuntimeHost,
 ) -> None:
-    (mount,) = (await host.create_own("c", "true", mounts=[volume("/etc")])).mounts
+    (mount,) = (await host.create_standalone("c", "true", mounts=[volume("/etc")])).mounts
     assert (len(mount.mount.source), mount.anonymous, mount.driver) == (64, True, "local")
     assert Path(mount.directory, "passwd").exists()
     assert (await listed(host))[mount.mount.source].containers == ["c"]
@@ -49,20 +49,20 @@ async def test_an_anonymous_volume_is_there_and_filled_before_the_start_and_outl
 async def test_anonymous_volumes_go_with_the_last_container_that_has_them_and_named_ones_stay(
     host: RuntimeHost,
 ) -> None:
-    await host.create_own("first", "sh", "-c", "echo hi > /a/f", mounts=[volume("/a"), volume("/b", "named")])
+    await host.create_standalone("first", "sh", "-c", "echo hi > /a/f", mounts=[volume("/a"), volume("/b", "named")])
     await host.live("first")
-    await host.create_own("second", "sh", "-c", "cat /a/f; touch /b/g 2>&-", volumes_from=["first:ro"])
+    await host.create_standalone("second", "sh", "-c", "cat /a/f; touch /b/g 2>&-", volumes_from=["first:ro"])
     await remove_with_volumes(host, "first")
     assert ((await host.live("second")).exit_code, await host.lines("second")) == (1, ["hi"])
     await remove_with_volumes(host, "second")
     assert list(await listed(host)) == ["named"]
 
 
-async def test_a_mount_that_is_asked_for_by_name_comes_before_anothers_and_that_before_a_mere_place(
+async def test_a_named_mount_overrides_volumes_from_which_overrides_an_anonymous_volume(
     host: RuntimeHost,
 ) -> None:
-    await host.create_own("first", "true", mounts=[volume("/a", "their-a"), volume("/b", "their-b")])
-    second = await host.create_own(
+    await host.create_standalone("first", "true", mounts=[volume("/a", "their-a"), volume("/b", "their-b")])
+    second = await host.create_standalone(
         "second", "true", mounts=[volume("/a", "mine"), volume("/b")], volumes_from=["first"]
     )
     assert {each.mount.target: each.mount.source for each in second.mounts} == {"/a": "mine", "/b": "their-b"}
@@ -71,17 +71,17 @@ async def test_a_mount_that_is_asked_for_by_name_comes_before_anothers_and_that_
 async def test_a_tasks_volumes_are_taken_over_and_its_secrets_are_not(host: RuntimeHost) -> None:
     secret = types.Mount(type=types.BIND, source=f"{host.paths.run}/secrets/task/key", target="/run/secrets/key")
     task = await host.create("task", "true", mounts=[volume("/a"), secret])
-    (taken,) = (await host.create_own("backup", "true", volumes_from=["task"])).mounts
+    (taken,) = (await host.create_standalone("backup", "true", volumes_from=["task"])).mounts
     assert (taken.mount.target, taken.directory) == ("/a", task.mounts[0].directory)
 
 
 async def test_what_cannot_be_created_leaves_no_volume(host: RuntimeHost) -> None:
     with pytest.raises(NotFound, match="nobody"):
-        await host.create_own("c", "true", mounts=[volume("/a")], volumes_from=["nobody"])
+        await host.create_standalone("c", "true", mounts=[volume("/a")], volumes_from=["nobody"])
     with pytest.raises(InvalidArgument, match="invalid mode: z"):
-        await host.create_own("c", "true", mounts=[volume("/a")], volumes_from=["c:z"])
+        await host.create_standalone("c", "true", mounts=[volume("/a")], volumes_from=["c:z"])
     with pytest.raises(InvalidArgument, match="nothing to run"):
-        await host.create_own("c", mounts=[volume("/a")], no_entrypoint=True)
+        await host.create_standalone("c", mounts=[volume("/a")], no_entrypoint=True)
     assert await listed(host) == {}
 
 
@@ -90,7 +90,7 @@ async def test_a_subpath_is_mounted_alone_and_has_to_be_in_the_volume(host: Runt
     assert await host.shell(script, mounts=[volume("/v", "whole")]) == (0, [])
     assert await host.shell("cat /p/f", mounts=[volume("/p", "whole", "part")]) == (0, ["hi"])
     for subpath, why in (("missing", "No such file"), ("up", "leads out of the volume")):
-        await host.create_own(subpath, "true", mounts=[volume("/p", "whole", subpath)])
+        await host.create_standalone(subpath, "true", mounts=[volume("/p", "whole", subpath)])
         with pytest.raises(FailedPrecondition, match=why):
             await host.start_in(subpath)
 

@@ -47,11 +47,11 @@ async def test_what_it_has_synced_is_there_after_a_power_cut(layer: Path, tmp_pa
     async with runtime_host(layer, prefix=HOST_OF_ITS_OWN) as host:
         await boot(host, before)
         mounts = [types.Mount(type=types.VOLUME, target=target) for target in ("/v", "/etc")]
-        await host.create_own("c", "sh", "-c", WRITES, mounts=mounts)
+        await host.create_standalone("c", "sh", "-c", WRITES, mounts=mounts)
         await host.stub.RenameContainer(pb.RenameContainerRequest(id="c", name="renamed"))
         await host.start_in("c")
         await host.follow_until("c", "synced")
-        waiting = await host.create_own("waiting", "true")
+        waiting = await host.create_standalone("waiting", "true")
         # What the device has been given is all that a power cut leaves.
         await asyncio.to_thread(run, "cp", "--sparse=always", before, after)
         await boot(host, after)
@@ -65,15 +65,15 @@ async def test_what_it_has_synced_is_there_after_a_power_cut(layer: Path, tmp_pa
         assert (await host.lines("c"))[-3:] == ["layer", "volume", "1"]
 
 
-async def test_the_next_daemon_knows_all_of_a_second_life_and_of_a_start_that_failed(host: RuntimeHost) -> None:
-    await host.create_own(
+async def test_the_next_daemon_knows_all_of_a_second_run_and_of_a_failed_start(host: RuntimeHost) -> None:
+    await host.create_standalone(
         "c", "sh", "-c", "trap 'echo term' TERM; echo up; while :; do read x; echo $x; done", open_stdin=True
     )
     await host.start_in("c")
     await host.stop("c", grace_seconds=0)
     await host.start_in("c", extra_hosts=["db:10.0.0.2"])
     await host.kill("c", "TERM")
-    await host.create_own("failed", "/missing")
+    await host.create_standalone("failed", "/missing")
     with pytest.raises(FailedPrecondition):
         await host.start_in("failed")
     before = [await host.get(name) for name in ("c", "failed")]
@@ -81,5 +81,5 @@ async def test_the_next_daemon_knows_all_of_a_second_life_and_of_a_start_that_fa
     await host.start_daemon()
     assert [await host.get(name) for name in ("c", "failed")] == before
     async with attached(host, "c") as one:
-        one.say(b"again\n")
+        one.write_stdin(b"again\n")
         await one.until(b"again\n")

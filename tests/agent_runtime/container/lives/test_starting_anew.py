@@ -12,30 +12,30 @@ from pyswarm.proto.v1 import types_pb2 as types
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 
-async def test_a_second_life_has_the_files_and_the_log_of_the_first_and_a_network_of_its_own(
+async def test_a_second_run_has_the_files_and_the_log_of_the_first_and_a_new_network(
     shared_host: RuntimeHost,
 ) -> None:
     host, script = (
         shared_host,
         "echo x >> /lives; grep db /etc/hosts; grep -m1 names /etc/resolv.conf; exit $(wc -l < /lives)",
     )
-    await host.create_own("c", "sh", "-c", script)
+    await host.create_standalone("c", "sh", "-c", script)
     assert host.cgroups.names() == set(), "nothing waits for its start"
     first = await host.live("c", extra_hosts=["db:10.0.0.1"], dns_servers=["10.1.0.1"])
     second = await host.live("c", extra_hosts=["db:10.0.0.2"], dns_servers=["10.1.0.2"])
     assert (first.exit_code, second.exit_code) == (1, 2)
     assert first.finished_at <= second.started_at
     assert await host.lines("c") == ["10.0.0.1\tdb", "nameserver 10.1.0.1", "10.0.0.2\tdb", "nameserver 10.1.0.2"]
-    assert await host.create_own("c", "sh", "-c", script) == second, "it is the one that was asked for"
+    assert await host.create_standalone("c", "sh", "-c", script) == second, "it is the one that was asked for"
     with pytest.raises(AlreadyExists):
-        await host.create_own("c", "true")
+        await host.create_standalone("c", "true")
 
 
 @pytest.mark.parametrize(("program", "code"), [("/missing", 127), ("/etc/passwd", 126)])
 async def test_a_start_that_fails_leaves_it_created_with_the_reason(
     shared_host: RuntimeHost, program: str, code: int
 ) -> None:
-    await shared_host.create_own("c", program)
+    await shared_host.create_standalone("c", program)
     for _ in range(2):
         with pytest.raises(FailedPrecondition, match=program):
             await shared_host.start_in("c")
@@ -43,9 +43,9 @@ async def test_a_start_that_fails_leaves_it_created_with_the_reason(
         assert (left.state, left.exit_code, left.started_at, program in left.error) == (pb.CREATED, code, 0, True)
 
 
-async def test_one_that_could_not_start_runs_once_that_is_mended(shared_host: RuntimeHost) -> None:
+async def test_a_container_that_could_not_start_runs_once_that_is_fixed(shared_host: RuntimeHost) -> None:
     host = shared_host
-    await host.create_own("c", "true")
+    await host.create_standalone("c", "true")
     first = await host.live("c")
     with pytest.raises(FailedPrecondition, match="network namespace"):
         await host.start_in("c", network_namespace=f"{host.root}/nowhere")
@@ -55,10 +55,10 @@ async def test_one_that_could_not_start_runs_once_that_is_mended(shared_host: Ru
     assert (ended.exit_code, ended.error) == (0, "")
 
 
-async def test_a_user_is_looked_up_in_the_files_of_this_life_and_of_no_other_container(
+async def test_a_user_is_looked_up_in_the_files_of_this_run_and_of_no_other_container(
     shared_host: RuntimeHost,
 ) -> None:
-    await shared_host.create_own("c", "sh", "-c", "echo $HOME; echo root:x:0:0::/moved:/bin/sh > /etc/passwd")
+    await shared_host.create_standalone("c", "sh", "-c", "echo $HOME; echo root:x:0:0::/moved:/bin/sh > /etc/passwd")
     await shared_host.live("c")
     await shared_host.live("c")
     before, after = await shared_host.lines("c")
@@ -68,7 +68,7 @@ async def test_a_user_is_looked_up_in_the_files_of_this_life_and_of_no_other_con
 
 async def test_a_stop_is_remembered_until_the_next_start(shared_host: RuntimeHost) -> None:
     host = shared_host
-    await host.create_own("c", "sleep", "1000")
+    await host.create_standalone("c", "sleep", "1000")
     await host.start_in("c")
     await host.kill("c", "USR1")
     assert not (await host.get("c")).was_stopped
@@ -81,13 +81,15 @@ async def test_a_stop_is_remembered_until_the_next_start(shared_host: RuntimeHos
 
 async def test_only_what_is_to_last_has_an_overlay_that_waits_for_the_disk(shared_host: RuntimeHost) -> None:
     for name, is_volatile in (("lasts", False), ("passes", True)):
-        await shared_host.create_own(name, "grep", "-q", " / overlay .*volatile", "/proc/mounts", volatile=is_volatile)
+        await shared_host.create_standalone(
+            name, "grep", "-q", " / overlay .*volatile", "/proc/mounts", volatile=is_volatile
+        )
         assert (await shared_host.live(name)).exit_code == (0 if is_volatile else 1)
 
 
 async def test_the_events_of_a_run_with_a_volume_come_in_dockers_order(shared_host: RuntimeHost) -> None:
     host, since = shared_host, time.time()
-    await host.create_own("c", "true", name="old", mounts=[types.Mount(type=types.VOLUME, target="/x")])
+    await host.create_standalone("c", "true", name="old", mounts=[types.Mount(type=types.VOLUME, target="/x")])
     await host.stub.RenameContainer(pb.RenameContainerRequest(id="c", name="new"))
     await host.stub.TellEvent(
         pb.ContainerEvent(kind="network", action="connect", id="n", attributes={"container": "c"})

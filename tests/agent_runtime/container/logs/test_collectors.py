@@ -21,7 +21,7 @@ from pyswarm.proto.codec.log_settings import LogSettings, log_settings
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import types_pb2 as types
 
-MOMENT = 1700000000.123456
+TIMESTAMP = 1700000000.123456
 
 
 def gelf(**options: str) -> LogSettings:
@@ -37,7 +37,7 @@ def test_a_short_message_is_one_packet(kind: str, unpacked: Callable[[bytes], by
     assert unpacked(packet) == b"hello"
 
 
-def test_a_long_message_goes_out_in_numbered_pieces() -> None:
+def test_a_long_message_is_sent_in_numbered_chunks() -> None:
     message = bytes(range(256)) * 400
     sent = list(packets(message, gelf(compression_type="none"), b"12345678"))
     assert {packet[:10] for packet in sent} == {b"\x1e\x0f12345678"}
@@ -56,7 +56,7 @@ async def test_gelf_over_tcp_ends_each_message_with_a_zero_byte() -> None:
         sink = GelfSink(log_settings(LogDriver("gelf", {"gelf-address": f"tcp://127.0.0.1:{port}"})), {"_tag": "t"})
         await sink.open()
         await sink.send(
-            [Line(MOMENT, "stdout", b"one"), Line(MOMENT, "stdout", b""), Line(MOMENT, "stderr", b"tw\xff")]
+            [Line(TIMESTAMP, "stdout", b"one"), Line(TIMESTAMP, "stdout", b""), Line(TIMESTAMP, "stderr", b"tw\xff")]
         )
         sink.close()
         first, second, rest = (await received()).split(b"\0")
@@ -68,7 +68,7 @@ async def test_gelf_over_tcp_ends_each_message_with_a_zero_byte() -> None:
 
 def test_an_event_for_fluentd_has_its_time_in_seconds_or_exactly() -> None:
     def event(*, has_sub_seconds: bool) -> list[object]:
-        line = Line(MOMENT, "stderr", b"hi")
+        line = Line(TIMESTAMP, "stderr", b"hi")
         data = fluentd_event(line, {"container_id": "c"}, tag="t", has_sub_seconds=has_sub_seconds)
         decoded: list[object] = msgspec.msgpack.decode(data)
         return decoded
@@ -89,9 +89,9 @@ async def test_lines_wait_for_a_fluentd_that_is_not_there_yet(monkeypatch: pytes
         relay = Relay("c", FluentdSink(settings, "t", {}), settings, tasks)
         await relay.open()
         relay.begin()
-        relay.append(b"early\n", "stdout", MOMENT)
+        relay.append(b"early\n", "stdout", TIMESTAMP)
         async with listening(port) as (_, received):
-            relay.append(b"late\n", "stdout", MOMENT)
+            relay.append(b"late\n", "stdout", TIMESTAMP)
             relay.close()
             data = await received()
     assert 0 < data.find(b"early") < data.find(b"late")
@@ -112,6 +112,6 @@ async def test_a_containers_lines_reach_graylog_with_what_it_is(host: RuntimeHos
         options = {"gelf-address": f"udp://127.0.0.1:{port}", "labels": "tier"}
         wanted = types.LogDriver(name="gelf", options=options)
         await host.start("says", "sh", "-c", "echo one", log_driver=wanted, labels={"tier": "front"})
-        told = json.loads(gzip.decompress(await receiver.next()))
-    assert (told["short_message"], told["_command"], told["_tier"]) == ("one", "sh -c echo one", "front")
-    assert (told["_container_id"], told["_image_name"], told["_created"][-1]) == ("says", "rootfs", "Z")
+        received = json.loads(gzip.decompress(await receiver.next()))
+    assert (received["short_message"], received["_command"], received["_tier"]) == ("one", "sh -c echo one", "front")
+    assert (received["_container_id"], received["_image_name"], received["_created"][-1]) == ("says", "rootfs", "Z")

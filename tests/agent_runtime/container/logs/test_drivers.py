@@ -11,20 +11,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.log_receivers import datagrams_at, journal_fields
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name, journal_message
 from pyswarm.agent_runtime.container.logs.relay import Relay
-from pyswarm.agent_runtime.container.logs.syslog import PIECE_BYTES, SyslogSink, syslog_message
+from pyswarm.agent_runtime.container.logs.syslog import CHUNK_BYTES, SyslogSink, syslog_message
 from pyswarm.proto.codec.log_settings import LogSettings, log_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import types_pb2 as types
 
-MOMENT = 1700000000.123456
+TIMESTAMP = 1700000000.123456
 
 
 @pytest.fixture
@@ -50,15 +50,15 @@ def _in_tokyo(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 )
 def test_messages_for_a_syslog(options: dict[str, str], stream: str, expected: bytes) -> None:
     settings = log_settings(LogDriver("syslog", options))
-    assert syslog_message(Line(MOMENT, stream, b"hi"), settings, tag="tag", host="here", pid=7) == expected
+    assert syslog_message(Line(TIMESTAMP, stream, b"hi"), settings, tag="tag", host="here", pid=7) == expected
 
 
 @given(st.dictionaries(st.from_regex(r"[A-Z][A-Z0-9_]{0,20}", fullmatch=True), st.text(max_size=30)), st.binary())
-def test_whatever_is_said_arrives_in_the_journal_as_it_was(fields: dict[str, str], data: bytes) -> None:
-    told = journal_fields(journal_message(Line(MOMENT, "stderr", data), fields))
-    assert told["MESSAGE"] == data
-    assert told["PRIORITY"] == b"3"
-    assert {name: told[name].decode() for name in fields.keys() - told.keys()} == {}
+def test_any_output_arrives_in_the_journal_unchanged(fields: dict[str, str], data: bytes) -> None:
+    received = journal_fields(journal_message(Line(TIMESTAMP, "stderr", data), fields))
+    assert received["MESSAGE"] == data
+    assert received["PRIORITY"] == b"3"
+    assert {name: received[name].decode() for name in fields.keys() - received.keys()} == {}
 
 
 def test_a_field_of_the_journal_has_a_name_that_it_allows() -> None:
@@ -73,19 +73,19 @@ async def test_a_long_line_is_one_in_a_syslog_that_can_hold_it(tmp_path: Path) -
     async with datagrams_at(tmp_path / "log") as syslog:
         sink = SyslogSink(log_settings(LogDriver("syslog", {"syslog-address": f"unixgram://{tmp_path}/log"})), "tag")
         await sink.open()
-        await sink.send([Line(MOMENT, "stdout", LONG)])
+        await sink.send([Line(TIMESTAMP, "stdout", LONG)])
         assert (await syslog.next()).endswith(b": " + LONG)
         sink.close()
 
 
-async def test_a_line_that_no_datagram_holds_comes_to_a_syslog_in_pieces() -> None:
+async def test_a_line_too_long_for_a_datagram_reaches_syslog_in_chunks() -> None:
     async with datagrams_at(("127.0.0.1", 0)) as syslog:
         port = syslog.socket.getsockname()[1]
         sink = SyslogSink(log_settings(LogDriver("syslog", {"syslog-address": f"udp://127.0.0.1:{port}"})), "tag")
         await sink.open()
-        await sink.send([Line(MOMENT, "stdout", LONG)])
-        pieces = [(await syslog.next()).partition(b"]: ")[2] for _ in range(0, len(LONG), PIECE_BYTES)]
-        assert b"".join(pieces) == LONG
+        await sink.send([Line(TIMESTAMP, "stdout", LONG)])
+        chunks = [(await syslog.next()).partition(b"]: ")[2] for _ in range(0, len(LONG), CHUNK_BYTES)]
+        assert b"".join(chunks) == LONG
         sink.close()
 
 
@@ -94,7 +94,7 @@ async def test_a_long_line_is_one_in_the_journal(tmp_path: Path, length: int) ->
     async with datagrams_at(tmp_path / "journal") as journal:
         sink = JournalSink({"TAG": "t"}, str(tmp_path / "journal"))
         await sink.open()
-        await sink.send([Line(MOMENT, "stdout", b"x" * length)])
+        await sink.send([Line(TIMESTAMP, "stdout", b"x" * length)])
         entry, files, _, _ = socket.recv_fds(journal.socket, 1 << 21, 1)
         for file in files:
             entry = os.pread(file, 1 << 21, 0)
@@ -144,7 +144,7 @@ async def test_a_blocking_relay_takes_no_more_than_it_can_hold_and_loses_nothing
         assert len(sent) < 10_000
         assert not resumed.is_set()
         sink.may.set()
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await resumed.wait()
         relay.close()
     assert sink.taken == sent
@@ -191,7 +191,7 @@ async def test_lines_after_the_other_side_is_back_arrive_again(monkeypatch: pyte
 async def test_a_relay_whose_other_side_stands_still_ends_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_relay, "FLUSH_SECONDS", 0.05)
     sink, pipe = HeldSink(), os.pipe()
-    async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as tasks:
+    async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as tasks:
         relay = Relay("c", sink, LogSettings(buffer_bytes=1), tasks)
         await relay.open()
         relay.begin()
@@ -215,8 +215,8 @@ async def test_a_syslog_on_tcp_gets_lines() -> None:
         options = {"syslog-address": f"tcp://127.0.0.1:{port}", "syslog-format": "rfc5424"}
         sink = SyslogSink(log_settings(LogDriver("syslog", options)), "tag")
         await sink.open()
-        await sink.send([Line(MOMENT, "stdout", b"one"), Line(MOMENT, "stderr", b"two")])
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        await sink.send([Line(TIMESTAMP, "stdout", b"one"), Line(TIMESTAMP, "stderr", b"two")])
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             first, second = await received
         sink.close()
     assert (first[:5], first[-5:]) == (b"<30>1", b" one\n")
@@ -232,10 +232,10 @@ async def test_a_syslog_at_a_path_is_spoken_to_as_it_listens(tmp_path: Path, kin
             own.listen()
         sink = SyslogSink(log_settings(LogDriver("syslog", {"syslog-address": f"unix://{path}"})), "tag")
         await sink.open()
-        await sink.send([Line(MOMENT, "stdout", b"one")])
+        await sink.send([Line(TIMESTAMP, "stdout", b"one")])
         loop = asyncio.get_running_loop()
         peer = (await loop.sock_accept(own))[0] if kind == socket.SOCK_STREAM else own
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             data = await loop.sock_recv(peer, 1000)
         sink.close()
         peer.close()
@@ -262,19 +262,19 @@ async def test_a_containers_lines_reach_a_syslog_to_the_last(host: RuntimeHost) 
         wanted = driver("syslog", syslog_address=f"unixgram://{path}", tag="{{.ImageName}}/{{.ID}}")
         await host.start("says", "sh", "-c", "echo one; echo two >&2; printf unfinished", log_driver=wanted)
         await host.wait("says")
-        told = [(await receiver.next()).decode() for _ in range(3)]
-    assert sorted((line[:4], line.partition("]: ")[2]) for line in told) == [
+        received = [(await receiver.next()).decode() for _ in range(3)]
+    assert sorted((line[:4], line.partition("]: ")[2]) for line in received) == [
         ("<27>", "two"),
         ("<30>", "one"),
         ("<30>", "unfinished"),
     ]
-    assert all(" rootfs/says[" in line for line in told)
+    assert all(" rootfs/says[" in line for line in received)
     with pytest.raises(FailedPrecondition, match="configured logging driver does not support reading: syslog"):
         await host.records("says")
 
 
 @pytest.mark.kernel
-async def test_a_new_daemon_goes_on_telling_the_syslog(host: RuntimeHost) -> None:
+async def test_a_new_daemon_continues_sending_to_syslog(host: RuntimeHost) -> None:
     path = host.root / "syslog.sock"
     async with datagrams_at(path) as receiver:
         wanted = driver("syslog", syslog_address=f"unix://{path}")
@@ -337,7 +337,7 @@ async def test_lines_come_with_the_labels_and_variables_that_were_asked_for(host
 
 
 @pytest.mark.kernel
-async def test_a_container_that_does_not_wait_for_its_syslog_ends_though_nobody_reads(host: RuntimeHost) -> None:
+async def test_a_non_blocking_container_exits_although_syslog_does_not_read(host: RuntimeHost) -> None:
     path = host.root / "syslog.sock"
     async with datagrams_at(path):
         wanted = driver("syslog", syslog_address=f"unix://{path}", mode="non-blocking", max_buffer_size="64k")

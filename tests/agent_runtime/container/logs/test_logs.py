@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.logs import reader as log_reader
@@ -20,8 +20,8 @@ from pyswarm.agent_runtime.container.logs.format import (
     ENTRY,
     STREAMS,
     Line,
-    LineCutter,
-    Piece,
+    LineSplitter,
+    LogChunk,
     decode,
 )
 from pyswarm.agent_runtime.container.logs.reader import read_log
@@ -31,14 +31,14 @@ from pyswarm.proto.v1 import types_pb2 as types
 LONGEST = 16 * 1024
 
 
-def lines_of(pieces: list[tuple[Piece, bytes]]) -> list[Line]:
-    cutter = LineCutter(LONGEST)
-    whole = [line for piece, data in pieces for several in cutter.cut(piece, data) for line in several.each()]
+def lines_of(chunks: list[tuple[LogChunk, bytes]]) -> list[Line]:
+    cutter = LineSplitter(LONGEST)
+    whole = [line for chunk, data in chunks for several in cutter.cut(chunk, data) for line in several.each()]
     return [*whole, *cutter.rest()]
 
 
-def piece_of(data: bytes, stream: str = "stdout", timestamp: float = 0.0) -> tuple[Piece, bytes]:
-    return Piece(timestamp, len(data), stream), data
+def chunk_of(data: bytes, stream: str = "stdout", timestamp: float = 0.0) -> tuple[LogChunk, bytes]:
+    return LogChunk(timestamp, len(data), stream), data
 
 
 def line_by_line(data: bytes) -> list[bytes]:
@@ -55,32 +55,30 @@ _SIZES = st.sampled_from([0, 1, 90, LONGEST - 1, LONGEST, LONGEST + 1, 40_000])
 
 
 @given(st.lists(st.tuples(_SIZES, st.booleans())), st.lists(st.integers(1, 50_000), max_size=4))
-def test_whatever_is_written_in_whatever_pieces_is_cut_as_one_by_one(
-    lines: list[tuple[int, bool]], cuts: list[int]
-) -> None:
+def test_any_output_in_any_chunks_is_split_as_if_byte_by_byte(lines: list[tuple[int, bool]], cuts: list[int]) -> None:
     data = b"".join(b"x" * length + b"\n" * ends for length, ends in lines)
-    pieces, at = [], 0
+    chunks, at = [], 0
     for cut in [*cuts, len(data)]:
-        pieces.append(piece_of(data[at : at + cut]))
+        chunks.append(chunk_of(data[at : at + cut]))
         at += cut
-    assert [line.data for line in lines_of(pieces)] == line_by_line(data)
+    assert [line.data for line in lines_of(chunks)] == line_by_line(data)
 
 
 def test_a_line_keeps_its_time_and_stream_also_when_it_comes_in_two() -> None:
-    pieces = [
-        piece_of(b"hel", "stderr", 1700000000.123456),
-        piece_of(b"x", "stdout", 3.0),
-        piece_of(b"lo\n", "stderr", 2.0),
+    chunks = [
+        chunk_of(b"hel", "stderr", 1700000000.123456),
+        chunk_of(b"x", "stdout", 3.0),
+        chunk_of(b"lo\n", "stderr", 2.0),
     ]
-    assert lines_of(pieces)[0] == Line(1700000000.123456, "stderr", b"hello")
+    assert lines_of(chunks)[0] == Line(1700000000.123456, "stderr", b"hello")
 
 
 @given(st.lists(st.tuples(st.floats(0, 2e9), st.integers(0, 2**32 - 1), st.sampled_from(STREAMS), st.booleans())))
 def test_an_index_is_read_as_it_was_written(entries: list[tuple[float, int, str, bool]]) -> None:
-    pieces = [Piece(*entry) for entry in entries]
-    encoded = b"".join(piece.encode() for piece in pieces)
-    assert decode(encoded) == pieces
-    assert decode(encoded + b"torn") == pieces
+    chunks = [LogChunk(*entry) for entry in entries]
+    encoded = b"".join(chunk.encode() for chunk in chunks)
+    assert decode(encoded) == chunks
+    assert decode(encoded + b"torn") == chunks
 
 
 def opened(folder: Path, *, largest_file_bytes: int = 10**7, most_files: int = 3) -> ContainerLog:
@@ -136,15 +134,15 @@ async def test_what_a_killed_daemon_moved_without_an_entry_is_still_there(tmp_pa
 
 
 @pytest.mark.kernel
-async def test_a_new_daemon_on_a_full_disk_leaves_no_more_open_with_each_piece_that_it_cannot_keep(disk: Path) -> None:
+async def test_a_new_daemon_on_a_full_disk_leaks_no_descriptors(disk: Path) -> None:
     log = opened(disk / "log")
     for _ in range(os.statvfs(disk).f_bsize // ENTRY.size):
         log.append(b".\n", "stdout", 0.0)  # until the next entry needs room that is not there
     log.close()
     with (disk / "log/000001.stdout").open("ab") as data:
         data.write(b"without an entry\n")
-    room = os.statvfs(disk)
-    (disk / "others").write_bytes(bytes(room.f_bavail * room.f_frsize))
+    free_space = os.statvfs(disk)
+    (disk / "others").write_bytes(bytes(free_space.f_bavail * free_space.f_frsize))
 
     after, before = opened(disk / "log"), len(os.listdir("/proc/self/fd"))
     for _ in range(10):
@@ -177,8 +175,8 @@ def test_the_tail_is_the_end_of_everything(
 ) -> None:
     with tempfile.TemporaryDirectory() as folder:
         log = opened(Path(folder), largest_file_bytes=largest_file_bytes, most_files=1000)
-        for moment, (stream, length, ends) in enumerate(written):
-            log.append(b"x" * length + b"\n" * ends, stream, float(moment))
+        for timestamp, (stream, length, ends) in enumerate(written):
+            log.append(b"x" * length + b"\n" * ends, stream, float(timestamp))
         everything = asyncio.run(read_all(log))
         assert len(everything) == sum(
             len(line_by_line(b"".join(b"x" * n + b"\n" * e for s, n, e in written if s == stream)))
@@ -205,7 +203,7 @@ async def test_the_tail_of_a_long_log_is_read_from_its_end(tmp_path: Path, monke
     assert read < 100_000  # of 600,000
 
 
-async def test_a_long_index_is_gone_through_in_parts_and_others_have_their_turns_between_them(
+async def test_a_long_index_is_scanned_in_parts_without_blocking_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(log_reader, "_ENTRIES_BYTES", 3 * ENTRY.size)
@@ -263,21 +261,21 @@ async def test_the_tail_counts_lines_over_files(tmp_path: Path) -> None:
     assert await read_all(log, tail=3, until=7.0) == [b"4", b"5", b"6"]
 
 
-async def test_a_moment_in_the_middle_of_a_line_leaves_that_line_out(tmp_path: Path) -> None:
+async def test_a_timestamp_in_the_middle_of_a_line_leaves_that_line_out(tmp_path: Path) -> None:
     log = opened(tmp_path)
-    for moment, text in enumerate((b"one\ntw", b"o\nthree\n")):
-        log.append(text, "stdout", float(moment))
+    for timestamp, text in enumerate((b"one\ntw", b"o\nthree\n")):
+        log.append(text, "stdout", float(timestamp))
     assert await read_all(log, since=1.0) == [b"three"]
 
 
-async def test_following_until_a_moment_ends_then(tmp_path: Path) -> None:
+async def test_following_ends_at_the_until_timestamp(tmp_path: Path) -> None:
     log = opened(tmp_path)
     log.append(b"one\n", "stdout", 0.0)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert await read_all(log, follow=True, seconds=0.05) == [b"one"]
 
 
-async def test_a_line_that_lost_its_beginning_to_rotation_is_not_told(tmp_path: Path) -> None:
+async def test_a_line_that_lost_its_beginning_to_rotation_is_dropped(tmp_path: Path) -> None:
     log = opened(tmp_path, largest_file_bytes=50, most_files=2)
     log.append(b"x" * 130 + b"\nwhole\n", "stdout", 0.0)
     assert (tmp_path / "000001.stdout").exists() is False
@@ -335,7 +333,7 @@ async def test_a_containers_output_is_kept_by_stream_with_its_time(host: Runtime
 async def test_following_a_running_container_brings_lines_as_they_come(host: RuntimeHost) -> None:
     await host.start("grows", "sh", "-c", "trap 'echo two; exit' USR1; echo one; while :; do sleep 1000 & wait; done")
     seen = []
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         async for record in host.stub.ReadLogs(pb.ReadLogsRequest(id="grows", tail=-1, follow=True)):
             seen.append(record.data)
             if seen == [b"one"]:
@@ -353,8 +351,8 @@ async def test_a_flood_is_kept_within_bounds(host: RuntimeHost, compress: str) -
     assert sum(path.stat().st_size for path in folder.iterdir()) < 34 * 1024 * 1024
     assert [r.data for r in await host.records("flood", tail=1)] == [b"end"]
     more_than_a_file_has = pb.ReadLogsRequest(id="flood", tail=270_000, in_pieces=True)
-    pieces = [piece async for record in host.stub.ReadLogs(more_than_a_file_has) for piece in record.pieces]
-    assert sum(piece.data.count(b"\n") + 1 for piece in pieces) == 270_000
+    chunks = [chunk async for record in host.stub.ReadLogs(more_than_a_file_has) for chunk in record.pieces]
+    assert sum(chunk.data.count(b"\n") + 1 for chunk in chunks) == 270_000
 
 
 @pytest.mark.kernel

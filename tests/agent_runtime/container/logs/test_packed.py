@@ -10,9 +10,9 @@ import pytest
 
 from pyswarm.agent_runtime.container.logs.drivers import target_for
 from pyswarm.agent_runtime.container.logs.file import ContainerLog
-from pyswarm.agent_runtime.container.logs.packed import BLOCK_BYTES, Packer, opened, pack_block
+from pyswarm.agent_runtime.container.logs.packed import BLOCK_BYTES, LogCompressor, open_stream_file, pack_block
 from pyswarm.agent_runtime.container.logs.reader import read_log
-from pyswarm.agent_runtime.container.record import Created, Record
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -27,7 +27,7 @@ def test_any_stretch_is_read_as_from_the_file_itself(tmp_path: Path, size: int) 
     data = random.Random(size).randbytes(size)
     packed(tmp_path / "000001.stdout", data)
     assert gzip.decompress((tmp_path / "000001.stdout.gz").read_bytes()) == data if size else True
-    source = opened(tmp_path / "000001.stdout")
+    source = open_stream_file(tmp_path / "000001.stdout")
     try:
         for offset in (0, 5, BLOCK_BYTES - 3, 2 * BLOCK_BYTES, 3 * BLOCK_BYTES):
             for length in (1, 10, BLOCK_BYTES + 20, size):
@@ -41,7 +41,7 @@ def test_any_stretch_is_read_as_from_the_file_itself(tmp_path: Path, size: int) 
 )
 def test_what_the_disk_has_damaged_is_no_text(tmp_path: Path, damage: Callable[[bytes], bytes]) -> None:
     (tmp_path / "a.gz").write_bytes(damage(pack_block(b"hello\n" * 99)))
-    source = opened(tmp_path / "a")
+    source = open_stream_file(tmp_path / "a")
     with pytest.raises(OSError, match="damaged"):
         source.read(5, 0)
     source.close()
@@ -51,7 +51,7 @@ async def test_a_file_that_is_rotated_away_meanwhile_leaves_nothing(tmp_path: Pa
     (tmp_path / "a").write_bytes(b"hello\n")
     answers = iter([[tmp_path / "a"], [], []])
     async with asyncio.TaskGroup() as tasks:
-        Packer(lambda: next(answers), tasks).wake()
+        LogCompressor(lambda: next(answers), tasks).wake()
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
 
 
@@ -59,12 +59,12 @@ def lines_from(first: int) -> list[bytes]:
     return [b"line %d %s" % (number, b"x" * 900) for number in range(first, 2000)]
 
 
-async def told(log: ContainerLog, **wanted: int) -> list[bytes]:
+async def read_lines(log: ContainerLog, **wanted: int) -> list[bytes]:
     lists = [lines async for lines in read_log(log, **wanted)]
     return [line.data for lines in lists for several in lines for line in several.each()]
 
 
-async def test_a_log_reads_as_before_and_takes_less_room(tmp_path: Path) -> None:
+async def test_a_compressed_log_reads_as_before_and_takes_less_space(tmp_path: Path) -> None:
     async with asyncio.TaskGroup() as packing:
         log = ContainerLog(tmp_path, largest_file_bytes=600_000, most_files=9, packing=packing)
         for number, line in enumerate(lines_from(0)):
@@ -72,17 +72,19 @@ async def test_a_log_reads_as_before_and_takes_less_room(tmp_path: Path) -> None
     names = sorted(path.name for path in tmp_path.iterdir() if not path.name.endswith(".index"))
     assert names == ["000001.stdout.gz", "000002.stdout.gz", "000003.stdout.gz", "000004.stdout"]
     assert (tmp_path / names[0]).stat().st_size < 60_000
-    assert await told(log) == lines_from(0)
-    assert await told(log, tail=1500) == lines_from(500)
-    assert await told(log, since=1001) == lines_from(1000)
+    assert await read_lines(log) == lines_from(0)
+    assert await read_lines(log, tail=1500) == lines_from(500)
+    assert await read_lines(log, since=1001) == lines_from(1000)
 
 
 @pytest.mark.parametrize(
     ("driver", "options", "kind"), [("json-file", {}, ""), ("json-file", {"compress": "true"}, ".gz")]
 )
-async def test_the_log_drivers_option_says_so(tmp_path: Path, driver: str, options: dict[str, str], kind: str) -> None:
+async def test_the_log_drivers_option_controls_compression(
+    tmp_path: Path, driver: str, options: dict[str, str], kind: str
+) -> None:
     wanted = types.LogDriver(name=driver, options={"max-size": "1k", **options})
-    record = Record("c1", pb.ContainerConfig(image="web", log_driver=wanted), Created(1.0, "sha256:0", (), {}))
+    record = ContainerRecord("c1", pb.ContainerConfig(image="web", log_driver=wanted), Created(1.0, "sha256:0", (), {}))
     async with asyncio.TaskGroup() as tasks:
         target_for(record, tmp_path, tasks).append(b"x" * 1100, "stdout", 1.0)
     assert (tmp_path / f"000001.stdout{kind}").exists()
@@ -94,7 +96,7 @@ async def test_what_a_killed_daemon_has_left_is_compressed_with_the_next_full_fi
     async with asyncio.TaskGroup() as packing:
         after = ContainerLog(tmp_path, largest_file_bytes=100, most_files=9, packing=packing)
         after.append(b"y" * 100, "stderr", 2.0)
-    assert await told(after) == [b"x" * 250 + b"y" * 100]
+    assert await read_lines(after) == [b"x" * 250 + b"y" * 100]
     assert len(list(tmp_path.glob("*.gz"))) == len(list(tmp_path.glob("*.index"))) - 1
     assert not list(tmp_path.glob("*.new"))
 

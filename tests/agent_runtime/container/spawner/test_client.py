@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.record import ExitRecord
 from pyswarm.agent_runtime.container.spawner import protocol
@@ -35,13 +35,13 @@ class FakeSpawner:
     async def connect(self, *containers: str) -> None:
         connecting = asyncio.create_task(self.client.connect())
         self.connection, _ = await asyncio.to_thread(self._listener.accept)
-        self.say(event="hello", version=protocol.VERSION, pid=1, containers=containers)
+        self.send(event="hello", version=protocol.VERSION, pid=1, containers=containers)
         await connecting
 
-    def say(self, **message: object) -> None:
+    def send(self, **message: object) -> None:
         protocol.send(self.connection, protocol.encode(message))
 
-    def hear(self, messages: int) -> None:
+    def receive(self, messages: int) -> None:
         for _ in range(messages):
             assert protocol.receive(self.connection)[0] is not None
 
@@ -59,7 +59,7 @@ async def spawner(tmp_path: Path) -> AsyncIterator[FakeSpawner]:
     fake.close()
 
 
-async def say_more_than_it_hears(client: SpawnerClient) -> asyncio.Future[list[BaseException | None]]:
+async def fill_socket(client: SpawnerClient) -> asyncio.Future[list[BaseException | None]]:
     """Return when the spawner's socket is full and many senders are waiting."""
     dropping = [asyncio.create_task(client.drop(f"c{number}")) for number in range(MORE_THAN_A_SOCKET_HOLDS)]
     await asyncio.sleep(0)
@@ -67,24 +67,24 @@ async def say_more_than_it_hears(client: SpawnerClient) -> asyncio.Future[list[B
 
 
 async def test_all_who_wait_for_a_slow_spawner_go_on_with_it(spawner: FakeSpawner) -> None:
-    speaking = await say_more_than_it_hears(spawner.client)
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        await asyncio.to_thread(spawner.hear, MORE_THAN_A_SOCKET_HOLDS)
-        assert set(await speaking) == {None}
+    sending = await fill_socket(spawner.client)
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        await asyncio.to_thread(spawner.receive, MORE_THAN_A_SOCKET_HOLDS)
+        assert set(await sending) == {None}
 
 
-async def test_all_who_wait_for_a_spawner_that_goes_are_told_so(spawner: FakeSpawner) -> None:
-    speaking = await say_more_than_it_hears(spawner.client)
+async def test_all_waiting_senders_fail_when_the_spawner_disconnects(spawner: FakeSpawner) -> None:
+    sending = await fill_socket(spawner.client)
     spawner.connection.close()
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        assert {type(error) for error in await speaking} == {type(None), Unavailable}
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        assert {type(error) for error in await sending} == {type(None), Unavailable}
 
 
 async def test_a_start_that_fails_after_its_daemon_died_is_an_end_to_the_next_daemon(spawner: FakeSpawner) -> None:
-    spawner.say(event="failed", id="adopted", index=70, errno=2)
-    spawner.say(event="failed", id="given up long ago", index=70, errno=2)
-    spawner.say(event="exit", id="last", status=0)
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    spawner.send(event="failed", id="adopted", index=70, errno=2)
+    spawner.send(event="failed", id="given up long ago", index=70, errno=2)
+    spawner.send(event="exit", id="last", status=0)
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         assert [await spawner.ended.get(), await spawner.ended.get()] == ["adopted", "last"]
 
 

@@ -3,11 +3,11 @@
 import pytest
 from lib.builders import a_revision, a_service, a_task
 
-from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, Assigned, Difference, Needed
-from pyswarm.manager.dispatcher.heard import Untold
+from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, AssignedTask, AssignmentDiff, Dependency
+from pyswarm.manager.dispatcher.heard import PendingUpdate
 from pyswarm.manager.dispatcher.serving import messages
-from pyswarm.manager.dispatcher.serving.messages import ENCODERS, Due, EncodedSpecs, assignments_messages
-from pyswarm.manager.dispatcher.topic import Piece
+from pyswarm.manager.dispatcher.serving.messages import ENCODERS, EncodedSpecs, PendingMessage, assignments_messages
+from pyswarm.manager.dispatcher.topic import Chunk
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews
@@ -15,16 +15,16 @@ from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2
-from pyswarm.worker.agent.assignments import KINDS, NEEDS, Told, read_assignments
+from pyswarm.worker.agent.assignments import DEPENDENCY_PARSERS, KINDS, AssignmentUpdate, read_assignments
 
 WEB = a_service("web")
 
-CHANGED = Difference(
-    update=tuple(Assigned(a_task(id, service=WEB, node="n1"), a_revision(WEB)) for id in ("t1", "t2", "t3")),
+CHANGED = AssignmentDiff(
+    update=tuple(AssignedTask(a_task(id, service=WEB, node="n1"), a_revision(WEB)) for id in ("t1", "t2", "t3")),
     remove=("t4",),
     needs=(
-        Needed("payload", "c1", Config(id="c1", spec=ConfigSpec("site", {}, b"S", template_driver="golang"))),
-        Needed("payload", "s1", Secret(id="s1", spec=SecretSpec("key", {}, b"K"))),
+        Dependency("payload", "c1", Config(id="c1", spec=ConfigSpec("site", {}, b"S", template_driver="golang"))),
+        Dependency("payload", "s1", Secret(id="s1", spec=SecretSpec("key", {}, b"K"))),
     ),
     remove_needs=(("payload", "s2"),),
 )
@@ -33,21 +33,21 @@ RELEASED = {1, 2, 3, 4, 5, 6, 7, 8}
 """The members of AssignmentsMessage that an agent knows which knows no Assignment."""
 
 
-def told(changed: Difference, kinds: tuple[str, ...]) -> pb.AssignmentsMessage:
+def reassembled(changed: AssignmentDiff, kinds: tuple[str, ...]) -> pb.AssignmentsMessage:
     """Return what an agent puts together from the parts."""
     whole = pb.AssignmentsMessage()
-    for part in assignments_messages(Due(2, changed), EncodedSpecs(), kinds):
+    for part in assignments_messages(PendingMessage(2, changed), EncodedSpecs(), kinds):
         whole.MergeFrom(part.assignments)
     return whole
 
 
-def read(changed: Difference, kinds: tuple[str, ...]) -> Told:
-    return read_assignments(told(changed, kinds))
+def read(changed: AssignmentDiff, kinds: tuple[str, ...]) -> AssignmentUpdate:
+    return read_assignments(reassembled(changed, kinds))
 
 
 @pytest.mark.parametrize("tasks_in_a_part", [1, 100])
-def test_an_agent_of_either_version_is_told_the_same(monkeypatch: pytest.MonkeyPatch, tasks_in_a_part: int):
-    monkeypatch.setattr(messages, "TASKS_IN_A_PART", tasks_in_a_part)
+def test_an_agent_of_either_version_is_sent_the_same(monkeypatch: pytest.MonkeyPatch, tasks_in_a_part: int):
+    monkeypatch.setattr(messages, "TASKS_PER_PART", tasks_in_a_part)
     today = read(CHANGED, KINDS)
     assert [accepted.task.id for accepted in today.tasks] == ["t1", "t2", "t3"]
     assert today.needs == {"payload": {"c1": b"S", "s1": b"K"}, "volume": {}, "image": {}}
@@ -55,26 +55,26 @@ def test_an_agent_of_either_version_is_told_the_same(monkeypatch: pytest.MonkeyP
     assert read(CHANGED, ()) == today
 
 
-def test_an_older_agent_is_told_nothing_that_it_does_not_know():
-    assert {member.number for member, _ in told(CHANGED, ()).ListFields()} <= RELEASED
+def test_an_older_agent_is_sent_no_field_that_it_does_not_know():
+    assert {member.number for member, _ in reassembled(CHANGED, ()).ListFields()} <= RELEASED
 
 
-def test_an_agent_is_told_only_of_kinds_that_it_says_it_knows():
+def test_an_agent_is_sent_only_the_kinds_that_it_supports():
     only_tasks = read(CHANGED, ("task",))
     assert (only_tasks.needs, only_tasks.withdrawn) == ({"payload": {}, "volume": {}, "image": {}}, (("task", "t4"),))
 
 
 def test_whatever_can_be_assigned_is_written_and_read():
-    assert set(KINDS) - {"place", "network", "mesh", "packed"} == {"task", *NEEDS} == {"task", *ENCODERS}
+    assert set(KINDS) - {"place", "network", "mesh", "packed"} == {"task", *DEPENDENCY_PARSERS} == {"task", *ENCODERS}
 
 
-def test_news_of_many_endpoints_travel_in_a_third_of_their_size_to_agents_that_can_unpack_them():
+def test_updates_of_many_endpoints_are_compressed_to_a_third_for_agents_that_can_unpack_them():
     ids = [SYSTEM_ENTROPY.new_id() for _ in range(201)]
     endpoints = [Endpoint(f"10.0.0.{n}", n, id, f"web.{n}.{id}", service_id=ids[0]) for n, id in enumerate(ids[1:])]
-    news = NetworkNews("net", endpoints=tuple(endpoints))
-    due = Due(2, NO_DIFFERENCE, Untold(pieces=(Piece(lambda: news),)))
+    update = NetworkNews("net", endpoints=tuple(endpoints))
+    due = PendingMessage(2, NO_DIFFERENCE, PendingUpdate(chunks=(Chunk(lambda: update),)))
     (part,) = assignments_messages(due, EncodedSpecs(), KINDS)
-    assert read_assignments(part.assignments).networks.networks == (news,)
-    assert part.ByteSize() < to_message(news, networks_pb2.NetworkNews).ByteSize() / 3
+    assert read_assignments(part.assignments).networks.networks == (update,)
+    assert part.ByteSize() < to_message(update, networks_pb2.NetworkNews).ByteSize() / 3
     (plain,) = assignments_messages(due, EncodedSpecs(), set(KINDS) - {"packed"})
     assert [each.WhichOneof("what") for each in plain.assignments.assigned] == ["network"]

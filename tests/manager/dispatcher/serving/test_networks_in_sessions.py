@@ -9,8 +9,8 @@ from contextlib import AbstractAsyncContextManager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_task
-from lib.network_news import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, views_due
-from lib.scale.lines import Leader, Line, leader_of, time_passes
+from lib.network_news import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, expected_views
+from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ from pyswarm.proto.silence import RELEASE_SECONDS
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.assignments import read_assignments
-from pyswarm.worker.network.views import Views, after
+from pyswarm.worker.network.views import Views, apply_updates
 
 KEY = Secret("key", spec=SecretSpec("key", data=b"K"))
 WEB = a_service_on("web", "net", container=ContainerSpec(secrets=(SecretReference("key", "key"),)))
@@ -49,7 +49,7 @@ def a_leader(*objects: Object) -> AbstractAsyncContextManager[Leader]:
 class Agent:
     """Applies the updates that it is sent, and sends a receipt on request."""
 
-    line: Line
+    line: AgentSession
 
     def __init__(self) -> None:
         self.views = Views()
@@ -64,7 +64,7 @@ class Agent:
         if not part.is_continued:
             message, self._begun = self._begun, pb.AssignmentsMessage()
             self.messages.append(message)
-            self.views = after(self.views, [read_assignments(message).networks])[0]
+            self.views = apply_updates(self.views, [read_assignments(message).networks])[0]
             self.desired |= {a.task.task.id: a.task.task.desired_state for a in message.assigned if a.HasField("task")}
 
     def must_stop(self, task_id: str) -> bool:
@@ -112,7 +112,7 @@ async def test_a_network_comes_before_the_task_that_needs_it_and_goes_after_it()
         task = replace(a_task("t3", service=WEB, node="n3", state=TaskState.ASSIGNED), addresses=("10.0.0.3",))
         await change(leader, task)
         assert [each.WhichOneof("what") for each in agent.messages[1].assigned] == ["network", "payload", "task"]
-        assert agent.views == views_due(leader.store.view, "n3")
+        assert agent.views == expected_views(leader.store.view, "n3")
         await change(leader, replace(task, status=replace(task.status, state=TaskState.ORPHANED)))
         assert [gone.kind for gone in agent.messages[2].withdrawn] == ["task", "payload", "network"]
         assert not any(message.wants_receipt for message in agent.messages)
@@ -124,12 +124,12 @@ async def test_a_large_view_comes_in_parts_of_one_message():
     async with a_leader(*many) as leader:
         agent = await connected(leader, "n1")
         assert len(agent.parts) > len(agent.messages) == 1
-        assert max(part.ByteSize() for part in agent.parts) < 2 * messages.NEWS_BYTES_IN_A_PART
+        assert max(part.ByteSize() for part in agent.parts) < 2 * messages.NETWORK_BYTES_PER_PART
         assert len(agent.views.networks["net"].endpoints) == 4_002
 
 
 @on_a_virtual_clock
-async def test_news_of_a_network_cost_no_look_at_a_nodes_own_tasks(monkeypatch: pytest.MonkeyPatch):
+async def test_a_network_update_does_not_recompute_a_nodes_own_tasks(monkeypatch: pytest.MonkeyPatch):
     async with a_leader() as leader:
         agent = await connected(leader, "n1")
         monkeypatch.delattr(assigner, "assignments_of")
@@ -145,13 +145,16 @@ async def test_a_nodes_new_address_reaches_its_peers_with_its_next_session():
         agent = await connected(leader, "n1")
         moved = replace(before, data_path=replace(a_data_path(), address="172.16.0.9"))
         await connected(leader, "n2", description=moved)
-        (told,) = agent.messages[-1].assigned
-        assert ([peer.address for peer in told.network.peers], list(told.network.endpoints)) == (["172.16.0.9"], [])
+        (assignment,) = agent.messages[-1].assigned
+        assert ([peer.address for peer in assignment.network.peers], list(assignment.network.endpoints)) == (
+            ["172.16.0.9"],
+            [],
+        )
         assert agent.views.peers[2].address == "172.16.0.9"
 
 
 @on_a_virtual_clock
-async def test_a_node_that_counts_as_down_is_never_told_that_its_own_endpoints_are_gone():
+async def test_a_node_that_counts_as_down_is_never_sent_the_removal_of_its_own_endpoints():
     async with a_leader() as leader:
         agent, other = await connected(leader, "n1"), await connected(leader, "n2")
         await change(leader, a_peer_node(1, state=NodeState.DOWN))
@@ -161,20 +164,20 @@ async def test_a_node_that_counts_as_down_is_never_told_that_its_own_endpoints_a
 
 
 @on_a_virtual_clock
-async def test_a_dispatcher_that_has_lost_track_of_the_store_tells_views_whole():
+async def test_a_dispatcher_that_has_lost_track_of_the_store_sends_full_views():
     async with a_leader() as leader:
         agent = await connected(leader, "n1")
         await leader.write(replace(T2, status=replace(T2.status, state=TaskState.FAILED)))
         leader.store.restore(leader.store.view.version, leader.store.snapshot())
         await time_passes()
-        assert agent.views == views_due(leader.store.view, "n1")
+        assert agent.views == expected_views(leader.store.view, "n1")
 
 
 # -- when a task is stopped
 
 
 @on_a_virtual_clock
-async def test_a_task_is_told_to_stop_when_all_nodes_have_said_that_they_send_it_nothing():
+async def test_a_task_is_stopped_once_all_nodes_have_confirmed_that_they_send_it_nothing():
     async with a_leader() as leader:
         own, other, apart = [await connected(leader, node_id) for node_id in ("n1", "n2", "n3")]
         await change(leader, stopped(T1), a_task("p", service=PLAIN, node="n1", state=TaskState.ASSIGNED))
@@ -224,7 +227,7 @@ async def test_in_a_large_cluster_a_few_nodes_hear_at_once_that_a_task_is_leavin
     monkeypatch: pytest.MonkeyPatch, are_few: bool
 ):
     monkeypatch.setattr(hub, "ASSIGNMENTS_PER_SECOND_MAX", 0.1)
-    monkeypatch.setattr(network_watch, "HURRIED_NODES_MAX", 2 if are_few else 1)
+    monkeypatch.setattr(network_watch, "URGENT_NODES_MAX", 2 if are_few else 1)
     async with a_leader() as leader:
         other = await connected(leader, "n2")
         await change(leader, stopped(T1))
@@ -232,16 +235,16 @@ async def test_in_a_large_cluster_a_few_nodes_hear_at_once_that_a_task_is_leavin
 
 
 @on_a_virtual_clock
-async def test_a_flood_of_news_waits_in_line_but_no_task_and_no_stop_does(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(news_line, "NEWS_PER_SECOND_MAX", 0.5)
-    monkeypatch.setattr(news_line, "NEWS_AT_ONCE", 1)
-    monkeypatch.setattr(network_watch, "HURRIED_NODES_MAX", 0)
+async def test_a_flood_of_network_updates_is_throttled_but_no_task_and_no_stop_is(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(news_line, "UPDATES_PER_SECOND_MAX", 0.5)
+    monkeypatch.setattr(news_line, "UPDATE_BURST", 1)
+    monkeypatch.setattr(network_watch, "URGENT_NODES_MAX", 0)
     more = [replace(a_task(f"m{n}", service=WEB, node="n3", slot=9 + n), addresses=(f"10.0.1.{n}",)) for n in range(5)]
     async with a_leader() as leader:
         agent = await connected(leader, "n2")
 
         def is_up_to_date() -> bool:
-            return agent.views == views_due(leader.store.view, "n2")
+            return agent.views == expected_views(leader.store.view, "n2")
 
         await change(leader, more[0])
         assert is_up_to_date(), "after a calm nobody waits"
@@ -270,7 +273,7 @@ async def test_tasks_of_a_removed_service_wait_for_their_stop_too():
 
 
 @on_a_virtual_clock
-async def test_a_task_without_networks_and_ports_is_told_to_stop_at_once():
+async def test_a_task_without_networks_and_ports_is_stopped_at_once():
     task = a_task("p", service=PLAIN, node="n1")
     async with a_leader(task) as leader:
         own = await connected(leader, "n1")
@@ -281,7 +284,7 @@ async def test_a_task_without_networks_and_ports_is_told_to_stop_at_once():
 
 @on_a_virtual_clock
 @pytest.mark.parametrize("is_older", [False, True], ids=["its session ends", "it knows no networks"])
-async def test_nobody_waits_for_a_node_that_cannot_send_a_receipt(is_older: bool):
+async def test_no_task_waits_for_a_node_that_cannot_send_a_receipt(is_older: bool):
     async with a_leader() as leader:
         own, other = await connected(leader, "n1"), await connected(leader, "n2", kinds=() if is_older else ALL_KINDS)
         await change(leader, stopped(T1))
@@ -333,12 +336,12 @@ def described(number: int) -> NodeDescription:
 
 def report_shut(agent: Agent, task_id: str, *, is_shut: bool = True) -> None:
     report = pb.TaskStatusReport(task_id=task_id, status=types_pb2.TaskStatus(state="RUNNING", is_shut=is_shut))
-    agent.line.say(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=[report])))
+    agent.line.send(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=[report])))
 
 
-def say_troubles(agent: Agent, *whats: str) -> None:
-    troubles = [types_pb2.NetworkTrouble(what=what) for what in whats]
-    agent.line.say(pb.SessionRequest(troubles=pb.NetworkTroubles(troubles=troubles)))
+def report_problems(agent: Agent, *whats: str) -> None:
+    problems = [types_pb2.NetworkTrouble(what=what) for what in whats]
+    agent.line.send(pb.SessionRequest(troubles=pb.NetworkTroubles(troubles=problems)))
 
 
 @on_a_virtual_clock
@@ -374,7 +377,7 @@ async def test_what_older_managers_cannot_read_is_written_when_the_last_is_upgra
         agent = await connected(leader, "n1", description=described(1))
         for task_id, is_shut in (("shut", True), ("open", True), ("open", False)):
             report_shut(agent, task_id, is_shut=is_shut)
-        say_troubles(agent, "too early")
+        report_problems(agent, "too early")
         await time_passes(1.0)
         node = stored(leader, "n1")
         assert (node.number, node.description.data_path, node.status.network_troubles) == (0, None, ())
@@ -385,28 +388,28 @@ async def test_what_older_managers_cannot_read_is_written_when_the_last_is_upgra
         assert [task.id for task in leader.store.view.tasks() if task.status.is_shut] == ["shut"]
 
 
-def test_a_data_path_is_judged_in_a_session_and_left_out_at_joining():
-    said = types_pb2.NodeDescription(data_path=types_pb2.DataPath(address="; drop", mtu=1500, has_overlay=True))
-    assert description_in(ca_pb2.IssueNodeCertificateRequest(description=said)).data_path is None
-    path = description_in(pb.OpenSessionRequest(description=said)).data_path
+def test_a_data_path_is_validated_in_a_session_and_left_out_at_joining():
+    reported = types_pb2.NodeDescription(data_path=types_pb2.DataPath(address="; drop", mtu=1500, has_overlay=True))
+    assert description_in(ca_pb2.IssueNodeCertificateRequest(description=reported)).data_path is None
+    path = description_in(pb.OpenSessionRequest(description=reported)).data_path
     assert path is not None
     assert (path.address, path.has_overlay) == ("", False)
 
 
 @on_a_virtual_clock
-async def test_troubles_are_stored_when_they_change_and_go_with_the_session():
+async def test_network_problems_are_stored_when_they_change_and_cleared_with_the_session():
     async with a_leader() as leader:
         agent = await connected(leader, "n1")
-        say_troubles(agent, "n2 is not heard")
+        report_problems(agent, "n2 is not heard")
         await time_passes(0.5)
         written = stored(leader, "n1")
         assert written.status.network_troubles == (NetworkTrouble("n2 is not heard"),)
-        say_troubles(agent, "n2 is not heard")
+        report_problems(agent, "n2 is not heard")
         await time_passes(0.5)
         assert stored(leader, "n1") is written
         agent = await connected(leader, "n1")
         assert not stored(leader, "n1").status.network_troubles
-        say_troubles(agent, *map(str, range(1_000)))
+        report_problems(agent, *map(str, range(1_000)))
         await time_passes(0.5)
         assert len(stored(leader, "n1").status.network_troubles) == 16
         await time_passes(10.0)

@@ -3,7 +3,7 @@
 from typing import Any
 
 from lib.builders import a_cluster, a_node
-from lib.scale.lines import Leader, Line, leader_of, time_passes
+from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
@@ -29,7 +29,7 @@ def heartbeat(**fields: Any) -> pb.SessionRequest:
     return pb.SessionRequest(heartbeat=pb.HeartbeatRequest(**fields))
 
 
-async def connect(leader: Leader, **opening: Any) -> Line:
+async def connect(leader: Leader, **opening: Any) -> AgentSession:
     await leader.lead()
     return await leader.open("n1", lambda _: None, **opening)
 
@@ -58,14 +58,14 @@ async def test_a_node_becomes_ready_and_gets_its_conditions_in_one_write():
 async def test_heartbeats_and_reports_change_conditions_and_nothing_else_is_written():
     async with leader_of([FORMAT_3, a_node("n1")]) as leader:
         line = await connect(leader)
-        line.say(heartbeat(conditions=conditions(DISK_FULL)))
+        line.send(heartbeat(conditions=conditions(DISK_FULL)))
         await time_passes(0.5)
         version = leader.store.view.version
-        line.say(heartbeat())
-        line.say(heartbeat(conditions=conditions(DISK_FULL)))
+        line.send(heartbeat())
+        line.send(heartbeat(conditions=conditions(DISK_FULL)))
         await time_passes(0.5)
         assert (list(since_by_type(leader)), leader.store.view.version) == ([DISK_FULL], version)
-        line.say(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(conditions=conditions())))
+        line.send(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(conditions=conditions())))
         await time_passes(0.5)
         assert since_by_type(leader) == {}
 
@@ -90,7 +90,7 @@ async def test_an_agent_neither_sets_nor_clears_what_the_leader_observes():
         assert leader.edge is not None
         assert since_by_type(leader) == {}
         leader.edge.nodes.node_writer.observe_condition("n1", CLOCK_SKEW, NodeCondition(CLOCK_SKEW))
-        line.say(heartbeat(conditions=conditions(DISK_FULL)))
+        line.send(heartbeat(conditions=conditions(DISK_FULL)))
         await time_passes(0.5)
         assert list(since_by_type(leader)) == [CLOCK_SKEW, DISK_FULL]
         await connect(leader, time=1e9)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import LATE_SECONDS, OUTAGE_RETURN_SECONDS
+from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS
 
 
 class Clock:
@@ -55,7 +55,7 @@ class Watched:
         assert node is not None
         return node.status.state
 
-    async def until(self, holds: Callable[[], bool], *, seconds: float = PATIENCE_SECONDS) -> None:
+    async def until(self, holds: Callable[[], bool], *, seconds: float = TIMEOUT_SECONDS) -> None:
         _, commits = self.store.view_and_watch()
         async with asyncio.timeout(seconds):
             with commits:
@@ -142,7 +142,7 @@ async def test_nodes_that_fall_silent_together_are_declared_down_in_one_write(wa
     assert watched.store.view.version == before + 2
 
 
-async def test_a_node_that_was_down_before_the_leader_led_is_neither_missed_again_nor_down_anew(watched: Watched):
+async def test_a_node_that_was_down_before_this_leader_is_not_marked_down_again(watched: Watched):
     """Swarm mistake 59: since when it has been down outlives leaders, so that it is given up in time."""
     node = a_node("gone", state=NodeState.DOWN, version=0)
     await watched.writer.write([Create(replace(node, status=replace(node.status, changed_at=5.0)))])
@@ -181,7 +181,7 @@ async def test_after_an_outage_nodes_are_unknown_until_they_open_a_session_and_s
     second = NodeWatch(entropy=SYSTEM_ENTROPY, **parts)
     running = asyncio.create_task(second.run())
     await asyncio.sleep(0)  # it expects the nodes that were up
-    watched.clock.seconds = OUTAGE_RETURN_SECONDS / 2
+    watched.clock.seconds = OUTAGE_RECONNECT_SECONDS / 2
     await second.register("n2", NodeDescription(), "")  # wakes it
     await watched.until(lambda: watched.state_of("n0") is NodeState.DOWN)
     assert watched.state_of("n1") is NodeState.UNKNOWN
@@ -205,7 +205,7 @@ async def test_a_second_session_ends_the_first_and_a_flood_of_them_writes_nothin
     assert watched.store.view.version == before
 
 
-async def test_who_gives_up_while_others_open_their_sessions_costs_no_write(
+async def test_an_agent_that_gives_up_while_others_open_their_sessions_costs_no_write(
     watched: Watched, monkeypatch: pytest.MonkeyPatch
 ):
     """When thousands of agents come back at once, the leader's time is for those who still wait."""
@@ -248,7 +248,7 @@ async def test_a_node_that_comes_back_while_it_is_being_declared_down_opens_anot
     monkeypatch.setattr(watched.consensus, "propose", held_up)
     watched.clock.seconds = 100.0
     opening = asyncio.create_task(watched.open("n1"))  # wakes the watch
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         # That n1 is there, and that n0 is not.
         await begun.get()
         await begun.get()
@@ -310,7 +310,7 @@ def test_no_node_is_down_for_heartbeats_left_unread_while_another_is_being_decla
             session_id = await held.open("there")
             held.consensus.lose_quorum()
             while "gone" in held.watch._ends:  # it is being declared down from then on
-                loop.hold(LATE_SECONDS / 5)
+                loop.hold(STALL_SECONDS / 5)
                 await asyncio.sleep(0)
                 held.watch.beat("there", session_id)
             loop.hold(60.0)

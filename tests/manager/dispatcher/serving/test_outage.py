@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from lib.builders import a_node
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.serving import outage
@@ -28,7 +28,7 @@ def door(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
         listening.bind((address, 0))
         listening.setblocking(False)
         monkeypatch.setattr(outage, "DISCARD_PORT", listening.getsockname()[1])
-        monkeypatch.setattr(outage, "KNOCK_SECONDS", 0.01)
+        monkeypatch.setattr(outage, "PROBE_INTERVAL_SECONDS", 0.01)
         yield listening
 
 
@@ -36,13 +36,13 @@ def node_at(address: str, state: NodeState = NodeState.UNKNOWN) -> Node:
     return replace(a_node("n1", version=0), status=NodeStatus(state=state, addr=address))
 
 
-async def test_a_node_is_knocked_at_until_it_is_heard(door: socket.socket):
+async def test_a_node_is_probed_until_it_connects(door: socket.socket):
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
     address = door.getsockname()[0]
     await writer.write([Create(node_at(address))])
-    knocking = asyncio.create_task(outage.knock_until_heard(["n1"], store=store))
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    knocking = asyncio.create_task(outage.probe_until_connected(["n1"], store=store))
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         for _ in range(2):
             assert await asyncio.get_running_loop().sock_recv(door, 100) == b""
         present = store.view.node("n1")
@@ -53,4 +53,4 @@ async def test_a_node_is_knocked_at_until_it_is_heard(door: socket.socket):
 
 @pytest.mark.parametrize("address", ["", "no address", "0.0.0.0/0"])
 def test_a_node_without_an_address_is_passed_over(address: str):
-    outage.knock(address)
+    outage.send_probe(address)

@@ -5,7 +5,7 @@ import asyncio
 from lib.builders import FakeClock, a_task
 
 from pyswarm.manager.dispatcher.reports import Report
-from pyswarm.manager.dispatcher.serving.report_writer import ANSWERED_IN_A_TURN, REPORTS_PER_WRITE, ReportWriter
+from pyswarm.manager.dispatcher.serving.report_writer import ANSWERS_PER_YIELD, REPORTS_PER_WRITE, ReportWriter
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
@@ -15,7 +15,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 
 
-async def test_hundreds_who_are_answered_leave_others_their_turn() -> None:
+async def test_answering_hundreds_of_calls_yields_to_the_event_loop() -> None:
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=FakeClock(), entropy=SeededEntropy(1))
     ids = [f"t{number}" for number in range(REPORTS_PER_WRITE)]
@@ -37,5 +37,5 @@ async def test_hundreds_who_are_answered_leave_others_their_turn() -> None:
             await asyncio.sleep(0)
             most_in_a_turn = max(most_in_a_turn, answered - before)
         running.cancel()
-    assert most_in_a_turn == ANSWERED_IN_A_TURN
+    assert most_in_a_turn == ANSWERS_PER_YIELD
     assert all(task.state is TaskState.ACCEPTED for task in store.view.tasks())

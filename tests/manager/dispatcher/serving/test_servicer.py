@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.reports import Report
@@ -14,7 +14,7 @@ from pyswarm.manager.dispatcher.serving import hub as edge
 from pyswarm.manager.dispatcher.serving import messages as assignments
 from pyswarm.manager.dispatcher.serving import report_writer as reports
 from pyswarm.manager.dispatcher.serving import servicer as dispatcher
-from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.node_watch import SessionOver
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -41,29 +41,29 @@ class AgentsEnd:
     """The agent's end of a session's stream: sends requests, and reads on demand."""
 
     def __init__(self, servicer: DispatcherServicer) -> None:
-        self._said: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue()
+        self._outgoing: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue()
         self._responses = cast(AsyncGenerator[pb.SessionResponse, None], servicer.Session(self._requests(), None))
         self.session_id = ""
 
     async def _requests(self) -> AsyncIterator[pb.SessionRequest]:
-        while (request := await self._said.get()) is not None:
+        while (request := await self._outgoing.get()) is not None:
             yield request
 
     async def open(self) -> None:
-        self.say(pb.SessionRequest(open=pb.OpenSessionRequest()))
+        self.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
         self.session_id = (await self.read()).session.session_id
 
-    def say(self, *requests: pb.SessionRequest) -> None:
+    def send(self, *requests: pb.SessionRequest) -> None:
         for request in requests:
-            self._said.put_nowait(request)
+            self._outgoing.put_nowait(request)
 
     def report(self, state: TaskState, *task_ids: str) -> None:
         status = types_pb2.TaskStatus(state=int(state))  # type: ignore[arg-type]
         reports = [pb.TaskStatusReport(task_id=task_id, status=status) for task_id in task_ids]
-        self.say(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports)))
+        self.send(pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports)))
 
     async def read(self) -> pb.SessionResponse:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             return await anext(self._responses)
 
     async def read_next(self, kind: str) -> pb.SessionResponse:
@@ -73,11 +73,11 @@ class AgentsEnd:
         return response
 
     async def read_to_the_end(self) -> list[pb.SessionResponse]:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             return [response async for response in self._responses]
 
     def end_requests(self) -> None:
-        self._said.put_nowait(None)
+        self._outgoing.put_nowait(None)
 
     async def vanish(self) -> None:
         await self._responses.aclose()
@@ -91,7 +91,7 @@ class Leader:
         self.store = Store()
         writer = Writer(SingleNodeConsensus(self.store), self.store, clock=self.clock, entropy=SYSTEM_ENTROPY)
         self.writer = writer
-        self.edge = DispatcherEdge(store=self.store, writer=writer, clock=self.clock, entropy=SYSTEM_ENTROPY)
+        self.edge = Dispatcher(store=self.store, writer=writer, clock=self.clock, entropy=SYSTEM_ENTROPY)
         self.servicer = DispatcherServicer(lambda: self.edge)
         self.agent = AgentsEnd(self.servicer)
         self.running: asyncio.Task[None]
@@ -138,35 +138,35 @@ async def leader() -> AsyncIterator[Leader]:
 
 
 async def test_each_heartbeat_on_a_stream_is_answered_with_the_period_to_keep(leader: Leader):
-    leader.agent.say(*[HEARTBEAT] * 3)
+    leader.agent.send(*[HEARTBEAT] * 3)
     answers = [(await leader.agent.read_next("heartbeat")).heartbeat for _ in range(3)]
     assert [answer.period_seconds for answer in answers] == [leader.edge.nodes.period_seconds] * 3
 
 
-async def test_a_session_ends_when_another_one_of_the_node_opens_and_nothing_it_says_counts(leader: Leader):
+async def test_a_session_ends_when_another_one_of_the_node_opens_and_its_requests_no_longer_count(leader: Leader):
     await leader.agent.read_next("assignments")
     following = AgentsEnd(leader.servicer)
     await following.open()
     with pytest.raises(SessionOver):
-        leader.edge.heard(current_caller(), leader.agent.session_id)
+        leader.edge.count_heartbeat(current_caller(), leader.agent.session_id)
     leader.agent.report(TaskState.RUNNING, "t01")
     assert await leader.agent.read_to_the_end() == []
     assert leader.store.view.task("t01").state is TaskState.ASSIGNED
-    following.say(HEARTBEAT)
+    following.send(HEARTBEAT)
     await following.read_next("heartbeat")
     await following.vanish()
 
 
-async def test_a_session_ends_with_what_its_agent_has_to_say_and_the_answers_to_it(leader: Leader):
+async def test_a_session_ends_after_its_agents_last_requests_are_answered(leader: Leader):
     await leader.agent.read_next("assignments")
     leader.agent.report(TaskState.RUNNING, "t00")
-    leader.agent.say(HEARTBEAT)
+    leader.agent.send(HEARTBEAT)
     leader.agent.end_requests()
     answers = [response.WhichOneof("what") for response in await leader.agent.read_to_the_end()]
     assert sorted(answers) == ["heartbeat", "reports"]
 
 
-async def test_a_session_ends_when_its_node_says_goodbye(leader: Leader):
+async def test_a_session_ends_when_its_node_disconnects_gracefully(leader: Leader):
     await leader.servicer.Leave(pb.LeaveRequest(session_id=leader.agent.session_id), None)
     assert await leader.agent.read_to_the_end() == []
 
@@ -175,27 +175,27 @@ async def test_a_session_ends_when_its_node_says_goodbye(leader: Leader):
 async def test_a_session_ends_with_the_certificate_it_was_opened_with(leader: Leader, said: str):
     await leader.report(TaskState.RUNNING, "t00")
     leader.clock.advance(1_001)
-    leader.agent.say(HEARTBEAT) if said == "heartbeat" else leader.agent.report(TaskState.RUNNING, "t01")
+    leader.agent.send(HEARTBEAT) if said == "heartbeat" else leader.agent.report(TaskState.RUNNING, "t01")
     with pytest.raises(PermissionDenied, match="expired"):
         await leader.agent.read_to_the_end()
     assert leader.store.view.task("t01").state is TaskState.ASSIGNED
 
 
 async def test_heartbeats_of_a_node_that_was_removed_are_refused(leader: Leader):
-    leader.agent.say(HEARTBEAT)
+    leader.agent.send(HEARTBEAT)
     await leader.agent.read_next("heartbeat")
     await leader.write(Delete("node", "n1"))
-    leader.agent.say(HEARTBEAT)
+    leader.agent.send(HEARTBEAT)
     with pytest.raises(PermissionDenied, match="removed"):
         await leader.agent.read_to_the_end()
 
 
 async def test_only_the_first_message_opens_a_session(leader: Leader):
     early = AgentsEnd(leader.servicer)
-    early.say(HEARTBEAT)
+    early.send(HEARTBEAT)
     with pytest.raises(InvalidArgument, match="opens"):
         await early.read()
-    leader.agent.say(pb.SessionRequest(open=pb.OpenSessionRequest()))
+    leader.agent.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
     with pytest.raises(InvalidArgument, match="no use"):
         await leader.agent.read_to_the_end()
 
@@ -203,17 +203,17 @@ async def test_only_the_first_message_opens_a_session(leader: Leader):
 async def test_a_node_that_describes_itself_at_great_length_opens_no_session(leader: Leader):
     """Stored, it would not fit the entry that declares the node down, and end every manager that leads."""
     talkative = AgentsEnd(leader.servicer)
-    said = types_pb2.NodeDescription(engine_labels={"novel": "x" * 1_572_500})
-    talkative.say(pb.SessionRequest(open=pb.OpenSessionRequest(description=said)))
+    description = types_pb2.NodeDescription(engine_labels={"novel": "x" * 1_572_500})
+    talkative.send(pb.SessionRequest(open=pb.OpenSessionRequest(description=description)))
     with pytest.raises(InvalidArgument, match="bytes"):
         await talkative.read()
 
 
 def hears(leader: Leader, node_id: str, heard: list[str]) -> None:
-    leader.edge.listen_to_news(node_id, lambda: heard.append(node_id))
+    leader.edge.listen_to_session_updates(node_id, lambda: heard.append(node_id))
 
 
-async def test_another_role_is_told_to_its_node_alone_and_another_manager_to_all(leader: Leader):
+async def test_a_role_change_notifies_only_its_node_and_a_manager_change_all(leader: Leader):
     """There are thousands of sessions, and each that is woken costs the leader as much as a heartbeat."""
     await leader.agent.read_next("assignments")
     heard: list[str] = []
@@ -234,18 +234,18 @@ async def test_another_role_is_told_to_its_node_alone_and_another_manager_to_all
     assert set(heard) == {"n1", "n2", "n3"}
 
 
-async def test_thousands_who_hear_of_another_manager_leave_others_their_turn(leader: Leader):
+async def test_notifying_thousands_of_a_manager_change_yields_to_the_event_loop(leader: Leader):
     heard: list[str] = []
     for number in range(1_000):
         hears(leader, f"w{number}", heard)
     await leader.write(Create(replace(a_node("m2", version=0), manager_status=ManagerStatus("raft-m2", "m2:2377"))))
     most_in_a_turn = 0
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         while len(heard) < 1_000:
             before = len(heard)
             await asyncio.sleep(0)
             most_in_a_turn = max(most_in_a_turn, len(heard) - before)
-    assert most_in_a_turn <= edge.SESSIONS_TOLD_IN_A_TURN
+    assert most_in_a_turn <= edge.SESSIONS_NOTIFIED_PER_YIELD
 
 
 async def test_a_heartbeat_is_answered_while_a_report_waits_for_the_disk(
@@ -253,17 +253,17 @@ async def test_a_heartbeat_is_answered_while_a_report_waits_for_the_disk(
 ):
     monkeypatch.setattr(leader.writer, "write_batch", never)
     leader.agent.report(TaskState.RUNNING, "t00")
-    leader.agent.say(HEARTBEAT)
+    leader.agent.send(HEARTBEAT)
     await leader.agent.read_next("heartbeat")
 
 
 async def test_answers_overtake_the_assignments_of_an_agent_that_reads_slowly(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(assignments, "TASKS_IN_A_PART", 1)
+    monkeypatch.setattr(assignments, "TASKS_PER_PART", 1)
     slow = AgentsEnd(leader.servicer)
     await slow.open()
-    slow.say(HEARTBEAT)
+    slow.send(HEARTBEAT)
     read = [await slow.read()]
     while read[-1].WhichOneof("what") != "assignments" or read[-1].assignments.is_continued:
         read.append(await slow.read())
@@ -275,7 +275,7 @@ async def test_answers_overtake_the_assignments_of_an_agent_that_reads_slowly(
     await slow.vanish()
 
 
-async def test_a_report_is_written_and_tells_the_period_as_a_heartbeat_does(leader: Leader):
+async def test_a_report_is_written_and_answered_with_the_period_as_a_heartbeat_is(leader: Leader):
     answer = await leader.report(TaskState.RUNNING, *TASK_IDS)
     assert leader.states() == {TaskState.RUNNING}
     assert answer.period_seconds == leader.edge.nodes.period_seconds
@@ -315,7 +315,7 @@ async def test_reports_that_find_the_queue_full_wait_and_are_written(leader: Lea
     assert leader.states() == {TaskState.RUNNING}
 
 
-async def test_who_waits_for_a_report_is_told_when_leadership_is_lost(leader: Leader, monkeypatch: pytest.MonkeyPatch):
+async def test_a_waiting_report_fails_when_leadership_is_lost(leader: Leader, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(leader.writer, "write_batch", never)
     under_way = asyncio.create_task(leader.write_report(TaskState.RUNNING, "t00"))
     await asyncio.sleep(0)
@@ -323,12 +323,12 @@ async def test_who_waits_for_a_report_is_told_when_leadership_is_lost(leader: Le
     waiting = asyncio.create_task(leader.write_report(TaskState.RUNNING, "t01"))
     await asyncio.sleep(0)
     leader.running.cancel()
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         outcomes = await asyncio.gather(under_way, waiting, return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [Unavailable, Unavailable]
 
 
-async def test_a_report_overtaken_by_another_change_of_its_task_is_folded_anew(
+async def test_a_report_overtaken_by_another_change_of_its_task_is_folded_again(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ):
     writes = leader.writer.write_batch
@@ -356,13 +356,11 @@ async def test_tasks_placed_one_after_the_other_on_a_node_of_a_large_cluster_tra
     assert len((await following).assignments.update) == 5
 
 
-async def test_a_node_is_told_that_it_stands_in_line_while_others_open_their_sessions(
-    leader: Leader, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setattr(dispatcher, "IN_LINE_SECONDS", 0.01)
+async def test_a_node_gets_keepalives_while_others_open_their_sessions(leader: Leader, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(dispatcher, "QUEUED_NOTICE_SECONDS", 0.01)
     leader.edge.nodes._openings = others = asyncio.Semaphore(0)
     agent = AgentsEnd(leader.servicer)
-    agent.say(pb.SessionRequest(open=pb.OpenSessionRequest()))
+    agent.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
     assert [(await agent.read()).session for _ in range(3)] == [pb.SessionMessage()] * 3
     others.release()
     while not (await agent.read()).session.session_id:
@@ -380,7 +378,7 @@ async def test_a_node_that_was_admitted_and_never_comes_is_down_when_its_time_is
         await leader.edge.nodes.register("n1", NodeDescription(), "")  # this one is heard, and has the watch look
         assert leader.store.view.node("late").status.state is NodeState.UNKNOWN
         leader.clock.advance(60.0)
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             while leader.store.view.node("late").status.state is not NodeState.DOWN:
                 await anext(commits)
 
@@ -399,8 +397,8 @@ async def test_a_node_that_opened_its_first_session_before_its_admission_was_rea
     assert leader.store.view.node("quick").status.state is NodeState.DISCONNECTED
 
 
-async def test_the_sessions_of_a_leader_that_is_deposed_end_in_turns(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(edge, "SESSIONS_ENDED_IN_A_TURN", 2)
+async def test_the_sessions_of_a_deposed_leader_end_in_batches(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(edge, "SESSIONS_ENDED_PER_YIELD", 2)
     made = Leader()
     made.running = asyncio.create_task(made.edge.run())
     await asyncio.sleep(0)
@@ -412,7 +410,7 @@ async def test_the_sessions_of_a_leader_that_is_deposed_end_in_turns(monkeypatch
 
     monkeypatch.setattr(made.edge.nodes, "end", end)
     for number in range(7):
-        made.edge.listen_to_news(f"n{number}", lambda: None)
+        made.edge.listen_to_session_updates(f"n{number}", lambda: None)
     made.running.cancel()
     in_a_turn = [0]
     while not made.running.done():

@@ -48,7 +48,7 @@ async def _one_behind_the_log(lab: RaftLab) -> tuple[LabMember, LabMember]:
     return leader, lagging
 
 
-async def test_who_is_given_a_snapshot_answers_while_its_disk_stands_still(tmp_path: Path) -> None:
+async def test_a_follower_receiving_a_snapshot_responds_while_its_disk_is_stalled(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3, replace(SETTINGS, snapshot_entries=5, snapshot_tail_entries=1)) as lab:
         leader, lagging = await _one_behind_the_log(lab)
         await lagging.start()
@@ -72,11 +72,9 @@ async def test_a_leader_goes_on_while_its_disk_gives_it_nothing_of_the_snapshot_
         assert lagging.ledger.restored_at
 
 
-async def test_a_leader_whose_disk_stands_still_for_long_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_leader_with_a_long_disk_stall_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Swarm mistake 19: it goes on sending heartbeats, and the whole cluster would wait with it."""
-    monkeypatch.setattr(leading, "DISK_SILENT_SECONDS", 0.5)
+    monkeypatch.setattr(leading, "DISK_STALL_SECONDS", 0.5)
     async with raft_lab(tmp_path, 3) as lab:
         stuck = await lab.leader()
         with stuck.disk.stalled():

@@ -44,7 +44,7 @@ def test_what_was_staged_comes_back() -> None:
     assert (again.getCurrentTerm(), again.getVotedForNodeId(), again.getRaftCommitIndex()) == (3, "raft-1", 4)
 
 
-def test_a_commit_index_beyond_the_log_says_nothing() -> None:
+def test_a_commit_index_beyond_the_log_is_ignored() -> None:
     log = journal(*entries(1, 5))
     log.setRaftCommitIndex(9)
     assert replayed(log.take()).getRaftCommitIndex() == 5

@@ -9,7 +9,7 @@ from lib.ports import free_port
 from lib.raft_lab import Ledger, RaftLab, caught_up, ready
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.disk.recovery import plant, read_all
+from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
 from pyswarm.manager.raft.disk.wal import JournalDamaged
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.keys import open_sealer
@@ -36,10 +36,10 @@ async def test_everything_acknowledged_is_there_and_a_group_of_one_goes_on_with_
     survivor = lab.members[0]
     sealer = open_sealer(survivor.directory / "sealing")
     machine = Ledger()
-    index, term = await asyncio.to_thread(read_all, survivor.directory / "raft", sealer=sealer, machine=machine)
+    index, term = await asyncio.to_thread(replay_state, survivor.directory / "raft", sealer=sealer, machine=machine)
     assert machine.entries == WRITES
     survivor.member = replace(survivor.member, raft_id="raft-after")
-    plant(
+    write_initial_state(
         survivor.directory / "new",
         sealer=sealer,
         member=survivor.member,
@@ -88,7 +88,7 @@ async def test_the_log_is_read_past_a_member_that_has_moved(tmp_path: Path):
         await member.stop()
     machine = Ledger()
     sealer = open_sealer(survivor.directory / "sealing")
-    await asyncio.to_thread(read_all, survivor.directory / "raft", sealer=sealer, machine=machine)
+    await asyncio.to_thread(replay_state, survivor.directory / "raft", sealer=sealer, machine=machine)
     assert machine.entries == [*WRITES, b"after the move"]
 
 
@@ -96,14 +96,14 @@ async def test_a_snapshot_and_the_log_behind_it_are_read_together(tmp_path: Path
     lab = await written(tmp_path, RaftSettings(snapshot_entries=10, snapshot_tail_entries=2))
     survivor = lab.members[0]
     machine = Ledger()
-    read_all(survivor.directory / "raft", sealer=open_sealer(survivor.directory / "sealing"), machine=machine)
+    replay_state(survivor.directory / "raft", sealer=open_sealer(survivor.directory / "sealing"), machine=machine)
     assert machine.restored_at[0] > 2, "a snapshot was taken on the way"
     assert machine.entries == WRITES
 
 
 def test_where_there_is_nothing_nothing_is_made_up(tmp_path: Path):
     with pytest.raises(FailedPrecondition, match="no cluster state"):
-        read_all(tmp_path / "raft", sealer=open_sealer(tmp_path / "sealing"), machine=Ledger())
+        replay_state(tmp_path / "raft", sealer=open_sealer(tmp_path / "sealing"), machine=Ledger())
 
 
 async def test_damage_is_not_read_over(tmp_path: Path):
@@ -114,4 +114,4 @@ async def test_damage_is_not_read_over(tmp_path: Path):
     content[len(content) // 2] ^= 0xFF
     segment.write_bytes(content)
     with pytest.raises(JournalDamaged):
-        read_all(survivor.directory / "raft", sealer=open_sealer(survivor.directory / "sealing"), machine=Ledger())
+        replay_state(survivor.directory / "raft", sealer=open_sealer(survivor.directory / "sealing"), machine=Ledger())

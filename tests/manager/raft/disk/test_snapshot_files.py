@@ -8,14 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.manager.raft.disk.files import RealDisk
-from pyswarm.manager.raft.disk.pace import Pace
+from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged, SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.sealing.sealer import Sealer
 
 SEALER = Sealer(b"d" * 32)
-PIECES = [b"one" * 100, b"two", b"three" * 50]
+CHUNKS = [b"one" * 100, b"two", b"three" * 50]
 
 
 def header(index: int) -> SnapshotHeader:
@@ -34,15 +34,15 @@ def read(directory: Path) -> tuple[int, list[bytes]]:
     assert found is not None
     newest, reader = found
     try:
-        return newest.index, list(reader.pieces())
+        return newest.index, list(reader.chunks())
     finally:
         reader.close()
 
 
 def test_a_newer_snapshot_replaces_an_older_one(tmp_path: Path) -> None:
-    store(tmp_path).write(header(5), PIECES)
-    store(tmp_path).write(header(9), PIECES[:1])
-    assert read(tmp_path) == (9, PIECES[:1])
+    store(tmp_path).write(header(5), CHUNKS)
+    store(tmp_path).write(header(9), CHUNKS[:1])
+    assert read(tmp_path) == (9, CHUNKS[:1])
     assert len(list(tmp_path.iterdir())) == 1
 
 
@@ -57,13 +57,13 @@ class Replacing(RealDisk):
         listed = super().names(directory)
         if listed and not self._is_done:
             self._is_done = True
-            store(self._directory).write(header(9), PIECES[:1])
+            store(self._directory).write(header(9), CHUNKS[:1])
         return listed
 
 
 def test_one_that_is_replaced_while_it_is_looked_for_is_no_failure(tmp_path: Path) -> None:
     """A leader that reads the newest for a follower writes the next one in another thread."""
-    store(tmp_path).write(header(5), PIECES)
+    store(tmp_path).write(header(5), CHUNKS)
     found = SnapshotStore(tmp_path, SEALER, disk=Replacing(tmp_path)).open_newest()
     assert found is not None
     newest, reader = found
@@ -72,7 +72,7 @@ def test_one_that_is_replaced_while_it_is_looked_for_is_no_failure(tmp_path: Pat
 
 
 def test_the_salts_are_those_of_the_snapshots_that_are_there_when_one_is_replaced_meanwhile(tmp_path: Path) -> None:
-    store(tmp_path).write(header(5), PIECES)
+    store(tmp_path).write(header(5), CHUNKS)
     found = SnapshotStore(tmp_path, SEALER, disk=Replacing(tmp_path)).salts()
     assert found == store(tmp_path).salts()
     assert len(found) == 1
@@ -85,10 +85,10 @@ def test_a_snapshot_that_cannot_be_read_again_replaces_nothing(tmp_path: Path) -
             altered[-20] ^= 1
             super().write(descriptor, altered, offset)
 
-    store(tmp_path).write(header(5), PIECES)
+    store(tmp_path).write(header(5), CHUNKS)
     with pytest.raises(RaftSnapshotDamaged, match="byte"):
-        store(tmp_path, Lying()).write(header(9), PIECES)
-    assert read(tmp_path) == (5, PIECES)
+        store(tmp_path, Lying()).write(header(9), CHUNKS)
+    assert read(tmp_path) == (5, CHUNKS)
     assert len(list(tmp_path.iterdir())) == 1
 
 
@@ -97,13 +97,13 @@ def test_a_write_that_fails_leaves_the_older_one(tmp_path: Path) -> None:
         def write(self, descriptor: int, data: bytes | bytearray, offset: int) -> None:
             raise OSError(28, "No space left on device")
 
-    store(tmp_path).write(header(5), PIECES)
+    store(tmp_path).write(header(5), CHUNKS)
     with pytest.raises(OSError, match="No space"):
-        store(tmp_path, Full()).write(header(9), PIECES)
-    assert read(tmp_path) == (5, PIECES)
+        store(tmp_path, Full()).write(header(9), CHUNKS)
+    assert read(tmp_path) == (5, CHUNKS)
 
 
-def test_what_a_crash_left_aside_is_removed(tmp_path: Path) -> None:
+def test_a_temporary_file_left_by_a_crash_is_removed(tmp_path: Path) -> None:
     writer = store(tmp_path).new_writer(header(5))
     assert list(tmp_path.iterdir())
     store(tmp_path)
@@ -114,7 +114,7 @@ def test_what_a_crash_left_aside_is_removed(tmp_path: Path) -> None:
 @given(st.data())
 def test_no_altered_byte_goes_unnoticed(tmp_path_factory: pytest.TempPathFactory, data: st.DataObject) -> None:
     directory = tmp_path_factory.mktemp("snapshot")
-    store(directory).write(header(5), PIECES)
+    store(directory).write(header(5), CHUNKS)
     (path,) = directory.iterdir()
     content = bytearray(path.read_bytes())
     at = data.draw(st.integers(0, len(content) - 1))
@@ -128,8 +128,8 @@ def test_no_altered_byte_goes_unnoticed(tmp_path_factory: pytest.TempPathFactory
     assert refused.value.remedy
 
 
-def test_a_hurried_pace_rests_no_more() -> None:
-    pace = Pace(share=0.000_000_1)
+def test_a_hurried_throttle_no_longer_pauses() -> None:
+    pace = Throttle(share=0.000_000_1)
     pace.begin()
     pace.hurry()
     worker = threading.Thread(target=_work, args=(pace,))
@@ -138,8 +138,8 @@ def test_a_hurried_pace_rests_no_more() -> None:
     assert not worker.is_alive()
 
 
-def test_a_rest_ends_as_soon_as_somebody_hurries() -> None:
-    pace = Pace(share=0.000_000_1)
+def test_hurry_ends_a_pause_at_once() -> None:
+    pace = Throttle(share=0.000_000_1)
     worker = threading.Thread(target=_work, args=(pace,))
     worker.start()
     pace.hurry()
@@ -147,7 +147,7 @@ def test_a_rest_ends_as_soon_as_somebody_hurries() -> None:
     assert not worker.is_alive()
 
 
-def _work(pace: Pace) -> None:
+def _work(pace: Throttle) -> None:
     pace.begin()
     for number in range(200):
         sum(range(number * 50))

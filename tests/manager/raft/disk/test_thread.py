@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.patience import PATIENCE_SECONDS, eventually
+from lib.patience import TIMEOUT_SECONDS, eventually
 from lib.raft_lab import RaftLab, caught_up, leads_on
 
 from pyswarm.manager.raft.disk import thread as disk_thread
@@ -51,17 +51,17 @@ def read(directory: Path) -> list[bytes]:
 
 async def append(thread: DiskThread, wal: Wal, content: bytes, mark: int, *, may_wait: bool = True) -> None:
     """Append and wait for the callback; raise the error that it received."""
-    told: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def tell(failure: BaseException | None) -> None:
+    def on_done(failure: BaseException | None) -> None:
         if failure is not None:
-            told.set_exception(failure)
+            done.set_exception(failure)
         else:
-            told.set_result(None)
+            done.set_result(None)
 
-    thread.append(wal, content, mark, tell, may_wait=may_wait)
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        await told
+    thread.append(wal, content, mark, on_done, may_wait=may_wait)
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        await done
 
 
 @both
@@ -103,7 +103,7 @@ async def test_a_frame_that_fits_its_segment_is_written_by_the_native_thread(tmp
 
 @both
 @pytest.mark.parametrize("may_wait", [True, False])
-async def test_a_full_disk_is_told_with_its_number(
+async def test_a_full_disk_is_reported_with_its_errno(
     tmp_path: Path, make: Callable[[], DiskThread], may_wait: bool
 ) -> None:
     thread, wal = make(), opened(tmp_path)
@@ -112,36 +112,36 @@ async def test_a_full_disk_is_told_with_its_number(
     full = os.open("/dev/full", os.O_RDWR)
     os.dup2(full, wal._descriptor)
     os.close(full)
-    with pytest.raises(OSError) as told:
+    with pytest.raises(OSError) as raised:
         await append(thread, wal, b"does not", 2, may_wait=may_wait)
-    assert told.value.errno == errno.ENOSPC
+    assert raised.value.errno == errno.ENOSPC
     thread.shutdown(wait=False)
 
 
 @both
-async def test_a_sync_that_fails_is_told_with_its_number(tmp_path: Path, make: Callable[[], DiskThread]) -> None:
+async def test_a_failed_sync_is_reported_with_its_errno(tmp_path: Path, make: Callable[[], DiskThread]) -> None:
     thread, wal = make(), opened(tmp_path)
     await append(thread, wal, b"fits", 1)
     assert wal._descriptor is not None
     null = os.open("/dev/null", os.O_RDWR)
     os.dup2(null, wal._descriptor)
     os.close(null)
-    with pytest.raises(OSError) as told:
+    with pytest.raises(OSError) as raised:
         await append(thread, wal, b"is taken and cannot be synced", 2)
-    assert told.value.errno == errno.EINVAL
+    assert raised.value.errno == errno.EINVAL
     thread.shutdown(wait=False)
 
 
 @both
-async def test_what_was_given_is_done_and_told_when_it_is_drained(
+async def test_drain_finishes_submitted_jobs_and_runs_their_callbacks(
     tmp_path: Path, make: Callable[[], DiskThread]
 ) -> None:
     thread, wal = make(), opened(tmp_path)
     await append(thread, wal, b"first", 1)
-    told: list[BaseException | None] = []
-    thread.append(wal, b"last", 2, told.append, may_wait=False)
+    results: list[BaseException | None] = []
+    thread.append(wal, b"last", 2, results.append, may_wait=False)
     await thread.drain()
-    assert told == [None]
+    assert results == [None]
     await asyncio.get_running_loop().run_in_executor(thread, wal.close)
     thread.shutdown(wait=False)
     assert read(tmp_path) == [b"first", b"last"]
@@ -226,7 +226,7 @@ def test_what_is_filled_is_what_was_asked_for_and_later_writes_stay(marked_file:
     writer.close()
 
 
-def test_whoever_waits_for_ever_waits_until_all_is_filled(marked_file: int) -> None:
+def test_an_unbounded_wait_includes_the_zero_fill(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
     writer = Writer()
@@ -239,7 +239,7 @@ def test_whoever_waits_for_ever_waits_until_all_is_filled(marked_file: int) -> N
     writer.close()
 
 
-def test_what_cannot_be_filled_is_told_of_the_next_write(marked_file: int) -> None:
+def test_a_failed_zero_fill_is_reported_by_the_next_write(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -288,7 +288,7 @@ def frozen(directory: Path) -> Iterator[None]:
 
 @pytest.mark.kernel
 @pytest.mark.parametrize("native", [False, True])
-async def test_a_file_system_that_stands_still_costs_no_leadership(
+async def test_a_frozen_file_system_costs_no_leadership(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:
     """The disks of all members at once, for some seconds, below everything that is ours."""

@@ -149,7 +149,7 @@ def test_old_segments_go_when_all_in_them_is_covered(tmp_path: Path) -> None:
     assert read(tmp_path) == [bytes(3000)]
 
 
-def test_a_closed_segment_takes_no_more_room_than_it_needs(tmp_path: Path) -> None:
+def test_a_closed_segment_is_truncated_to_its_content(tmp_path: Path) -> None:
     written(tmp_path, b"one").close()
     assert segments(tmp_path)[0].stat().st_size < 300
     assert read(tmp_path) == [b"one"]

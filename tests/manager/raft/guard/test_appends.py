@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.manager.raft.guard.appends import LogDiverged, Rewind, Suffix, check_append, fit
+from pyswarm.manager.raft.guard.appends import LogDiverged, Rewind, Suffix, check_append, match_append
 from pyswarm.manager.raft.records.codec import Append, BadMessage, Entry
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND, encode_batch
 
@@ -47,19 +47,19 @@ def append(prev: tuple[int, int], *terms: int, term: int = 9) -> Append:
     ],
 )
 def test_an_append_is_reduced_to_what_is_new(message: Append, expected: Suffix | Rewind) -> None:
-    assert fit(message, Log([1, 1, 1]), committed=2) == expected
+    assert match_append(message, Log([1, 1, 1]), committed=2) == expected
 
 
 def test_what_lies_before_the_log_is_in_the_snapshot() -> None:
     log = Log([1, 1, 1], first=5)
-    assert fit(append((2, 1), 1, 1, 1, 1, 1, 2), log, committed=6) == Suffix(7, 1, (entry(8, 2),), 8)
-    assert fit(append((2, 1)), log, committed=6) == Suffix(7, 1, (), 5)
+    assert match_append(append((2, 1), 1, 1, 1, 1, 1, 2), log, committed=6) == Suffix(7, 1, (entry(8, 2),), 8)
+    assert match_append(append((2, 1)), log, committed=6) == Suffix(7, 1, (), 5)
 
 
 @pytest.mark.parametrize("message", [append((1, 1), 2), append((2, 2), 2)])
 def test_a_committed_entry_is_never_given_up(message: Append) -> None:
     with pytest.raises(LogDiverged):
-        fit(message, Log([1, 1, 1]), committed=2)
+        match_append(message, Log([1, 1, 1]), committed=2)
 
 
 @pytest.mark.parametrize(
@@ -92,13 +92,13 @@ def leader_and_follower(draw: st.DrawFn) -> tuple[list[int], list[int], int]:
 
 
 @given(leader_and_follower(), st.data())
-def test_after_an_append_the_log_equals_the_leaders_as_far_as_it_says(
+def test_after_an_append_the_log_matches_the_leaders_up_to_the_covered_index(
     logs: tuple[list[int], list[int], int], data: st.DataObject
 ) -> None:
     leader, follower, committed = logs
     prev = data.draw(st.integers(1, len(leader)))
     last = data.draw(st.integers(prev, len(leader)))
-    step = fit(append((prev, leader[prev - 1]), *leader[prev:last]), Log(follower), committed=committed)
+    step = match_append(append((prev, leader[prev - 1]), *leader[prev:last]), Log(follower), committed=committed)
     if isinstance(step, Rewind):
         assert step.next_index <= len(follower) + 1
         assert follower[:committed] == leader[:committed]

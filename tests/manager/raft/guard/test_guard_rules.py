@@ -5,13 +5,13 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from lib.scripted_raft import ScriptedMember, all_pieces, command
+from lib.scripted_raft import ScriptedMember, all_chunks, command
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.guard.appends import LogDiverged
-from pyswarm.manager.raft.guard.core import NOBODY
-from pyswarm.manager.raft.guard.progress import COMMIT_NEWS_SECONDS, WINDOW_APPENDS, WINDOW_BYTES, FollowerProgress
+from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE
+from pyswarm.manager.raft.guard.progress import COMMIT_UPDATE_SECONDS, WINDOW_APPENDS, WINDOW_BYTES, FollowerProgress
 from pyswarm.manager.raft.records.codec import (
     Append,
     AppendReply,
@@ -107,7 +107,7 @@ def test_one_rewind_reaches_behind_a_divergent_tail(member: Make) -> None:
     assert a.take()[-1] == ("c", AppendReply(3, 1, 151, is_success=False))
 
 
-def test_an_older_term_is_told_the_newer_one(member: Make) -> None:
+def test_a_message_of_an_older_term_gets_a_term_notice(member: Make) -> None:
     a = member(log=entries(2, 3, term=4))
     a.hear("b", Append(3, 1, 0, 3, 4))
     a.hear("b", VoteRequest(2, 9, 9))
@@ -124,16 +124,16 @@ def test_a_member_that_lags_follows_a_leader_it_does_not_know_yet(member: Make) 
 # -- elections
 
 
-def test_nobody_is_called_the_leader_when_a_snapshot_takes_effect_without_one(member: Make) -> None:
+def test_no_leader_is_reported_when_a_snapshot_is_installed_without_one(member: Make) -> None:
     """The leader that sent it may have been deposed while it was being restored."""
     a = member()
     a.hear("b", Heartbeat(1, 1))
     assert a.guard.heard_leader(a.now) == ScriptedMember.named("b")
-    a.guard._exchange.deliver(NOBODY, {"type": "append_entries", "term": 1, "commit_index": 1})
+    a.guard._context.deliver(PLACEHOLDER_NODE, {"type": "append_entries", "term": 1, "commit_index": 1})
     assert a.guard.heard_leader(a.now) is None
 
 
-def test_nobody_stands_before_a_majority_would_vote_for_it(member: Make) -> None:
+def test_a_member_campaigns_only_after_winning_a_pre_vote(member: Make) -> None:
     a = member("bcde")
     a.wait(2.0)
     assert {type(m) for _, m in a.take()} == {PreVoteRequest}
@@ -199,7 +199,7 @@ def test_a_leader_may_hand_over_although_it_is_heard(member: Make) -> None:
     assert ("c", Vote(2)) in a.take()
 
 
-def test_who_is_told_to_take_over_stands_at_once_and_says_why(member: Make) -> None:
+def test_timeout_now_starts_a_campaign_marked_as_a_transfer(member: Make) -> None:
     a = member()
     a.hear("b", Append(1, 1, 0, 1, 0))
     a.sync()
@@ -213,7 +213,7 @@ def test_who_is_told_to_take_over_stands_at_once_and_says_why(member: Make) -> N
     assert ("c", VoteRequest(2, 1, 0, is_transfer=True)) in a.take()
 
 
-def test_a_leader_whose_stream_ends_and_who_stays_silent_is_deposed_within_a_few_heartbeats(member: Make) -> None:
+def test_a_silent_leader_whose_stream_ended_is_deposed_within_a_few_heartbeats(member: Make) -> None:
     a = member()
     a.hear("b", Heartbeat(1, 1))
     a.sync()
@@ -244,7 +244,7 @@ def test_a_leader_whose_stream_ends_and_who_is_heard_again_keeps_its_followers(m
     assert a.take() == [("c", PreVote(9, is_granted=False))]
 
 
-def test_who_lost_the_stream_to_its_leader_helps_to_depose_it_and_who_lost_another_does_not(member: Make) -> None:
+def test_only_losing_the_stream_to_the_leader_ends_stickiness(member: Make) -> None:
     a = member("bcd")
     a.hear("b", Heartbeat(1, 1))
     a.sync()
@@ -256,14 +256,14 @@ def test_who_lost_the_stream_to_its_leader_helps_to_depose_it_and_who_lost_anoth
     assert a.take() == [("c", PreVote(9, is_granted=False)), ("c", PreVote(9, is_granted=True))]
 
 
-def test_a_shorter_log_gets_no_promise(member: Make) -> None:
+def test_a_shorter_log_gets_no_pre_vote(member: Make) -> None:
     a = member(log=entries(2, 5, term=3))
     a.hear("b", PreVoteRequest(4, 4, 3))
     a.hear("c", PreVoteRequest(4, 5, 3))
     assert a.take() == [("b", PreVote(4, is_granted=False)), ("c", PreVote(4, is_granted=True))]
 
 
-def test_of_two_who_ask_for_the_same_votes_at_once_one_gives_way(member: Make) -> None:
+def test_simultaneous_pre_votes_are_tie_broken(member: Make) -> None:
     a = member()
     a.wait(2.0)
     assert ("b", PreVoteRequest(1, 1, 0)) in a.take()
@@ -275,7 +275,7 @@ def test_of_two_who_ask_for_the_same_votes_at_once_one_gives_way(member: Make) -
     assert a.take() == [("b", PreVote(1, is_granted=True))] * 2, "it knows more, or nothing came of the first"
 
 
-def test_who_has_promised_its_vote_does_not_ask_for_others_at_the_same_time(member: Make) -> None:
+def test_granting_a_pre_vote_delays_the_members_campaign(member: Make) -> None:
     alike, a = member(), member()
     while not alike.take():
         alike.wait(0.01)
@@ -356,7 +356,7 @@ def test_a_late_rewind_does_not_move_the_leader_back_again(member: Make) -> None
     assert a.appends("b")[0].prev_index == 19
 
 
-def test_who_loses_what_it_acknowledged_is_not_believed_again(member: Make) -> None:
+def test_a_follower_is_never_rewound_below_its_match_index(member: Make) -> None:
     a = member(log=entries(2, 50, term=1))
     a.elect("b")
     a.wait(0.2)
@@ -367,7 +367,7 @@ def test_who_loses_what_it_acknowledged_is_not_believed_again(member: Make) -> N
     assert all(m.prev_index >= 40 for m in a.appends("b"))
 
 
-def test_what_is_under_way_is_not_sent_again_with_every_acknowledgement(member: Make) -> None:
+def test_in_flight_entries_are_not_resent_on_each_acknowledgement(member: Make) -> None:
     a = member()
     a.elect("b", "c")
     for text in (b"x", b"y", b"z"):
@@ -430,7 +430,7 @@ def test_a_command_is_never_forwarded(member: Make) -> None:
     assert a.take() == []
 
 
-def test_what_is_under_way_to_a_silent_follower_is_bounded(member: Make) -> None:
+def test_in_flight_bytes_to_a_silent_follower_are_bounded(member: Make) -> None:
     """S16."""
     a = member()
     a.elect("b", "c")
@@ -456,11 +456,11 @@ def test_a_follower_whose_answers_were_lost_is_sent_to_again(member: Make) -> No
     assert a.appends("b"), "it is asked again where it stands"
 
 
-def test_appends_under_way_to_a_member_that_stands_still_are_bounded_in_number() -> None:
+def test_in_flight_appends_to_a_stalled_member_are_bounded_in_number() -> None:
     progress = FollowerProgress(0.0)
     while not progress.is_window_full:
         progress.next_append(1, 0, (1, 0), (), now=0.0)
-    assert len(progress.under_way) == WINDOW_APPENDS + 1
+    assert len(progress.in_flight) == WINDOW_APPENDS + 1
 
 
 def test_followers_that_lack_the_same_are_sent_the_same_append() -> None:
@@ -476,7 +476,7 @@ def test_followers_that_lack_the_same_are_sent_the_same_append() -> None:
 
 
 @pytest.mark.parametrize("word", [VoteRequest(7, 99, 6), PreVoteRequest(7, 99, 6), Append(7, 1, 0, 1, 0)])
-def test_who_was_removed_is_neither_followed_nor_elected_nor_answered(member: Make, word: Message) -> None:
+def test_a_removed_member_is_neither_followed_nor_elected_nor_answered(member: Make, word: Message) -> None:
     a = member()
     a.removed = {"z"}
     a.hear("z", word)
@@ -485,20 +485,20 @@ def test_who_was_removed_is_neither_followed_nor_elected_nor_answered(member: Ma
     assert a.take() == []
 
 
-def snapshot_pieces(directory: Path, stream: int, texts: Iterable[bytes]) -> list[SnapshotPiece]:
+def snapshot_chunks(directory: Path, stream: int, texts: Iterable[bytes]) -> list[SnapshotPiece]:
     """Return all chunks of a snapshot of entry 50, as a leader of term 3 sends them."""
     store = SnapshotStore(directory / f"leader-{stream}", Sealer(b"e" * 32))
     store.prepare()
     header = SnapshotHeader((NOOP_COMMAND, 49, 2), (NOOP_COMMAND, 50, 2), (ScriptedMember.named("b"),))
     store.write(header, texts)
-    return all_pieces(store, stream=stream, term=3)
+    return all_chunks(store, stream=stream, term=3)
 
 
 def test_a_received_snapshot_is_not_called_installed_before_it_is(member: Make, tmp_path: Path) -> None:
     """S11."""
     a = member()
-    for piece in snapshot_pieces(tmp_path, 7, [b"x", b"y"]):
-        a.hear("b", piece)
+    for chunk in snapshot_chunks(tmp_path, 7, [b"x", b"y"]):
+        a.hear("b", chunk)
     a.sync()
     assert a.installing is not None
     answers = [m for _, m in a.take() if isinstance(m, SnapshotReply)]
@@ -509,9 +509,9 @@ def test_a_received_snapshot_is_not_called_installed_before_it_is(member: Make, 
 def test_two_streams_of_snapshots_are_never_spliced(member: Make, tmp_path: Path) -> None:
     """S15: the rest of another stream, after a reconnect."""
     a = member()
-    one, two = (snapshot_pieces(tmp_path, stream, [b"%d" % stream] * 2) for stream in (7, 8))
-    for piece in (one[0], one[1], two[2], two[3]):
-        a.hear("b", piece)
+    one, two = (snapshot_chunks(tmp_path, stream, [b"%d" % stream] * 2) for stream in (7, 8))
+    for chunk in (one[0], one[1], two[2], two[3]):
+        a.hear("b", chunk)
     assert a.installing is None
 
 
@@ -519,19 +519,19 @@ SCRIPTS: dict[str, Callable[..., None]] = {
     "bound_commit": test_a_commit_index_without_a_match_commits_nothing,
     "keep_matching_tail": test_a_late_append_cuts_nothing_that_was_acknowledged,
     "match_reply_terms": test_an_acknowledgement_of_an_earlier_leadership_does_not_count,
-    "limit_under_way": test_what_is_under_way_to_a_silent_follower_is_bounded,
+    "limit_under_way": test_in_flight_bytes_to_a_silent_follower_are_bounded,
     "ignore_late_rewinds": test_a_late_rewind_does_not_move_the_leader_back_again,
     "rewind_to_committed": test_one_rewind_reaches_behind_a_divergent_tail,
-    "hold_to_acknowledged": test_who_loses_what_it_acknowledged_is_not_believed_again,
+    "hold_to_acknowledged": test_a_follower_is_never_rewound_below_its_match_index,
     "count_votes_once": test_a_vote_counts_once_however_often_it_arrives,
     "members_only": test_a_newer_term_of_a_stranger_ends_nothing,
     "refuse_removed": partial(
-        test_who_was_removed_is_neither_followed_nor_elected_nor_answered, word=VoteRequest(7, 99, 6)
+        test_a_removed_member_is_neither_followed_nor_elected_nor_answered, word=VoteRequest(7, 99, 6)
     ),
-    "answer_old_terms": test_an_older_term_is_told_the_newer_one,
+    "answer_old_terms": test_a_message_of_an_older_term_gets_a_term_notice,
     "adopt_newer_terms": partial(test_a_newer_term_ends_leadership, answer=HeartbeatReply(7, 0)),
     "check_quorum": test_a_leader_that_hears_no_majority_gives_up,
-    "pre_vote": test_nobody_stands_before_a_majority_would_vote_for_it,
+    "pre_vote": test_a_member_campaigns_only_after_winning_a_pre_vote,
     "sticky_leader": test_a_leader_that_is_heard_is_not_deposed,
     "wait_for_disk": test_an_acknowledgement_waits_for_the_disk,
     "count_own_copy_when_durable": test_the_leader_does_not_count_what_is_not_on_its_own_disk,
@@ -558,7 +558,7 @@ def test_a_snapshot_script_is_red_without_its_rule(
         script(partial(member, rules=replace(ALL_RULES, **{name: False})), tmp_path)
 
 
-def test_the_news_of_a_commit_travels_with_the_next_entry_or_a_moment_later(member: Make) -> None:
+def test_the_commit_index_is_sent_with_the_next_entry_or_shortly_after(member: Make) -> None:
     a = member()
     a.elect("b", "c")
     a.take()
@@ -570,14 +570,14 @@ def test_the_news_of_a_commit_travels_with_the_next_entry_or_a_moment_later(memb
     a.hear("b", AppendReply(1, sent.sequence, index + 1, is_success=True))
     a.tick()
     assert a.core.raftCommitIndex == index
-    assert a.guard.has_news
-    a.guard.tell_news(a.now)
+    assert a.guard.has_commit_update
+    a.guard.send_commit_update(a.now)
     assert a.appends("b") == [], "not a message of its own while the next entry may come"
-    a.now += COMMIT_NEWS_SECONDS * 1.1
-    a.guard.tell_news(a.now)
-    (news,) = a.appends("b")
-    assert (news.commit, news.entries) == (index, ())
-    assert not a.guard.has_news
+    a.now += COMMIT_UPDATE_SECONDS * 1.1
+    a.guard.send_commit_update(a.now)
+    (update,) = a.appends("b")
+    assert (update.commit, update.entries) == (index, ())
+    assert not a.guard.has_commit_update
     a.take()
     a.propose(b"y")
     (entry,) = a.appends("b")
@@ -587,6 +587,6 @@ def test_the_news_of_a_commit_travels_with_the_next_entry_or_a_moment_later(memb
     a.tick()
     a.propose(b"z")
     a.guard.tell_news(a.now)
-    told = a.appends("b")[-1]
-    assert (told.commit, len(told.entries)) == (index + 1, 1)
+    last_append = a.appends("b")[-1]
+    assert (last_append.commit, len(last_append.entries)) == (index + 1, 1)
     assert len(a.appends("b")) == 2, "an entry has told of it: it needs no message of its own"

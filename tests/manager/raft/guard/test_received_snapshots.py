@@ -104,7 +104,7 @@ async def snapshot_written(group: Simulation, host: SimHost) -> None:
 
 async def want_snapshot(host: SimHost) -> None:
     engine = process_of(host).engine
-    engine._snapshots.want()
+    engine._snapshots.request()
     engine._step.wake()
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 
 from pyswarm.manager.raft.disk.files import RealDisk
-from pyswarm.manager.raft.disk.pace import SHARE, Pace
+from pyswarm.manager.raft.disk.pace import SHARE, Throttle
 from pyswarm.manager.raft.disk.snapshots import SnapshotStore
 from pyswarm.manager.raft.guard.core import SERIALIZER_STATE
 from pyswarm.manager.raft.guard.snapshot_job import SnapshotJob
@@ -27,16 +27,16 @@ def job_of(store: SnapshotStore, executor: ThreadPoolExecutor, *, share: float =
     return SnapshotJob(
         store=store,
         executor=executor,
-        pieces=lambda: [bytes(60_000)] * 200,
+        chunks=lambda: [bytes(60_000)] * 200,
         members_at=lambda _: (),
         removed_at=lambda _: (),
         members_now=tuple,
         finished=lambda _: None,
-        new_pace=lambda: Pace(share),
+        new_throttle=lambda: Throttle(share),
     )
 
 
-async def test_one_is_hurried_and_the_next_rests_again(tmp_path: Path) -> None:
+async def test_one_snapshot_is_hurried_and_the_next_is_throttled_again(tmp_path: Path) -> None:
     """A member that was given a snapshot cannot use it, nor take entries, before its own is written."""
     store = SnapshotStore(tmp_path, Sealer(b"d" * 32))
     store.prepare()
@@ -45,7 +45,7 @@ async def test_one_is_hurried_and_the_next_rests_again(tmp_path: Path) -> None:
         job.serialize("", ((NOOP_COMMAND, 5, 1), (NOOP_COMMAND, 4, 1), None))
         job.hurry()
         # Its turn comes when the thread is free.
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await asyncio.get_running_loop().run_in_executor(executor, lambda: None)
         assert job.check() == SERIALIZER_STATE.SUCCESS
         job.serialize("", ((NOOP_COMMAND, 6, 1), (NOOP_COMMAND, 5, 1), None))

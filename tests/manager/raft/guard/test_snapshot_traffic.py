@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.scripted_raft import ScriptedMember, all_pieces, command
+from lib.scripted_raft import ScriptedMember, all_chunks, command
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, SnapshotPiece, SnapshotReply
@@ -40,7 +40,7 @@ def leader(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMember:
     return leading_behind(monkeypatch, tmp_path, (NOOP_COMMAND, 0, 0), (NOOP_COMMAND, 1, 0), [b"x", b"y"])
 
 
-def pieces(a: ScriptedMember) -> list[SnapshotPiece]:
+def chunks(a: ScriptedMember) -> list[SnapshotPiece]:
     return [m for to, m in a.take() if to == "b" and isinstance(m, SnapshotPiece)]
 
 
@@ -53,14 +53,14 @@ def heartbeats(a: ScriptedMember, seconds: float) -> Iterator[None]:
         yield
 
 
-def test_a_follower_whose_word_that_it_has_installed_was_lost_is_asked_again(leader: ScriptedMember) -> None:
+def test_a_follower_whose_installed_reply_was_lost_is_probed(leader: ScriptedMember) -> None:
     """Found by the simulator: only the follower's stream broke, losing that reply. Heartbeat replies kept the transfer
     from timing out, so the leader waited forever.
     """
-    sent = pieces(leader)
+    sent = chunks(leader)
     assert [p.number for p in sent] == [0, 1, 2, 3]
     leader.hear("b", SnapshotReply(2, sent[0].stream, len(sent)))
-    asked = [piece for _ in heartbeats(leader, 3.0) for piece in pieces(leader)]
+    asked = [chunk for _ in heartbeats(leader, 3.0) for chunk in chunks(leader)]
     assert {(p.stream, p.number) for p in asked} == {(sent[0].stream, 0)}, "asked, and not sent to anew"
     assert 2 <= len(asked) <= 3
     leader.hear("b", SnapshotReply(2, 0, 0, installed_index=1))
@@ -69,23 +69,25 @@ def test_a_follower_whose_word_that_it_has_installed_was_lost_is_asked_again(lea
 
 
 def test_a_follower_that_takes_long_to_install_is_not_sent_the_snapshot_again(leader: ScriptedMember) -> None:
-    sent = pieces(leader)
+    sent = chunks(leader)
     leader.hear("b", SnapshotReply(2, sent[0].stream, len(sent)))
     for _ in heartbeats(leader, 30.0):
-        for piece in pieces(leader):
-            assert piece.number == 0
-            leader.hear("b", SnapshotReply(2, piece.stream, len(sent)))
+        for chunk in chunks(leader):
+            assert chunk.number == 0
+            leader.hear("b", SnapshotReply(2, chunk.stream, len(sent)))
 
 
-def test_who_holds_what_a_snapshot_announces_says_so_again(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_follower_that_has_the_snapshot_repeats_its_installed_reply(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     a = ScriptedMember(monkeypatch, tmp_path, log=TAIL)
     store = SnapshotStore(tmp_path / "leader", Sealer(b"e" * 32))
     store.prepare()
     header = SnapshotHeader((TAIL[0][0], 2, 1), (TAIL[1][0], 3, 1), (ScriptedMember.named("b"),))
     store.write(header, [b"x"])
-    question = all_pieces(store, stream=7, term=2)[0]
+    probe = all_chunks(store, stream=7, term=2)[0]
     for _ in range(2):
-        a.hear("b", question)
+        a.hear("b", probe)
         a.sync()
         assert [m for _, m in a.take() if isinstance(m, SnapshotReply)] == [SnapshotReply(2, 7, 1, installed_index=3)]
 
@@ -99,13 +101,13 @@ def test_a_snapshot_whose_entries_came_by_appends_meanwhile_is_not_installed_ove
     store.prepare()
     entries = [(command(b"%d" % index), index, 2) for index in range(6, 11)]
     store.write(SnapshotHeader(entries[1], entries[2], (ScriptedMember.named("b"),)), [b"x"])
-    begin, *rest = all_pieces(store, stream=7, term=2)
+    begin, *rest = all_chunks(store, stream=7, term=2)
     a.hear("b", begin)
     a.hear("b", Append(2, 1, 5, 5, 1, tuple(entries)))
     a.sync()
     assert [m.next_index for _, m in a.take() if isinstance(m, AppendReply)] == [11]
-    for piece in rest:
-        a.hear("b", piece)
+    for chunk in rest:
+        a.hear("b", chunk)
     a.sync()
     assert a.installing is None
     assert [m.installed_index for _, m in a.take() if isinstance(m, SnapshotReply)][-1] == 8
@@ -127,34 +129,34 @@ def reconnected(a: ScriptedMember, *, after_seconds: float) -> list[SnapshotPiec
     for _ in range(int(after_seconds / 0.1)):
         a.hear("c", HeartbeatReply(2, 0))
         a.wait(0.1)
-    assert pieces(a) == []
+    assert chunks(a) == []
     a.guard.link_up("b")
     a.wait(0.1)
-    return pieces(a)
+    return chunks(a)
 
 
 @pytest.mark.parametrize("seconds", [0.1, 30.0])
 def test_a_snapshot_goes_on_where_its_link_broke(far_behind: ScriptedMember, seconds: float) -> None:
     a = far_behind
-    sent = pieces(a)
+    sent = chunks(a)
     a.hear("b", SnapshotReply(2, sent[0].stream, 5))
-    sent += pieces(a)
+    sent += chunks(a)
     assert reconnected(a, after_seconds=seconds) == [sent[0]], "it asks how far the follower has come"
     a.hear("b", SnapshotReply(2, sent[0].stream, 7))
-    again = pieces(a)
+    again = chunks(a)
     assert again[: len(sent) - 7] == sent[7:]
-    assert [piece.number for piece in again] == list(range(7, 23))
-    assert {piece.stream for piece in again} == {sent[0].stream}
+    assert [chunk.number for chunk in again] == list(range(7, 23))
+    assert {chunk.stream for chunk in again} == {sent[0].stream}
 
 
 def test_a_follower_that_was_restarted_meanwhile_is_sent_another_stream(far_behind: ScriptedMember) -> None:
     a = far_behind
-    sent = pieces(a)
+    sent = chunks(a)
     a.hear("b", SnapshotReply(2, sent[0].stream, 5))
     a.take()
     reconnected(a, after_seconds=0.1)
     a.hear("b", SnapshotReply(2, sent[0].stream, 1))
     a.wait(0.2)
-    anew = pieces(a)
-    assert [piece.number for piece in anew] == list(range(16))
-    assert anew[0].stream != sent[0].stream
+    restarted = chunks(a)
+    assert [chunk.number for chunk in restarted] == list(range(16))
+    assert restarted[0].stream != sent[0].stream

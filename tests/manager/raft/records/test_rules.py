@@ -6,14 +6,14 @@ import pytest
 from lib.raft_lab import RaftLab
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.records.rules import ALL_RULES, Rules, broken
+from pyswarm.manager.raft.records.rules import ALL_RULES, Rules, disabled_rules
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.proto.errors import InvalidArgument
 
 
 def test_every_rule_is_in_force_unless_it_is_switched_off() -> None:
-    assert broken(RaftSettings().rules) == ()
-    assert broken(replace(ALL_RULES, pre_vote=False, bound_commit=False)) == ("bound_commit", "pre_vote")
+    assert disabled_rules(RaftSettings().rules) == ()
+    assert disabled_rules(replace(ALL_RULES, pre_vote=False, bound_commit=False)) == ("bound_commit", "pre_vote")
 
 
 @pytest.mark.parametrize("name", Rules.__struct_fields__)

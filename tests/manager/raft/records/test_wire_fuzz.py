@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import TIMEOUT_SECONDS
 from lib.raft_lab import RaftLab, raft_lab
 
 from pyswarm.manager.raft.port import Member
@@ -107,16 +107,16 @@ def test_frames_are_cut_the_same_however_the_stream_arrives(sent: list[bytes], s
     assert found == sent
 
 
-def test_a_frame_larger_than_the_buffer_is_read_and_its_room_given_back() -> None:
+def test_a_frame_larger_than_the_buffer_is_read_and_the_buffer_shrinks_again() -> None:
     reader = FrameReader()
     small, large = b"small", bytes(range(256)) * 8192
     stream = b"".join(len(content).to_bytes(LENGTH_BYTES, "big") + content for content in (small, large, small))
     found = [frame for at in range(0, len(stream), 65_536) for frame in reader.feed(stream[at : at + 65_536])]
     assert found == [small, large, small]
-    assert len(reader.room(1)) == BUFFER_BYTES
+    assert len(reader.writable_buffer(1)) == BUFFER_BYTES
 
 
-async def say(lab: RaftLab, directory: Path, frames: Sequence[bytes], *, address: str) -> None:
+async def send_frames(lab: RaftLab, directory: Path, frames: Sequence[bytes], *, address: str) -> None:
     """Send frames to the member as a manager of its cluster, until all are sent or it closes the connection."""
     (member,) = lab.members
     host, _, port = member.member.raft_addr.rpartition(":")
@@ -154,15 +154,15 @@ def directory(tmp_path: Path) -> Path:
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(contents, max_size=8), st.sampled_from(ADDRESSES))
 @example([encode_frame(Append(1, 1, 0, 1, 0))[LENGTH_BYTES:]], "nowhere").via("a stranger that leads in our term")
-def test_a_member_that_is_told_anything_by_anybody_with_a_certificate_goes_on(
+def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(
     directory: Path, frames: list[bytes], address: str
 ) -> None:
     async def told() -> None:
         async with raft_lab(directory / str(len(list(directory.iterdir()))), 1) as lab:
             peer = lab.certificates.issue(directory / "peer", "node-9")
-            await say(lab, peer, frames, address=address)
+            await send_frames(lab, peer, frames, address=address)
             # A newer term deposes it until it is elected again; there is no other candidate.
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 while not await still_writes(lab):
                     pass
 

@@ -15,12 +15,12 @@ from lib.builders import a_cluster, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.ca.root import certificate_to_pem, new_key, self_signed_root
-from pyswarm.proto.codec.docker.cluster.answers import TaskAnswers
+from pyswarm.proto.codec.docker.cluster.answers import TaskResponses
 from pyswarm.proto.codec.docker.cluster.certificate import tls_info
-from pyswarm.proto.codec.docker.cluster.changed_spec import changed_spec
+from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
 from pyswarm.proto.codec.docker.cluster.docker_form import as_sent_of, at, docker_spec, shown_spec, without
 from pyswarm.proto.codec.docker.cluster.read_service import read_service
-from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.codec.docker.cluster.swarm_json import (
     check_recovery,
     cluster_json,
@@ -115,13 +115,13 @@ def with_member(body: Json, path: str, value: object) -> Json:
 
 
 def given_back(body: Json, **how: bool) -> Json:
-    said = Reading(body)
-    spec = read_service(said)
-    return shown_spec(spec, as_sent_of(said.said, spec), **how)
+    request = RecordingObject(body)
+    spec = read_service(request)
+    return shown_spec(spec, as_sent_of(request.recorded, spec), **how)
 
 
 def test_every_member_of_dockers_is_in_the_spec() -> None:
-    spec = read_service(Reading(EVERYTHING))
+    spec = read_service(RecordingObject(EVERYTHING))
     validate_service_spec(spec)
     assert docker_spec(spec) == EVERYTHING
 
@@ -152,19 +152,19 @@ def test_members_without_effect_are_given_back() -> None:
 
 
 def test_what_was_sent_costs_the_store_some_bytes_and_holds_no_value() -> None:
-    said = Reading(EVERYTHING)
-    assert len(msgspec.msgpack.encode(as_sent_of(said.said, read_service(said)))) < 40
+    request = RecordingObject(EVERYTHING)
+    assert len(msgspec.msgpack.encode(as_sent_of(request.recorded, read_service(request)))) < 40
 
 
 def test_what_was_sent_counts_no_more_once_the_spec_is_another() -> None:
-    said = Reading(LEAST)
-    spec = read_service(said)
+    request = RecordingObject(LEAST)
+    spec = read_service(request)
     other = replace(spec, update_config=model.UpdateConfig(parallelism=3))
-    assert shown_spec(other, as_sent_of(said.said, spec)) == docker_spec(other)
+    assert shown_spec(other, as_sent_of(request.recorded, spec)) == docker_spec(other)
 
 
 def test_a_network_of_every_node_is_known_by_the_id_that_nodes_show() -> None:
-    spec = read_service(Reading({**LEAST, "Networks": [{"Target": built_in_id("host")}]}))
+    spec = read_service(RecordingObject({**LEAST, "Networks": [{"Target": built_in_id("host")}]}))
     assert [use.network_name for use in spec.task_template.networks] == ["host"]
     assert docker_spec(spec)["TaskTemplate"]["Networks"] == [{"Target": built_in_id("host")}]
 
@@ -186,7 +186,7 @@ def test_a_network_of_every_node_is_known_by_the_id_that_nodes_show() -> None:
 )
 def test_what_is_not_supported_is_refused_by_name(path: str, value: object) -> None:
     with pytest.raises(InvalidArgument, match=path):
-        read_service(Reading(with_member(LEAST, path, value)))
+        read_service(RecordingObject(with_member(LEAST, path, value)))
 
 
 def paths_in(body: Json, before: str = "") -> list[str]:
@@ -205,12 +205,12 @@ ANYTHING = st.recursive(
 @settings(max_examples=60, deadline=None)
 @given(st.sampled_from(paths_in(EVERYTHING)), ANYTHING)
 def test_any_body_is_refused_or_given_back_as_the_same_spec(path: str, value: object) -> None:
-    said, spec = Reading(with_member(EVERYTHING, path, value)), None
+    request, spec = RecordingObject(with_member(EVERYTHING, path, value)), None
     with suppress(InvalidArgument):
-        validate_service_spec(read := read_service(said))
+        validate_service_spec(read := read_service(request))
         spec = read
     if spec is not None:
-        assert updated(spec, shown_spec(spec, as_sent_of(said.said, spec))) == spec
+        assert updated(spec, shown_spec(spec, as_sent_of(request.recorded, spec))) == spec
 
 
 # -- updates
@@ -249,7 +249,7 @@ OURS = replace(
 
 
 def updated(stored: ServiceSpec, body: Json, version: tuple[int, int] = (1, 44)) -> ServiceSpec:
-    return changed_spec(stored, Reading(json.loads(json.dumps(body))), version=version)
+    return merge_service_update(stored, RecordingObject(json.loads(json.dumps(body))), version=version)
 
 
 def with_container(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
@@ -291,14 +291,14 @@ def test_new_privileges_can_be_taken_away_and_are_never_given() -> None:
     assert updated(shut, with_member(docker_spec(shut), path, False)) == shut
 
 
-def test_gpus_stay_reserved_when_a_file_says_nothing_of_them() -> None:
+def test_gpus_stay_reserved_when_a_file_omits_them() -> None:
     stored = with_container(a_service_spec(), confinement=Confinement(device_requests=(DeviceRequest(count=1),)))
     stored = replace(stored, task_template=with_gpus_reserved(stored.task_template))
     assert updated(stored, without(docker_spec(stored), ("TaskTemplate.Resources",))) == stored
 
 
 def test_platforms_stay_with_their_image() -> None:
-    stored = read_service(Reading(EVERYTHING))
+    stored = read_service(RecordingObject(EVERYTHING))
     body = without(deepcopy(EVERYTHING), ("TaskTemplate.Placement.Platforms",))
     assert updated(stored, body).task_template.placement.platforms == (Platform("amd64", "linux"),)
     assert updated(stored, with_member(body, f"{CONTAINER}.Image", "web:2")).task_template.placement.platforms == ()
@@ -307,8 +307,8 @@ def test_platforms_stay_with_their_image() -> None:
 # -- tasks
 
 
-def test_a_task_that_is_not_ready_is_not_said_to_run() -> None:
-    task, answers = a_task(), TaskAnswers({}, {}, {})
+def test_a_task_that_is_not_ready_is_not_reported_as_running() -> None:
+    task, answers = a_task(), TaskResponses({}, {}, {})
     statuses = (TaskStatus(TaskState.RUNNING, is_shut=is_shut) for is_shut in (False, True))
     assert [answers.of(replace(task, status=each))["Status"]["State"] for each in statuses] == ["running", "starting"]
 
@@ -318,8 +318,8 @@ def test_a_task_that_is_not_ready_is_not_said_to_run() -> None:
 
 def test_the_clusters_spec_comes_back_as_it_was_and_keeps_what_is_ours() -> None:
     stored = ClusterSpec(mesh_nodes=("node.role==worker",), hidden_from_workers=True, autolock=True, subnet_size=24)
-    assert read_cluster(Reading(cluster_json(a_cluster(spec=stored), {})["Spec"]), stored) == stored
-    assert read_cluster(Reading({}), stored) == stored
+    assert read_cluster(RecordingObject(cluster_json(a_cluster(spec=stored), {})["Spec"]), stored) == stored
+    assert read_cluster(RecordingObject({}), stored) == stored
 
 
 @pytest.mark.parametrize(
@@ -342,18 +342,18 @@ def test_a_setting_that_would_have_no_effect_is_refused_by_name(part: str, field
     spec = {part: {field: value}}
     for stored in (None, ClusterSpec()):
         with pytest.raises(InvalidArgument, match=f"{part}.{field} is not supported"):
-            read_cluster(Reading(spec), stored)
+            read_cluster(RecordingObject(spec), stored)
     with pytest.raises(InvalidArgument, match=f"Spec.{part}.{field} is not supported"):
-        check_recovery(Reading({"Spec": spec}))
+        check_recovery(RecordingObject({"Spec": spec}))
 
 
 def test_settings_that_an_earlier_release_stored_can_be_sent_back_or_removed() -> None:
     old = {"Raft.SnapshotInterval": "5", "TaskDefaults.LogDriver": '{"Name":"x","Options":{}}'}
     stored = ClusterSpec(without_effect=old)
     shown = cluster_json(a_cluster(spec=stored), {})["Spec"]
-    assert read_cluster(Reading(shown), stored) == stored
-    assert read_cluster(Reading({**shown, "TaskDefaults": {"LogDriver": {"Name": "x"}}}), stored) == stored
-    assert read_cluster(Reading({}), stored) == ClusterSpec()
+    assert read_cluster(RecordingObject(shown), stored) == stored
+    assert read_cluster(RecordingObject({**shown, "TaskDefaults": {"LogDriver": {"Name": "x"}}}), stored) == stored
+    assert read_cluster(RecordingObject({}), stored) == ClusterSpec()
     assert len(cluster_warnings(stored)) == 2
 
 
@@ -367,10 +367,10 @@ CLI_INIT: Json = {
 
 def test_a_recovery_changes_only_the_settings_that_were_asked_for() -> None:
     stored = ClusterSpec(task_history_retention_limit=9, autolock=True, labels={"a": "b"})
-    check_recovery(Reading(CLI_INIT))
-    assert read_recovered_cluster(Reading(CLI_INIT), stored) == stored
+    check_recovery(RecordingObject(CLI_INIT))
+    assert read_recovered_cluster(RecordingObject(CLI_INIT), stored) == stored
     body = {**CLI_INIT, "AutoLockManagers": True, "Spec": {"Orchestration": {"TaskHistoryRetentionLimit": 0}}}
-    assert read_recovered_cluster(Reading(body), ClusterSpec()) == ClusterSpec(0, autolock=True)
+    assert read_recovered_cluster(RecordingObject(body), ClusterSpec()) == ClusterSpec(0, autolock=True)
 
 
 @pytest.mark.parametrize(
@@ -385,18 +385,20 @@ def test_a_recovery_changes_only_the_settings_that_were_asked_for() -> None:
 )
 def test_a_recovery_is_refused_before_it_starts_for_what_it_cannot_apply(fields: Json, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message):
-        check_recovery(Reading({**CLI_INIT, **fields}))
+        check_recovery(RecordingObject({**CLI_INIT, **fields}))
 
 
 @pytest.mark.parametrize("asked", [{"ForceRotate": 1}, {"SigningCAKey": "k"}])
-def test_nobody_is_left_to_believe_in_a_new_root(asked: Json) -> None:
+def test_root_rotation_is_rejected(asked: Json) -> None:
     with pytest.raises(InvalidArgument, match=f"CAConfig.{next(iter(asked))} is not supported"):
-        read_cluster(Reading({"CAConfig": asked}), ClusterSpec())
+        read_cluster(RecordingObject({"CAConfig": asked}), ClusterSpec())
 
 
 def test_a_node_keeps_its_drain_timeout() -> None:
     stored = NodeSpec(drain_timeout_seconds=1)
-    assert read_node(Reading({"Availability": "drain"}), stored) == replace(stored, availability=Availability.DRAIN)
+    assert read_node(RecordingObject({"Availability": "drain"}), stored) == replace(
+        stored, availability=Availability.DRAIN
+    )
 
 
 def test_subject_and_key_are_those_of_the_root() -> None:

@@ -8,11 +8,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.docker.container_body.create import read_creation
+from pyswarm.proto.codec.docker.container_body.create import parse_create_request
 from pyswarm.proto.codec.docker.container_body.limits import updated_limits
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import Seen
-from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.docker.container_state import ContainerView
+from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import READONLY_PATHS
@@ -50,26 +50,28 @@ CONFIG: dict[str, Any] = {
 
 
 def read(host: object = None, version: tuple[int, int] = (1, 44), **config: object) -> OwnSpec:
-    return read_creation(Members({"Image": "x", **config, "HostConfig": host}), name="/web", version=version)[0]
+    return parse_create_request(JsonObject({"Image": "x", **config, "HostConfig": host}), name="/web", version=version)[
+        0
+    ]
 
 
 def inspected(spec: OwnSpec, **image: object) -> dict[str, Any]:
     own = to_message(OwnContainer("a" * 64, spec), local_pb2.OwnContainer)
-    return inspect_json(Seen(pb.Container(id=own.id), own), image)
+    return inspect_json(ContainerView(pb.Container(id=own.id), own), image)
 
 
 @pytest.mark.parametrize("is_kept", [True, False], ids=["as it was sent", "from the spec alone"])
 def test_inspect_gives_back_every_member(is_kept: bool) -> None:
     spec = read(HOST, **CONFIG)
-    told = inspected(spec if is_kept else replace(spec, as_sent=""))
-    assert {name: told["HostConfig"][name] for name in HOST} == HOST
-    assert {name: told["Config"][name] for name in CONFIG} == CONFIG
+    output = inspected(spec if is_kept else replace(spec, as_sent=""))
+    assert {name: output["HostConfig"][name] for name in HOST} == HOST
+    assert {name: output["Config"][name] for name in CONFIG} == CONFIG
 
 
-def test_what_inspect_tells_creates_the_same_container() -> None:
+def test_inspect_output_creates_the_same_container() -> None:
     spec = read(HOST, **CONFIG)
-    told = inspected(spec)
-    assert replace(read(told["HostConfig"], **told["Config"]), as_sent="") == replace(spec, as_sent="")
+    output = inspected(spec)
+    assert replace(read(output["HostConfig"], **output["Config"]), as_sent="") == replace(spec, as_sent="")
 
 
 def test_a_bare_container_has_dockers_defaults() -> None:
@@ -84,16 +86,16 @@ def test_a_bare_container_has_dockers_defaults() -> None:
     )
 
 
-def test_the_image_fills_in_what_was_not_said() -> None:
+def test_the_image_supplies_missing_values() -> None:
     image = {
         "Env": ["A=0", "C=3"],
         "Cmd": ["sh"],
         "Labels": {"i": "1"},
         "Healthcheck": {"Test": ["NONE"], "Retries": 9},
     }
-    told = inspected(read(Env=["A=1"], Healthcheck={"Test": ["CMD", "x"]}), **image)["Config"]
-    assert (told["Env"], told["Cmd"], told["Labels"]) == (["A=1", "C=3"], ["sh"], {"i": "1"})
-    assert told["Healthcheck"] == {"Test": ["CMD", "x"], "Retries": 9}
+    output = inspected(read(Env=["A=1"], Healthcheck={"Test": ["CMD", "x"]}), **image)["Config"]
+    assert (output["Env"], output["Cmd"], output["Labels"]) == (["A=1", "C=3"], ["sh"], {"i": "1"})
+    assert output["Healthcheck"] == {"Test": ["CMD", "x"], "Retries": 9}
     assert inspected(read(Entrypoint="env"), **image)["Config"]["Cmd"] is None
 
 
@@ -125,8 +127,8 @@ def test_what_cannot_be_is_refused_by_name(host: dict[str, Any], words: str) -> 
 
 
 def test_ports_on_the_nodes_network_are_dropped_with_a_warning() -> None:
-    body = Members({"image": "x", "hostconfig": {"networkmode": "host", "PortBindings": {"80": [{}]}}})
-    spec, warnings = read_creation(body, name="", version=(1, 41))
+    body = JsonObject({"image": "x", "hostconfig": {"networkmode": "host", "PortBindings": {"80": [{}]}}})
+    spec, warnings = parse_create_request(body, name="", version=(1, 41))
     assert (spec.ports, warnings) == ((), ["Published ports are discarded when using host network mode"])
 
 
@@ -152,7 +154,7 @@ def test_a_path_of_volumes_gives_way_to_what_is_mounted_there() -> None:
     assert [(mount.source, mount.target) for mount in mounts] == [("data", "/a"), ("", "/b")]
 
 
-def test_one_list_of_paths_leaves_the_other_as_usual() -> None:
+def test_one_list_of_paths_leaves_the_other_at_its_default() -> None:
     shut = read({"MaskedPaths": []}).container_spec.confinement
     assert shut is not None
     assert (shut.own_paths, shut.masked_paths, shut.read_only_paths) == (True, (), READONLY_PATHS)
@@ -160,10 +162,12 @@ def test_one_list_of_paths_leaves_the_other_as_usual() -> None:
 
 def test_an_update_keeps_the_sum_of_memory_and_swap_unless_it_names_one() -> None:
     old = read({"Memory": 64 * MIB, "PidsLimit": 9}).limits
-    assert updated_limits(Members({"Memory": 128 * MIB}), old) == Resources(0, 128 * MIB, 9)
-    assert updated_limits(Members({"MemorySwap": -1, "PidsLimit": 0}), old) == Resources(0, 64 * MIB, PIDS_MAX, (), -1)
+    assert updated_limits(JsonObject({"Memory": 128 * MIB}), old) == Resources(0, 128 * MIB, 9)
+    assert updated_limits(JsonObject({"MemorySwap": -1, "PidsLimit": 0}), old) == Resources(
+        0, 64 * MIB, PIDS_MAX, (), -1
+    )
     with pytest.raises(InvalidArgument, match="update the memoryswap at the same time"):
-        updated_limits(Members({"Memory": 129 * MIB}), old)
+        updated_limits(JsonObject({"Memory": 129 * MIB}), old)
 
 
 _INNER = st.sampled_from(["Type", "Target", "Source", "Name", "Path", "Rate", "HostPort", "Capabilities", "80/tcp"])

@@ -8,8 +8,8 @@ from lib.growth import GROWTH_MAX, growth
 
 from pyswarm.proto.codec.docker import container_list, image_list
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_rows import Rows
-from pyswarm.proto.codec.docker.container_state import Seen, joined
+from pyswarm.proto.codec.docker.container_rows import RowCache
+from pyswarm.proto.codec.docker.container_state import ContainerView, join_records
 from pyswarm.proto.codec.docker.filters import Filters, parse_filters
 from pyswarm.proto.codec.docker.image_json import summary_json
 from pyswarm.proto.codec.docker.image_removal import check_removal
@@ -34,7 +34,7 @@ PINNED = an_image("4", f"pinned:1@{DIGEST}", created_at=40)
 IMAGES = {image.id: image for image in (BASE, CHILD, NAMELESS, PINNED)}
 
 
-def node() -> list[Seen]:
+def node() -> list[ContainerView]:
     def container(
         id: str, image: pb.Image, name: str, at: float, labels: dict[str, str], **more: object
     ) -> pb.Container:
@@ -55,7 +55,7 @@ def node() -> list[Seen]:
         id="a" * 64, spec={"name": "web"}, links=[link], ports=[{"target_port": 80, "host_port": 8080}]
     )
     old = local_pb2.OwnContainer(id="b" * 64, spec={"name": "old"})
-    return joined(containers, local_pb2.ListOwnContainersResponse(containers=[web, old]))
+    return join_records(containers, local_pb2.ListOwnContainersResponse(containers=[web, old]))
 
 
 def filters(text: str) -> Filters:
@@ -73,16 +73,18 @@ def filters(text: str) -> Filters:
      ("expose=81", "web")],
 )  # fmt: skip
 def test_filters_of_containers(wanted: str, found: str) -> None:
-    assert [each.name for each in container_list.chosen(node(), IMAGES, filters(wanted), every=True)] == found.split()
+    assert [
+        each.name for each in container_list.filter_containers(node(), IMAGES, filters(wanted), include_all=True)
+    ] == found.split()
 
 
 @pytest.mark.parametrize("wanted", ["status=x", "health=x", "exited=x", "is-task=x", "publish=x"])
 def test_a_value_that_is_none_is_refused(wanted: str) -> None:
     with pytest.raises(InvalidArgument):
-        container_list.chosen(node(), IMAGES, filters(wanted), every=False)
+        container_list.filter_containers(node(), IMAGES, filters(wanted), include_all=False)
 
 
-def test_a_row_tells_status_ports_and_the_id_of_an_image_that_has_lost_its_name() -> None:
+def test_a_row_shows_status_ports_and_the_id_of_an_image_that_has_lost_its_name() -> None:
     task, old, web = container_list.list_json(node(), IMAGES, now=70, version=(1, 44))
     assert (len(task["Id"]), task["Names"], task["Image"], old["Image"]) == (64, ["/job.1"], "base:1", NAMELESS.id)
     assert (old["Status"], web["Status"]) == ("Exited (3) About a minute ago", "Up About a minute (healthy)")
@@ -92,12 +94,12 @@ def test_a_row_tells_status_ports_and_the_id_of_an_image_that_has_lost_its_name(
 
 
 def test_rows_that_are_kept_follow_the_clock_the_records_and_the_names_of_images() -> None:
-    rows, seen, images = Rows(), node(), dict(IMAGES)
+    rows, seen, images = RowCache(), node(), dict(IMAGES)
     changes = [
         lambda: None,
         lambda: None,
         lambda: setattr(seen[2].container, "state", pb.CONTAINER_PAUSED),
-        lambda: setattr(seen[2].own.spec, "name", "www"),
+        lambda: setattr(seen[2].standalone.spec, "name", "www"),
         lambda: images.update({CHILD.id: an_image("2")}),
     ]
     for step, change in enumerate(changes):
@@ -107,8 +109,8 @@ def test_rows_that_are_kept_follow_the_clock_the_records_and_the_names_of_images
 
 
 def test_a_tasks_container_is_inspected_without_a_spec() -> None:
-    told = inspect_json(node()[0], {"Cmd": ["sh"]})
-    assert (told["Name"], told["Config"]["Cmd"], told["HostConfig"]["SecurityOpt"]) == (
+    output = inspect_json(node()[0], {"Cmd": ["sh"]})
+    assert (output["Name"], output["Config"]["Cmd"], output["HostConfig"]["SecurityOpt"]) == (
         "/job.1",
         ["sh"],
         ["no-new-privileges"],
@@ -119,7 +121,8 @@ def test_a_list_costs_as_much_for_each_container_however_many_containers_and_ima
     def work(count: int) -> partial[object]:
         images = {f"sha256:{n}": pb.Image(id=f"sha256:{n}", references=[f"r.test/a:{n}"]) for n in range(count)}
         seen = [
-            Seen(pb.Container(id=id, image_id=id, config={"image": each.references[0]})) for id, each in images.items()
+            ContainerView(pb.Container(id=id, image_id=id, config={"image": each.references[0]}))
+            for id, each in images.items()
         ]
         return partial(container_list.list_json, seen, images, now=0, version=(1, 44))
 
@@ -133,11 +136,13 @@ def test_a_list_costs_as_much_for_each_container_however_many_containers_and_ima
      ("until=25", "21"), ("until=85s", "1")],
 )  # fmt: skip
 def test_filters_of_images(wanted: str, found: str) -> None:
-    assert "".join(each.id[-1] for each in image_list.chosen([*IMAGES.values()], filters(wanted), now=100)) == found
+    assert (
+        "".join(each.id[-1] for each in image_list.filter_images([*IMAGES.values()], filters(wanted), now=100)) == found
+    )
 
 
 def test_an_image_is_listed_with_the_names_that_were_asked_for_and_a_pinned_one_by_its_digest() -> None:
-    (base,) = image_list.chosen([BASE], filters("reference=base:2"), now=0)
+    (base,) = image_list.filter_images([BASE], filters("reference=base:2"), now=0)
     assert [image_list.names_of(each) for each in (base, PINNED)] == [(["base:2"], []), ([], [f"pinned@{DIGEST}"])]
     assert [summary_json(NAMELESS, version)["RepoTags"] for version in ((1, 42), (1, 43))] == [["<none>:<none>"], []]
 

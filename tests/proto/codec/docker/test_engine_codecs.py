@@ -12,10 +12,10 @@ from pyswarm.proto.codec.docker import events
 from pyswarm.proto.codec.docker.file_stat import stat_json
 from pyswarm.proto.codec.docker.filters import Filters, parse_filters
 from pyswarm.proto.codec.docker.frames import frame, log_bytes
-from pyswarm.proto.codec.docker.members import Members, parse_json
+from pyswarm.proto.codec.docker.members import JsonObject, parse_json
 from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.codec.docker.stats import stats_json
-from pyswarm.proto.codec.docker.times import parse_moment, rfc3339
+from pyswarm.proto.codec.docker.times import parse_timestamp, rfc3339
 from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -52,7 +52,7 @@ def test_a_pattern_that_could_hold_up_all_clients_is_refused(pattern: str) -> No
         Filters({"name": (pattern,)}).pattern("name", "a" * 40)
 
 
-def test_usual_patterns_match() -> None:
+def test_common_patterns_match() -> None:
     assert Filters({"name": ("[", r"^/?(web|db)-\d+.*$")}).pattern("name", "/web-12")
 
 
@@ -62,7 +62,7 @@ def test_any_json_is_read_or_refused(value: object) -> None:
     text = json.dumps(value)
     for read in ("text", "flag", "whole", "texts", "wholes", "words", "text_map", "inner", "each", "by_key"):
         with suppress(InvalidArgument):
-            repr(getattr(Members(parse_json(text)), read)("a")).encode()
+            repr(getattr(JsonObject(parse_json(text)), read)("a")).encode()
     with suppress(InvalidArgument):
         filters = parse_filters(text, ["a", "label"])
         filters.pattern("a", "abc"), filters.labels({}), filters.flag("a")
@@ -70,14 +70,14 @@ def test_any_json_is_read_or_refused(value: object) -> None:
 
 @FEW
 @given(st.floats(1, 4e9))
-def test_a_moment_that_was_written_is_read_again(moment: float) -> None:
-    assert parse_moment(rfc3339(moment), what="since") == pytest.approx(moment, abs=2e-6)
+def test_a_timestamp_round_trips(moment: float) -> None:
+    assert parse_timestamp(rfc3339(moment), what="since") == pytest.approx(moment, abs=2e-6)
 
 
 @pytest.mark.parametrize("text", ["nan", "1e9", "yesterday", "9" * 30, "0000-01-01"])
-def test_what_is_no_moment_is_refused(text: str) -> None:
+def test_an_invalid_timestamp_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument, match="invalid value for since"):
-        parse_moment(text, what="since")
+        parse_timestamp(text, what="since")
 
 
 LOG = pb.LogRecord(
@@ -99,8 +99,8 @@ def test_each_line_of_a_log_has_a_frame() -> None:
 
 def test_time_and_details_stand_before_each_line() -> None:
     before = b"1970-01-01T00:00:01.500000000Z a=b+c "
-    told = log_bytes(LOG, (1,), framed=False, timestamps=True, details=True)
-    assert told == before + b"one\r\n" + before + b"\n" + before + b"two\n"
+    output = log_bytes(LOG, (1,), framed=False, timestamps=True, details=True)
+    assert output == before + b"one\r\n" + before + b"\n" + before + b"two\n"
 
 
 TASK = "t" * 25
@@ -129,7 +129,7 @@ def test_an_event_has_the_shown_id_and_the_command_in_its_action() -> None:
     ],
 )
 def test_filters_choose_events(key: str, passing: str, failing: str) -> None:
-    assert [events.passes(EXEC, Filters({key: (value,)})) for value in (passing, failing)] == [True, False]
+    assert [events.matches_filters(EXEC, Filters({key: (value,)})) for value in (passing, failing)] == [True, False]
 
 
 PROCESSES = pb.TopContainerResponse(
@@ -165,16 +165,16 @@ PROCESSES = pb.TopContainerResponse(
     ],
 )
 def test_top_has_the_columns_of_ps(ps_args: str, titles: str, row: str) -> None:
-    told = top_json(PROCESSES, ps_args, now=3730)
-    assert (" ".join(told["Titles"]), " ".join(told["Processes"][0])) == (titles, row)
+    output = top_json(PROCESSES, ps_args, now=3730)
+    assert (" ".join(output["Titles"]), " ".join(output["Processes"][0])) == (titles, row)
 
 
 @FEW
 @given(st.lists(st.sampled_from(["-", "o", "e", "f", "u", " ", ",", "=", "pid", ";", "--sort"])).map("".join))
 def test_any_arguments_of_ps_are_understood_or_refused(ps_args: str) -> None:
     with suppress(InvalidArgument):
-        told = top_json(PROCESSES, ps_args, now=3600)
-        assert len(told["Titles"]) == len(told["Processes"][0]) > 0
+        output = top_json(PROCESSES, ps_args, now=3600)
+        assert len(output["Titles"]) == len(output["Processes"][0]) > 0
 
 
 def test_clients_that_take_the_cache_off_arrive_at_what_is_used() -> None:
@@ -184,5 +184,5 @@ def test_clients_that_take_the_cache_off_arrive_at_what_is_used() -> None:
 
 
 def test_a_file_has_the_mode_that_go_gives_it() -> None:
-    told = stat_json("/tmp/.", pb.FileStat(mode=stat.S_IFDIR | 0o1777, modified_ns=1))
-    assert (told["name"], told["mode"], told["mtime"]) == (".", 0x801001FF, "1970-01-01T00:00:00.000000001Z")
+    output = stat_json("/tmp/.", pb.FileStat(mode=stat.S_IFDIR | 0o1777, modified_ns=1))
+    assert (output["name"], output["mode"], output["mtime"]) == (".", 0x801001FF, "1970-01-01T00:00:00.000000001Z")

@@ -80,7 +80,7 @@ def test_any_text_ends_in_stages_or_a_message(pieces: list[str]) -> None:
         ("# syntax=other/frontend\nFROM a", "1:10: the frontend other/frontend is not supported"),
     ],
 )
-def test_what_is_wrong_is_told_with_line_and_column(text: str, said: str) -> None:
+def test_errors_have_line_and_column(text: str, said: str) -> None:
     with pytest.raises(InvalidDockerfile, match=f"^Dockerfile:{said}"):
         parse_dockerfile(text)
 

@@ -5,12 +5,12 @@ import pytest
 from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.flags import changed_mode
 from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns, is_reached, walk
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
+from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, SourceLocation
 from pyswarm.proto.codec.dockerfile.settings import changed_config
 from pyswarm.proto.codec.dockerfile.words import expand
 from pyswarm.proto.errors import InvalidArgument
 
-_PLACE = Place("Dockerfile", 1, ("ENV x",))
+_PLACE = SourceLocation("Dockerfile", 1, ("ENV x",))
 _VARIABLES = {"a": "foo.bar.baz", "e": ""}
 
 

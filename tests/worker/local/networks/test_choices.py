@@ -12,26 +12,28 @@ from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec, PortBinding
 from pyswarm.worker.local.networks import ports, wishes
 from pyswarm.worker.local.networks.catalogue import Catalogue
-from pyswarm.worker.local.networks.subnets import address_on, allot
+from pyswarm.worker.local.networks.subnets import address_on, allocate_subnets
 
 ID = "ab" * 32
 
 
 def test_a_chosen_subnet_passes_over_other_networks_and_the_machines_routes() -> None:
     taken, routed = {IPv4Network("172.18.4.0/24"): "other"}, [IPv4Network("172.19.0.0/16")]
-    assert allot(NetworkSpec("n", ipv6=True), ID, taken=dict(taken), routed=routed) == (
+    assert allocate_subnets(NetworkSpec("n", ipv6=True), ID, taken=dict(taken), routed=routed) == (
         Subnet("172.20.0.0/16", gateway="172.20.0.1"),
         Subnet("fdab:abab:abab::/64", gateway="fdab:abab:abab::1"),
     )
     with pytest.raises(ResourceExhausted, match="fully subnetted"):
-        allot(NetworkSpec("n"), ID, taken={}, routed=[IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")])
+        allocate_subnets(
+            NetworkSpec("n"), ID, taken={}, routed=[IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")]
+        )
 
 
 def test_a_named_subnet_may_lie_within_a_route_and_never_hides_one() -> None:
     spec = NetworkSpec("n", subnets=(Subnet("10.5.0.0/16"),))
-    assert allot(spec, ID, taken={}, routed=[IPv4Network("10.0.0.0/8")])[0].gateway == "10.5.0.1"
+    assert allocate_subnets(spec, ID, taken={}, routed=[IPv4Network("10.0.0.0/8")])[0].gateway == "10.5.0.1"
     with pytest.raises(PermissionDenied, match="Pool overlaps"):
-        allot(spec, ID, taken={}, routed=[IPv4Network("10.5.1.0/24")])
+        allocate_subnets(spec, ID, taken={}, routed=[IPv4Network("10.5.1.0/24")])
 
 
 def test_addresses_come_from_the_range_and_named_ones_from_all_of_the_subnet() -> None:
@@ -51,8 +53,8 @@ def test_addresses_come_from_the_range_and_named_ones_from_all_of_the_subnet() -
 
 
 def chosen(*wished: PortBinding, taken: tuple[tuple[str, str, int], ...] = (), has_ipv6: bool = False) -> list[str]:
-    chooser = ports.Chooser(taken, lambda *_: "", next_free=ports.FREE_PORTS[-1])
-    found = chooser.choose(ports.wished(OwnSpec(ports=wished), ()), usual_address="", has_ipv6=has_ipv6)
+    chooser = ports.PortChooser(taken, lambda *_: "", next_free=ports.FREE_PORTS[-1])
+    found = chooser.choose(ports.requested_ports(OwnSpec(ports=wished), ()), default_address="", has_ipv6=has_ipv6)
     return [f"{port.host_address} {port.host_port}>{port.target_port}" for port in found]
 
 
@@ -91,7 +93,7 @@ def test_ports_are_open_for_ipv6_where_the_container_has_it() -> None:
 def test_what_cannot_be_is_refused_at_create(asked: dict[str, Any], words: str) -> None:
     spec = OwnSpec(**asked)
     with pytest.raises(InvalidArgument, match=words):
-        _ = wishes.endpoints_of(spec), ports.wished(spec, ())
+        _ = wishes.endpoints_of(spec), ports.requested_ports(spec, ())
 
 
 async def test_networks_outlast_their_worker_and_avoid_the_clusters(tmp_path: Path) -> None:

@@ -13,9 +13,9 @@ from lib.routed_node import LAN, LAN6, NODE, NODE6, RoutedNode, container_id, pu
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.own.presence_files import PresenceFiles
+from pyswarm.worker.network.own.presence_files import SandboxFiles
 
 pytestmark = pytest.mark.kernel
 
@@ -24,7 +24,9 @@ WEB = container_id("web")
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RoutedNode]:
-    monkeypatch.setattr(Demand, "make", lambda _: asyncio.sleep(0))  # there is no pyswarmd to start a name server
+    monkeypatch.setattr(
+        ServerActivation, "make", lambda _: asyncio.sleep(0)
+    )  # there is no pyswarmd to start a name server
     with routed_node(tmp_path) as made:
         yield made
 
@@ -134,11 +136,11 @@ def test_a_failed_disconnect_leaves_the_container_connected(node: RoutedNode, mo
             await node.start("earlier")
             web = await node.start("web", ports=published(8080))
             await own.leave(container_id("earlier"))  # a lower address is free now
-            monkeypatch.setattr(PresenceFiles, "write", full_disk)
+            monkeypatch.setattr(SandboxFiles, "write", full_disk)
             with pytest.raises(OSError, match="no space"):
                 await disconnect(node, "bridge")
             assert_online(node, web)
-            assert node.networks.own.present[WEB].address == node.bridge_address("web")
+            assert node.networks.standalone.present[WEB].address == node.bridge_address("web")
 
     node.run(scenario)
 

@@ -11,20 +11,20 @@ from typing import Any
 import pytest
 from lib.network_machine import Machine
 
-from pyswarm.proto.codec.node_settings.read import USUAL
+from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace
 from pyswarm.proto.model.networks import DataPath, NetworkSpec, Subnet
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec, PortBinding
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
 from pyswarm.worker.names import answers, wire
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 from pyswarm.worker.names.names_file import Reader
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.views import News
-from pyswarm.worker.network.wiring import Place, Wish
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 pytestmark = pytest.mark.kernel
 
@@ -38,7 +38,7 @@ def id_of(name: str) -> str:
 class Node:
     """A machine at 10.9.0.1 with a neighbour `outside`, and a worker's networks on it."""
 
-    nets: OwnNetworks
+    nets: StandaloneNetworks
 
     def __init__(self, directory: Path) -> None:
         self.paths = NodePaths(directory / "node")
@@ -50,7 +50,7 @@ class Node:
         self.events: list[str] = []
         self.sockets: list[socket.socket] = []
 
-    def tell(self, story: Callable[[], Awaitable[None]]) -> None:
+    def run_scenario(self, story: Callable[[], Awaitable[None]]) -> None:
         async def bounded() -> None:
             async with asyncio.timeout(60):
                 await story()
@@ -58,11 +58,11 @@ class Node:
         self.machine.run(lambda: asyncio.run(bounded()))
 
     @asynccontextmanager
-    async def worker(self) -> AsyncIterator[OwnNetworks]:
+    async def worker(self) -> AsyncIterator[StandaloneNetworks]:
         async def note(action: str, _: str, attributes: dict[str, str]) -> None:
             self.events.append(f"{action} {attributes['name']}")
 
-        self.nets = OwnNetworks(self.paths, USUAL, tell=note, is_in_cluster=False)
+        self.nets = StandaloneNetworks(self.paths, DEFAULT_SETTINGS, tell=note, is_in_cluster=False)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(self.nets.run())
             try:
@@ -92,7 +92,7 @@ class Node:
 
     def resolves(self, asker: str, name: str) -> list[str]:
         reader = Reader(self.paths.names_file)
-        who = reader.zone().asker(asker)
+        who = reader.zone().client(asker)
         reader.close()
         answer = who and answers.decide(who, name.encode(), wire.A)
         return [socket.inet_ntoa(each) for each in answer.values] if answer else []
@@ -125,7 +125,9 @@ def misses(inside: Path, address: str, port: int = 80) -> bool:
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    monkeypatch.setattr(Demand, "make", lambda _: asyncio.sleep(0))  # there is no pyswarmd to start a name server
+    monkeypatch.setattr(
+        ServerActivation, "make", lambda _: asyncio.sleep(0)
+    )  # there is no pyswarmd to start a name server
     made = Node(tmp_path)
     yield made
     made.remove()
@@ -183,7 +185,7 @@ def test_containers_of_a_network_meet_each_other_and_the_machine_and_no_others(n
             assert not nets.used_ids()
             assert node.events.count("connect front") == node.events.count("disconnect front") == 3
 
-    node.tell(story)
+    node.run_scenario(story)
 
 
 def test_a_containers_links_are_made_once_for_all_lists_and_follow_its_changes(node: Node) -> None:
@@ -198,7 +200,7 @@ def test_a_containers_links_are_made_once_for_all_lists_and_follow_its_changes(n
             await nets.leave(id)
             assert [link.address for link in nets.links_of(id, spec)] == ["", ""]
 
-    node.tell(story)
+    node.run_scenario(story)
 
 
 def test_ports_are_open_where_they_were_published_and_have_one_holder(node: Node) -> None:
@@ -226,17 +228,17 @@ def test_ports_are_open_where_they_were_published_and_have_one_holder(node: Node
                 with pytest.raises(AlreadyExists, match=words):
                     await node.start("late", ports=(PortBinding("tcp", 80, "", number),))
             assert len(list(node.paths.run.glob("netns/*"))) == 2
-            assert nets.standing.now is not None
+            assert nets.provider.current is not None
             with pytest.raises(AlreadyExists, match="port is already allocated"):
-                await nets.standing.now.check([("tcp", 8001, 80)])
+                await nets.provider.current.check([("tcp", 8001, 80)])
             node.machine.nft("flush", "ruleset")
-            await nets.standing.now.machine.look()
+            await nets.provider.current.machine.resync()
             assert reaches(node.outside, "10.9.0.1", 8001)
             await nets.leave(id_of("web"))
             assert misses(here, "127.0.0.1", 8001)
             assert not nets.ports_of(id_of("web"))
 
-    node.tell(story)
+    node.run_scenario(story)
 
 
 def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_and_go(node: Node) -> None:
@@ -244,7 +246,7 @@ def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_
         NetworkSettings("same", "172.18.0.0/20", "172.18.0.1"),
         NetworkSettings("free", "10.0.0.0/20", "10.0.0.1"),
     )
-    on_same = Wish("task1", (Place("s", "same", "172.18.0.2"),))
+    on_same = NetworkRequest("task1", (NetworkAddress("s", "same", "172.18.0.2"),))
 
     async def story() -> None:
         async with node.worker():
@@ -263,42 +265,42 @@ def test_containers_go_on_while_workers_and_a_cluster_with_the_same_subnet_come_
 
         async def as_agent(network: Networks) -> None:
             await network.start({})
-            network.take(News(True, OwnPlace(1, 4789), (NetworkNews("s", same), NetworkNews("f", free))))
+            network.take(NetworkUpdate(True, OwnPlace(1, 4789), (NetworkNews("s", same), NetworkNews("f", free))))
 
         async with node.worker() as nets, asyncio.TaskGroup() as group:
             check()
-            network = await nets.take_up(DataPath(), NO_MANAGERS)
+            network = await nets.enter_cluster(DataPath(), NO_MANAGERS)
             await as_agent(network)
-            keeping = group.create_task(network.keep())
-            await network.join(Wish("task2", (Place("f", "free", "10.0.0.2"),)))
+            keeping = group.create_task(network.run())
+            await network.join(NetworkRequest("task2", (NetworkAddress("f", "free", "10.0.0.2"),)))
             with pytest.raises(Unavailable, match="same overlaps that of own"):
                 await network.join(on_same)
             check()
             assert [link.address for task in nets.tasks() for link in task.links] == ["10.0.0.2/20"]
             keeping.cancel()
             await network.remove_everything()
-            await nets.give_up()
+            await nets.leave_cluster()
             check()
             assert not node.paths.network_file.exists()
             assert not (node.paths.run / "netns/task2").exists()
 
-            network = await nets.take_up(DataPath(), NO_MANAGERS)
+            network = await nets.enter_cluster(DataPath(), NO_MANAGERS)
             await as_agent(network)
-            keeping = group.create_task(network.keep())
+            keeping = group.create_task(network.run())
             await network.in_force()
             for name in ("web", "other"):
                 await nets.leave(id_of(name))
             assert (await network.join(on_same)).address == "172.18.0.2"
-            assert not network.troubles()
+            assert not network.problems()
             with pytest.raises(FailedPrecondition, match="own overlaps that of same"):
                 await node.start("web", "own")
             assert "172.18" not in node.machine.ip("route")
             keeping.cancel()
 
-    node.tell(story)
+    node.run_scenario(story)
 
 
-def test_who_keeps_sending_over_udp_reaches_each_new_holder_of_a_port(node: Node) -> None:
+def test_a_udp_client_that_keeps_sending_reaches_each_new_owner_of_a_port(node: Node) -> None:
     def udp(inside: Path, port: int) -> socket.socket:
         made = namespaces.within(inside, lambda: socket.socket(type=socket.SOCK_DGRAM))
         node.sockets.append(made)
@@ -318,7 +320,7 @@ def test_who_keeps_sending_over_udp_reaches_each_new_holder_of_a_port(node: Node
                 assert server.recvfrom(9) == (b"heard", ("10.9.0.2", client.getsockname()[1]))
                 await nets.leave(id_of("server"))
 
-    node.tell(story)
+    node.run_scenario(story)
 
 
 def test_a_container_may_share_a_namespace_or_have_no_link(node: Node) -> None:
@@ -335,4 +337,4 @@ def test_a_container_may_share_a_namespace_or_have_no_link(node: Node) -> None:
             with pytest.raises(FailedPrecondition, match="non running container"):
                 await node.start("late", "container:nobody")
 
-    node.tell(story)
+    node.run_scenario(story)

@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 from lib.routed_node import RoutedNode, routed_node
 
-from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.demand import ServerActivation
 
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RoutedNode]:
-    monkeypatch.setattr(Demand, "make", lambda _: asyncio.sleep(0))  # there is no pyswarmd to start a name server
+    monkeypatch.setattr(
+        ServerActivation, "make", lambda _: asyncio.sleep(0)
+    )  # there is no pyswarmd to start a name server
     with routed_node(tmp_path) as made:
         yield made

@@ -14,7 +14,7 @@ from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.machine.ipam import SUBNET6
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.machine.plan import IPV4
-from pyswarm.worker.network.mesh.ways import way
+from pyswarm.worker.network.mesh.ways import path_address
 
 pytestmark = pytest.mark.kernel
 
@@ -74,7 +74,7 @@ def test_gateway_addresses_answer_containers_and_the_node_only(node: RoutedNode)
         async with node.worker():
             await node.create_network("user", ipv6=True)
             web = await node.start("web", "user")
-            (presence,) = node.networks.own.present.values()
+            (presence,) = node.networks.standalone.present.values()
             for gateway in (presence.gateway, presence.seats[0].network.gateway, str(SUBNET6.network_address + 1)):
                 assert is_open(web, gateway, 53, node.host)
                 assert is_open(node.host, gateway, 54, node.host)
@@ -124,7 +124,7 @@ def test_a_neighbour_cannot_use_a_container_address_as_its_source(node: RoutedNo
         async with node.worker():
             await node.create_network("user", ipv6=True)
             web, other = await node.start("web", "user", ports=published(8080)), await node.start("other", "user")
-            seat = node.networks.own.wired().popitem()[1].seats[0]
+            seat = node.networks.standalone.with_namespace().popitem()[1].seats[0]
             assert datagram_arrives(node.lan, NODE, 8080, web, target_port=80, source=("10.9.0.77", 0), expect=True)
             for address, source in (
                 (NODE, node.bridge_address("other")),
@@ -153,7 +153,7 @@ def test_an_old_connection_does_not_lead_to_the_next_container_at_that_address(n
                 await own.leave(container_id("old"))
                 await node.start("new")
                 with closing(Conntrack()) as conntrack:
-                    assert not conntrack.conversations(8080, protocol="tcp")
+                    assert not conntrack.entries(8080, protocol="tcp")
 
     node.run(scenario)
 
@@ -181,12 +181,14 @@ def test_the_addresses_of_the_routing_mesh_lead_nowhere(tmp_path: Path):
     try:
         entry, holder = machines.nodes
         task = holder.run_task("web", [("tcp", 8080, 80), ("udp", 8080, 80)])
-        machines.tell_whole(*(Share(protocol, 8080, holder.number, 1) for protocol in ("tcp", "udp")))
+        machines.send_full_state(*(Share(protocol, 8080, holder.number, 1) for protocol in ("tcp", "udp")))
         assert ask(machines.client, entry.address, 8080) == ("web", CLIENT)
         task.end()  # the probes listen on its port
         for node in machines.nodes:
             ip_batch(machines.client, f"route replace 240.0.0.0/4 via {node.address}")
-            assert not answers_ping(machines.client, way(IPV4, entry=node.number, node=node.number), expect=False)
-            assert is_closed(machines.client, way(IPV4, entry=1, node=2), 8080, task.namespace, 80)
+            assert not answers_ping(
+                machines.client, path_address(IPV4, entry=node.number, node=node.number), expect=False
+            )
+            assert is_closed(machines.client, path_address(IPV4, entry=1, node=2), 8080, task.namespace, 80)
     finally:
         machines.end()

@@ -37,7 +37,7 @@ def test_a_flush_while_no_worker_runs_opens_no_container(node: RoutedNode, mark_
 
 
 def test_a_flush_is_repaired_without_waiting_for_the_periodic_check(node: RoutedNode, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(node_network, "LOOK_SECONDS", 3600)
+    monkeypatch.setattr(node_network, "RESYNC_SECONDS", 3600)
 
     async def scenario() -> None:
         async with node.worker():

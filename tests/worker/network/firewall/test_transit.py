@@ -41,7 +41,7 @@ def does_not_route(node: RoutedNode) -> bool:
 
 
 @pytest.mark.kernel
-def test_a_host_does_not_become_a_router_unless_the_setting_says_so(node: RoutedNode):
+def test_a_host_does_not_become_a_router_unless_the_setting_allows_it(node: RoutedNode):
     async def scenario() -> None:
         async with node.worker():
             await start_dual_stack_container(node)

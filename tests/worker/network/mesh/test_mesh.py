@@ -20,8 +20,8 @@ from lib.mesh_machines import (
     connect,
     echoes,
     ip_batch,
+    query_udp,
     reaches,
-    say,
     socket_in,
 )
 from msgspec.structs import replace
@@ -34,7 +34,7 @@ from pyswarm.worker.network.mesh.device import ROUTING_TABLE
 from pyswarm.worker.network.mesh.support import lacks
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX
 from pyswarm.worker.network.node_network import Joining
-from pyswarm.worker.network.views import News
+from pyswarm.worker.network.views import NetworkUpdate
 
 pytestmark = pytest.mark.kernel
 
@@ -50,7 +50,7 @@ def shares(port: int, node: int, tasks: int = 1, *, has_ipv6: bool = False) -> l
     return [Share(protocol, port, node, tasks, has_ipv6) for protocol in ("tcp", "udp")]
 
 
-USUAL = (*shares(8080, 2, has_ipv6=True), *shares(8080, 3, has_ipv6=True))
+DEFAULT_SHARES = (*shares(8080, 2, has_ipv6=True), *shares(8080, 3, has_ipv6=True))
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +66,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 @pytest.fixture
 def mesh(machines: Machines) -> Iterator[Machines]:
-    machines.tell_whole(*USUAL)
+    machines.send_full_state(*DEFAULT_SHARES)
     yield machines
     for node in machines.nodes:
         for name in [name for name in node.programs if not name.startswith("web")]:
@@ -75,7 +75,7 @@ def mesh(machines: Machines) -> Iterator[Machines]:
 
 def only_on(mesh: Machines, node: Node, port: int) -> None:
     node.run_task("only", both(port), ON_NETWORK)
-    mesh.tell(*shares(port, node.number, has_ipv6=True))
+    mesh.send_update(*shares(port, node.number, has_ipv6=True))
 
 
 @pytest.mark.parametrize("kind", [TCP, UDP])
@@ -119,22 +119,22 @@ def test_one_source_port_through_two_entries_stays_two_connections(mesh: Machine
             assert (seen, echoes(connection)) == (CLIENT, True)
 
 
-def test_connections_are_dealt_in_proportion_to_tasks_and_handed_on_only_once(mesh: Machines):
+def test_connections_are_balanced_in_proportion_to_tasks_and_forwarded_only_once(mesh: Machines):
     first, second, third = mesh.nodes
     for node, name in ((first, "a"), (second, "b"), (third, "c"), (third, "d")):
         node.run_task(name, both(8004))
-    mesh.tell(*shares(8004, 2), *shares(8004, 3, 2))  # the first one's is not counted yet
+    mesh.send_update(*shares(8004, 2), *shares(8004, 3, 2))  # the first one's is not counted yet
     dealt = Counter(ask(mesh.client, first.address, 8004, UDP)[0] for _ in range(400))
     assert all(55 < dealt[name] < 145 for name in "abcd"), dealt
     first.publish("a", ())
-    mesh.tell(*shares(8004, 1, 5), *shares(8004, 3, 0))  # and now it is, but shut
+    mesh.send_update(*shares(8004, 1, 5), *shares(8004, 3, 0))  # and now it is, but shut
     assert {ask(mesh.client, first.address, 8004)[0] for _ in range(30)} == {"b"}, "the second counts five on the first"
 
 
 @pytest.mark.long
 def test_a_node_that_is_no_entry_serves_its_own_tasks_and_what_it_is_handed(mesh: Machines):
     first, second, third = mesh.nodes
-    second.tell(News(place=OwnPlace(2, 4789)))
+    second.apply_update(NetworkUpdate(place=OwnPlace(2, 4789)))
     only_on(mesh, third, 8005)
     assert not reaches(mesh.client, second.address, 8005)
     assert {ask(mesh.client, second.address, 8080)[0] for _ in range(20)} == {"web2"}
@@ -151,7 +151,7 @@ def test_localhost_never_hangs(mesh: Machines):
     """Clients try ::1 first, and 127.0.0.1 when that is refused."""
     first, second, _ = mesh.nodes
     second.run_task("old", both(8007))
-    mesh.tell(*shares(8007, 2))
+    mesh.send_update(*shares(8007, 2))
     for node in (first, second):
         for namespace, address, port in (
             (node.path, "::1", 8080),
@@ -193,10 +193,10 @@ def test_no_request_fails_and_no_connection_breaks_while_tasks_change_and_worker
             for node in (first, second):
                 for count, name in enumerate("ab", start=node.number):
                     node.run_task(name, both(8080))
-                    mesh.tell(*shares(8080, node.number, count))
+                    mesh.send_update(*shares(8080, node.number, count))
             for node in mesh.nodes:
                 node.restart()
-            mesh.tell(*shares(8080, 1, 0), *shares(8080, 2, 0))
+            mesh.send_update(*shares(8080, 1, 0), *shares(8080, 2, 0))
             for name in "ab":
                 second.publish(name, ())
                 first.publish(name, ())
@@ -208,19 +208,19 @@ def test_no_request_fails_and_no_connection_breaks_while_tasks_change_and_worker
             assert echoes(connection)
 
 
-def test_who_keeps_sending_over_udp_is_heard_by_a_node_that_has_a_task_now(mesh: Machines):
+def test_a_udp_client_that_keeps_sending_reaches_a_node_that_has_a_task_now(mesh: Machines):
     first, second, third = mesh.nodes
     with socket_in(mesh.client, CLIENT, UDP) as client:
         client.connect((first.address, 8009))
         with pytest.raises(ConnectionRefusedError):
-            say(client)
+            query_udp(client)
         for node, name in ((second, "a"), (third, "b"), (third, "c"), (first, "d"), (second, "e")):
             before = [(other, task) for other in mesh.nodes for task in other.programs if len(task) == 1]
             node.run_task(name, both(8009))
-            mesh.tell(*(s for other in mesh.nodes for s in shares(8009, other.number, int(other is node))))
+            mesh.send_update(*(s for other in mesh.nodes for s in shares(8009, other.number, int(other is node))))
             for other, task in before:
                 other.end_task(task)
-            assert say(client) == (name, CLIENT)
+            assert query_udp(client) == (name, CLIENT)
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -228,9 +228,9 @@ def test_a_connection_to_a_node_that_is_lost_is_reset(mesh: Machines, is_removed
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8010)
     with connect(mesh.client, first.address, 8010)[0] as connection:
-        mesh.tell(*shares(8010, 2, 0))
+        mesh.send_update(*shares(8010, 2, 0))
         assert echoes(connection), "its task is only leaving"
-        mesh.tell(gone_peers=[2]) if is_removed else mesh.tell(peers=[replace(second.peer, is_down=True)])
+        mesh.send_update(gone_peers=[2]) if is_removed else mesh.send_update(peers=[replace(second.peer, is_down=True)])
         with pytest.raises(ConnectionResetError):
             echoes(connection)
 
@@ -245,16 +245,16 @@ def test_a_connection_to_a_task_that_is_gone_is_reset(mesh: Machines):
             echoes(connection)
 
 
-def test_a_first_packet_that_met_no_task_is_dealt_anew_once_the_entry_knows(mesh: Machines):
+def test_a_first_packet_that_met_no_task_is_balanced_again_once_the_entry_knows(mesh: Machines):
     """A task that fails is shut on its node before other nodes hear of it."""
     first, _, third = mesh.nodes
-    mesh.tell(*shares(8012, 2))
+    mesh.send_update(*shares(8012, 2))
     third.run_task("other", both(8012))
     with socket_in(mesh.client, CLIENT, port=20_001) as client:
         client.settimeout(0.1)
         with pytest.raises(TimeoutError):
             client.connect((first.address, 8012))
-    mesh.tell(*shares(8012, 2, 0), *shares(8012, 3))
+    mesh.send_update(*shares(8012, 2, 0), *shares(8012, 3))
     connection, name, _ = connect(mesh.client, first.address, 8012, source_port=20_001)
     connection.close()
     assert name == "other"
@@ -268,12 +268,12 @@ def test_a_port_that_a_process_of_the_machine_has_is_left_to_it_and_taken_up_whe
         with socket_in(mesh.client, CLIENT) as client:
             client.connect((first.address, 8013))
             process.accept()[0].close()
-        (trouble,) = first.network.troubles()
-        assert "port 8013/tcp on this node" in trouble.what
-        assert "ss -tulpn sport = 8013" in trouble.remedy
+        (problem,) = first.network.problems()
+        assert "port 8013/tcp on this node" in problem.what
+        assert "ss -tulpn sport = 8013" in problem.remedy
         assert ask(mesh.client, first.address, 8013, UDP)[0] == "only"
-    first.look()
-    assert (ask(mesh.client, first.address, 8013)[0], first.network.troubles()) == ("only", ())
+    first.resync()
+    assert (ask(mesh.client, first.address, 8013)[0], first.network.problems()) == ("only", ())
 
 
 def _flush_rules(node: Node) -> None:
@@ -301,12 +301,14 @@ def _apply_netplan(node: Node) -> None:
         ),
     ],
 )
-def test_what_others_remove_of_the_mesh_is_restored_at_the_next_look(mesh: Machines, break_it: Callable[[Node], None]):
+def test_what_others_remove_of_the_mesh_is_restored_at_the_next_resync(
+    mesh: Machines, break_it: Callable[[Node], None]
+):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8014)
     for node in (first, second):
         break_it(node)
-        node.look()
+        node.resync()
     assert [ask(mesh.client, address, 8014)[0] for address in (first.address, first.address6)] == ["only"] * 2
 
 
@@ -344,9 +346,11 @@ def test_the_mesh_holds_nodes_of_the_highest_number(mesh: Machines):
     first, second, _ = mesh.nodes
     second.run_task("only", both(8016))
     numbers = {first: NUMBER_MAX, second: NUMBER_MAX - 256}
-    mesh.tell(*shares(8016, numbers[second]), peers=[replace(node.peer, number=n) for node, n in numbers.items()])
+    mesh.send_update(
+        *shares(8016, numbers[second]), peers=[replace(node.peer, number=n) for node, n in numbers.items()]
+    )
     for node, number in numbers.items():
-        node.tell(News(place=OwnPlace(number, 4789, is_entry=True)))
+        node.apply_update(NetworkUpdate(place=OwnPlace(number, 4789, is_entry=True)))
     assert ask(mesh.client, first.address, 8016) == ("only", CLIENT)
 
 
@@ -354,29 +358,29 @@ def test_the_mesh_holds_nodes_of_the_highest_number(mesh: Machines):
 def test_a_node_that_has_another_address_is_followed(mesh: Machines):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8017)
-    mesh.tell(peers=[Peer(2, "n2", "fd09::2")])
-    assert "cannot hand connections to n2" in first.network.troubles()[0].what
+    mesh.send_update(peers=[Peer(2, "n2", "fd09::2")])
+    assert "cannot hand connections to n2" in first.network.problems()[0].what
     assert not reaches(mesh.client, first.address, 8017)
-    mesh.tell(peers=[second.peer])
-    assert (ask(mesh.client, first.address, 8017)[0], first.network.troubles()) == ("only", ())
+    mesh.send_update(peers=[second.peer])
+    assert (ask(mesh.client, first.address, 8017)[0], first.network.problems()) == ("only", ())
 
 
 @pytest.mark.long
 def test_nothing_of_the_mesh_is_there_without_a_peer_or_after_leaving(mesh: Machines):
     def traces(node: Node) -> list[str]:
-        told = [
+        outputs = [
             # The firewall names the mesh's device whether it exists or not.
             *(node.machine.nft(f"list table {t}") for t in node.machine.run(dumps.tables) - {FIREWALL_TABLE}),
             node.machine.ip("link"),
             node.machine.ip("route", "show", "table", "all"),
         ]
-        told += [node.machine.ip(version, "rule") for version in ("-4", "-6")]
-        lines = [line for text in told for line in text.splitlines() if '"pswmesh" goto deal' not in line]
+        outputs += [node.machine.ip(version, "rule") for version in ("-4", "-6")]
+        lines = [line for text in outputs for line in text.splitlines() if '"pswmesh" goto deal' not in line]
         return [line for line in lines if "mesh" in line or str(ROUTING_TABLE) in line]
 
     first, second, _ = mesh.nodes
     assert traces(first)
-    second.tell(News(is_mesh_gone=True))
+    second.apply_update(NetworkUpdate(is_mesh_gone=True))
     assert not traces(second)
     assert ask(mesh.client, second.address, 8080) == ("web2", CLIENT)
     first.end_task("web1")
@@ -393,20 +397,20 @@ def test_the_mesh_outlasts_its_last_share_only_for_connections_that_are_open(tmp
     made = Machines(tmp_path, (1500, 1500))
     first, second = made.nodes
     try:
-        made.tell_whole()
+        made.send_full_state()
         assert "pswmesh" not in first.machine.ip("link")
         second.run_task("only", both(8080))
-        made.tell(*shares(8080, 2))
+        made.send_update(*shares(8080, 2))
         assert first.machine.run(lambda: Path("/proc/sys/net/ipv6/conf/all/forwarding").read_text()) == "0\n"
         with connect(made.client, first.address, 8080)[0] as connection:
-            made.tell(*shares(8080, 2, 0))
+            made.send_update(*shares(8080, 2, 0))
             second.publish("only", ())
             for node in made.nodes:
-                node.look()
+                node.resync()
             assert echoes(connection)
             second.programs["only"].end()
             assert connection.recv(1) == b""
-        first.look()
+        first.resync()
         assert "pswmesh" not in first.machine.ip("link")
     finally:
         made.end()

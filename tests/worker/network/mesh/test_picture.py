@@ -10,10 +10,10 @@ from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Peer, Share
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4
 from pyswarm.worker.network.machine.ports import Port
-from pyswarm.worker.network.mesh.picture import Picture
+from pyswarm.worker.network.mesh.picture import MeshState
 from pyswarm.worker.network.mesh.rules import table_of
-from pyswarm.worker.network.mesh.ways import NUMBER_MAX, ends_of, way
-from pyswarm.worker.network.views import News, Turn, Views, after
+from pyswarm.worker.network.mesh.ways import NUMBER_MAX, ends_of, path_address
+from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_updates
 
 OWN = 1
 
@@ -22,14 +22,14 @@ class Entry:
     """A mesh state, and IPv4 tables that reject what the kernel's would."""
 
     def __init__(self) -> None:
-        self.picture = Picture(OwnPlace(OWN, 4789, is_entry=True), DataPath("10.0.0.1", 1500), can_ipv6=False)
+        self.state = MeshState(OwnPlace(OWN, 4789, is_entry=True), DataPath("10.0.0.1", 1500), can_ipv6=False)
         self.views = Views()
         self.tables = Tables()
 
-    def tell(self, news: MeshNews) -> str:
-        self.views, changes = after(self.views, [News(mesh=(news,))])
-        self.picture.take(changes.shares, changes.mesh_peers)
-        return self.picture.slots.script()
+    def apply(self, news: MeshNews) -> str:
+        self.views, changes = apply_updates(self.views, [NetworkUpdate(mesh=(news,))])
+        self.state.take(changes.shares, changes.mesh_peers)
+        return self.state.slots.script()
 
 
 class Tables:
@@ -61,28 +61,28 @@ def peer(number: int, mtu: int = 1500) -> Peer:
     return Peer(number, f"n{number}", f"10.0.{number // 256}.{number % 256}", mtu)
 
 
-def test_a_port_that_is_served_here_is_dealt_only_to_peers_that_are_reached():
+def test_a_port_that_is_served_here_is_forwarded_only_to_peers_that_are_reached():
     entry, port = Entry(), Port(IPV4, "tcp", 80)
 
     def dealt() -> list[int]:
-        return sorted(entry.tables.run(entry.picture.slots.script()).dealt(80))
+        return sorted(entry.tables.run(entry.state.slots.script()).dealt(80))
 
-    entry.picture.count_reached(frozenset())
+    entry.state.count_reached(frozenset())
     shares = tuple(Share("tcp", 80, node, 1) for node in (2, 3))
-    entry.tables.run(entry.tell(MeshNews(is_whole=True, shares=shares, peers=(peer(2), peer(3)))))
+    entry.tables.run(entry.apply(MeshNews(is_whole=True, shares=shares, peers=(peer(2), peer(3)))))
     assert dealt() == [2, 3], "without a task of its own there is nothing to lose"
-    entry.picture.count_own(port, 1)
+    entry.state.count_own(port, 1)
     assert dealt() == [], "its own rules alone"
-    assert not entry.picture.is_astray(port, 2, is_connected=False), "what goes there already stays"
-    entry.picture.count_reached(frozenset({2}))
+    assert not entry.state.is_stale(port, 2, is_connected=False), "what goes there already stays"
+    entry.state.count_reached(frozenset({2}))
     assert dealt() == [OWN, 2]
-    entry.picture.count_reached(frozenset({3}))
+    entry.state.count_reached(frozenset({3}))
     assert dealt() == [OWN, 3]
-    entry.picture.count_own(port, 0)
+    entry.state.count_own(port, 0)
     assert dealt() == [2, 3]
-    entry.picture.count_own(port, 1)
-    assert entry.picture.take([Turn(shares[0], None)], []).given_up == {port}
-    assert entry.picture.is_astray(port, 2, is_connected=False)
+    entry.state.count_own(port, 1)
+    assert entry.state.take([Delta(shares[0], None)], []).given_up == {port}
+    assert entry.state.is_stale(port, 2, is_connected=False)
 
 
 _PORTS, _NODES = st.integers(80, 82), st.integers(1, 4)
@@ -103,12 +103,12 @@ _STEPS = st.tuples(
 @given(st.lists(st.tuples(_STEPS, st.frozensets(st.integers(2, 4))), max_size=6))
 def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node_serves(steps):
     entry, own = Entry(), {}
-    for (news, opened, _), unreachable in steps:
-        entry.picture.set_unreachable(unreachable)
+    for (update, opened, _), unreachable in steps:
+        entry.state.set_unreachable(unreachable)
         own |= opened
         for port, tasks in opened.items():
-            entry.picture.count_own(Port(IPV4, "tcp", port), tasks)
-        entry.tables.run(entry.tell(news))
+            entry.state.count_own(Port(IPV4, "tcp", port), tasks)
+        entry.tables.run(entry.apply(update))
         mesh = entry.views.mesh
         for port in range(80, 83):
             shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
@@ -119,57 +119,57 @@ def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node
 
 def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
     entry, port = Entry(), Port(IPV4, "udp", 53)
-    entry.tell(MeshNews(True, (Share("udp", 53, 2, 1), Share("udp", 53, 3, 1)), (peer(2), peer(3))))
-    assert entry.picture.set_unreachable(frozenset({2})) == {port}
-    assert entry.picture.is_astray(port, 2, is_connected=False)
-    assert not entry.picture.is_astray(port, 2, is_connected=True)
-    assert not entry.picture.is_astray(port, 3, is_connected=False)
+    entry.apply(MeshNews(True, (Share("udp", 53, 2, 1), Share("udp", 53, 3, 1)), (peer(2), peer(3))))
+    assert entry.state.set_unreachable(frozenset({2})) == {port}
+    assert entry.state.is_stale(port, 2, is_connected=False)
+    assert not entry.state.is_stale(port, 2, is_connected=True)
+    assert not entry.state.is_stale(port, 3, is_connected=False)
 
 
 @settings(max_examples=60)
 @given(st.lists(_STEPS, max_size=6))
-def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_written_anew(steps):
+def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewritten(steps):
     entry, own = Entry(), {}
-    for news, opened, taken in steps:
+    for update, opened, taken in steps:
         own |= opened
         for port, tasks in opened.items():
-            entry.picture.count_own(Port(IPV4, "tcp", port), tasks)
-        entry.tables.run(entry.tell(news))
-        entry.picture.leave_out({("tcp", port) for port in taken})
-        entry.tables.run(entry.picture.slots.script())
+            entry.state.count_own(Port(IPV4, "tcp", port), tasks)
+        entry.tables.run(entry.apply(update))
+        entry.state.leave_out({("tcp", port) for port in taken})
+        entry.tables.run(entry.state.slots.script())
         mesh = entry.views.mesh
         for port in range(80, 83):
             shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
             others = Counter({share.node_number: share.tasks for share in shares if share.node_number != OWN})
             expected = others + Counter({OWN: own.get(port, 0)}) if others and port not in taken else Counter()
             assert entry.tables.dealt(port) == expected
-        anew = Tables().run(entry.picture.slots.whole(table_of(IPV4), IPV4, ""))
-        assert (anew.maps, anew.chains) == (entry.tables.maps, entry.tables.chains)
+        rewritten = Tables().run(entry.state.slots.whole(table_of(IPV4), IPV4, ""))
+        assert (rewritten.maps, rewritten.chains) == (entry.tables.maps, entry.tables.chains)
 
 
 def test_one_task_fewer_costs_the_same_lines_among_thousands_of_ports_and_nodes():
     def lines(size: int) -> int:
         entry, nodes = Entry(), range(2, size + 2)
         shares = [Share("tcp", port, node, 1) for node in nodes for port in (80, 1000 + node)]
-        entry.tell(MeshNews(True, tuple(shares), tuple(map(peer, nodes))))
-        return len(entry.tell(MeshNews(shares=(Share("tcp", 80, 2, 0),))).split())
+        entry.apply(MeshNews(True, tuple(shares), tuple(map(peer, nodes))))
+        return len(entry.apply(MeshNews(shares=(Share("tcp", 80, 2, 0),))).split())
 
     assert lines(2000) == lines(20)
 
 
 @given(st.sampled_from(FAMILIES), st.integers(1, NUMBER_MAX), st.integers(1, NUMBER_MAX))
-def test_a_way_names_both_of_its_nodes(family, entry, node):
-    assert ends_of(way(family, entry=entry, node=node)) == (entry, node)
+def test_a_path_address_encodes_both_of_its_nodes(family, entry, node):
+    assert ends_of(path_address(family, entry=entry, node=node)) == (entry, node)
     assert ends_of("172.30.0.2") is ends_of("fd09::1") is None
 
 
 def test_the_device_takes_what_the_smallest_uplink_takes():
     entry = Entry()
-    entry.tell(MeshNews(True, (), (peer(2, 9000), peer(3, 1400), peer(4, 0))))
-    assert entry.picture.mtu == 1350
-    entry.tell(MeshNews(gone_peers=(3,)))
-    assert entry.picture.mtu == 1450
+    entry.apply(MeshNews(True, (), (peer(2, 9000), peer(3, 1400), peer(4, 0))))
+    assert entry.state.mtu == 1350
+    entry.apply(MeshNews(gone_peers=(3,)))
+    assert entry.state.mtu == 1450
 
 
 def test_a_protocol_that_is_none_gets_into_no_script():
-    assert Entry().tell(MeshNews(True, (Share("tcp; flush ruleset", 80, 2, 1),), (peer(2),))) == ""
+    assert Entry().apply(MeshNews(True, (Share("tcp; flush ruleset", 80, 2, 1),), (peer(2),))) == ""

@@ -9,16 +9,16 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import NETWORKS, PATIENCE_SECONDS, PORT, Node, Nodes, caller_seen, endpoint, port_of
+from lib.overlay_nodes import NETWORKS, PORT, TIMEOUT_SECONDS, Node, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Internal, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.overlay.space import OverlayNamespace
 
 pytestmark = pytest.mark.kernel
 
@@ -40,33 +40,33 @@ def has_port(node: Node) -> bool:
 def test_nothing_is_set_up_without_a_network_and_no_port_is_open_without_a_peer(nodes: Nodes) -> None:
     node = nodes[1]
     nodes.run(node.overlay.converge(node.views))
-    nodes.run(node.overlay.unplug("nobody"))
-    assert (nodes.run(node.overlay.plugged()), node.router.path.exists()) == ({}, False)
+    nodes.run(node.overlay.detach("nobody"))
+    assert (nodes.run(node.overlay.attached_networks()), node.router.path.exists()) == ({}, False)
     nodes.begin(CLIENT)
     assert not has_port(node)
-    nodes.tell(NetworkNews("front", endpoints=(FAR,)))
+    nodes.send_update(NetworkNews("front", endpoints=(FAR,)))
     assert has_port(node)
-    nodes.tell(NetworkNews("front", gone_endpoints=(FAR.address,)))
+    nodes.send_update(NetworkNews("front", gone_endpoints=(FAR.address,)))
     assert not has_port(node)
-    nodes.tell(gone=("front",))
+    nodes.send_update(gone=("front",))
     assert "10.0.0.1" not in node.router.ip("address")
-    nodes.run(node.overlay.unplug(CLIENT.container_id))
+    nodes.run(node.overlay.detach(CLIENT.container_id))
     nodes.run(node.overlay.repair())
     assert "veth" not in node.router.ip("-d", "link")
 
 
 @pytest.mark.parametrize("count", [3, 70])
-def test_every_backend_is_dealt_its_share_and_the_machine_sees_no_mark_of_a_slot(nodes: Nodes, count: int) -> None:
+def test_every_backend_gets_its_share_and_the_host_sees_no_slot_mark(nodes: Nodes, count: int) -> None:
     """All are on the second node's one link here, where the test reads whom each packet is for."""
     client, _ = nodes.begin(CLIENT, endpoint("10.0.0.4", 2), vips={"web": VIP})
     addresses = [f"10.0.1.{n}" for n in range(1, count + 1)]
-    nodes.tell(NetworkNews("front", endpoints=tuple(endpoint(each, 2, "web") for each in addresses)), only=[1])
+    nodes.send_update(NetworkNews("front", endpoints=tuple(endpoint(each, 2, "web") for each in addresses)), only=[1])
     tap = namespaces.within(nodes[2].router.path, lambda: socket.socket(socket.AF_PACKET, UDP))
     nodes[1].machine.ip("rule", "add", "fwmark", "1/1", "blackhole")
     dealt: Counter[str] = Counter()
     with tap:
         tap.bind(("pswplain", 0x0800))
-        tap.settimeout(PATIENCE_SECONDS)
+        tap.settimeout(TIMEOUT_SECONDS)
         nodes[2].router.nft(
             "add table ip mute; add chain ip mute in { type filter hook prerouting priority -400; };"
             "add rule ip mute in drop"
@@ -83,27 +83,27 @@ def test_open_connections_go_on_when_a_backend_stops_serving_and_new_ones_go_els
     client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
     listening = far.listen(FAR.address)
     calling = client.call(VIP, port_of(listening))
-    nodes.tell(NetworkNews("front", endpoints=(NEAR, replace(FAR, is_serving=False))))
+    nodes.send_update(NetworkNews("front", endpoints=(NEAR, replace(FAR, is_serving=False))))
     with listening.accept()[0] as accepted:
         accepted.sendall(b"still there")
         assert calling.recv(16) == b"still there"
     for _ in range(8):
-        caller_seen(client, near, NEAR.address, at=VIP)
+        observed_source(client, near, NEAR.address, at=VIP)
 
 
 @pytest.mark.parametrize(("vip", "anywhere"), [(VIP, "0.0.0.0"), ("fd00:a::f01", "::")])
-def test_udp_clients_of_a_task_that_is_gone_are_dealt_to_another(nodes: Nodes, vip: str, anywhere: str) -> None:
+def test_udp_clients_of_a_task_that_is_gone_are_moved_to_another(nodes: Nodes, vip: str, anywhere: str) -> None:
     client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
     first, second = far.listen(anywhere, 5000, UDP), near.listen(anywhere, 5000, UDP)
     sending = client.open(vip, UDP)
     sending.sendto(b"one", (vip, 5000))
     assert first.recv(16) == b"one"
     client.call(vip, port := port_of(far.listen(anywhere)))
-    nodes.tell(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
+    nodes.send_update(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
 
     async def send_until_heard() -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
-            keeping = group.create_task(nodes[1].overlay.keep())
+        async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
+            keeping = group.create_task(nodes[1].overlay.run())
             while not (await asyncio.to_thread(select.select, [second], [], [], 0.01))[0]:
                 sending.sendto(b"two", (vip, 5000))
             keeping.cancel()
@@ -111,25 +111,25 @@ def test_udp_clients_of_a_task_that_is_gone_are_dealt_to_another(nodes: Nodes, v
     nodes.run(send_until_heard())
     assert second.recv(16) == b"two"
     with closing(nodes.restart(1).router.run(Conntrack)) as conntrack:
-        assert conntrack.conversations(port, protocol="tcp", family=sending.family) == [], "it was lost, so TCP too"
+        assert conntrack.entries(port, protocol="tcp", family=sending.family) == [], "it was lost, so TCP too"
 
 
 def test_the_node_that_has_lost_a_container_refuses_for_it_before_the_others_know(nodes: Nodes) -> None:
     client, _ = nodes.begin(CLIENT, FAR)
-    nodes.run(nodes[2].overlay.unplug(FAR.container_id))
+    nodes.run(nodes[2].overlay.detach(FAR.container_id))
     with pytest.raises(ConnectionRefusedError):
         client.call(FAR.address, 80)
     with pytest.raises(OSError, match="No route to host"):
         client.ask(FAR.address)
 
 
-def test_a_successor_forgets_conversations_with_what_went_while_no_worker_ran(nodes: Nodes) -> None:
+def test_a_successor_deletes_flows_to_endpoints_that_went_while_no_worker_ran(nodes: Nodes) -> None:
     client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
     first, second = far.listen("0.0.0.0", 5000, UDP), near.listen("0.0.0.0", 5000, UDP)
     sending = client.call(VIP, 5000, UDP)
     sending.send(b"one")
     assert first.recv(16) == b"one"
-    nodes.tell(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
+    nodes.send_update(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
     nodes.run(nodes.restart(1).overlay.converge(nodes[1].views))
     sending.send(b"two")
     assert second.recv(16) == b"two"
@@ -140,7 +140,7 @@ def test_connections_to_a_lost_node_are_reset_by_their_next_packet(nodes: Nodes)
     listening = far.listen("::")
     calls = [client.call(to, port_of(listening)) for to in (VIP, FAR.address, "fd00:a::f01", "fd00:a::4")]
     nodes[2].machine.ip("link", "set", "uplink", "down")
-    nodes.tell(NetworkNews("front", gone_endpoints=(FAR.address,), gone_peers=(2,)), only=[1])
+    nodes.send_update(NetworkNews("front", gone_endpoints=(FAR.address,), gone_peers=(2,)), only=[1])
     for calling in calls:
         calling.send(b"hello?")
         with pytest.raises(ConnectionResetError):
@@ -154,8 +154,8 @@ def test_a_node_that_returns_with_another_address_and_uplink_is_reached_again(no
     moved.machine.ip("address", "add", "10.9.0.22/24", "dev", "uplink")
     moved.data_path = replace(moved.data_path, address="10.9.0.22", mtu=1400)
     nodes.run(nodes.restart(2).overlay.converge(moved.views))
-    nodes.tell(NetworkNews("front", peers=(moved.peer,)))
-    assert caller_seen(client, far, FAR.address) == CLIENT.address
+    nodes.send_update(NetworkNews("front", peers=(moved.peer,)))
+    assert observed_source(client, far, FAR.address) == CLIENT.address
     assert "mtu 1350" in nodes[1].router.ip("route", "show", FAR.address)
 
 
@@ -169,39 +169,43 @@ def test_two_nodes_that_have_swapped_their_addresses_are_not_mixed_up(tmp_path: 
             moved.data_path = replace(moved.data_path, address=f"10.9.0.{other}")
             nodes.run(nodes.restart(number).overlay.converge(moved.views))
         for number in (2, 3):
-            nodes.tell(NetworkNews("front", peers=(nodes[number].peer,)))
-        assert caller_seen(client, second, FAR.address) == caller_seen(client, third, "10.0.0.5") == CLIENT.address
-        assert caller_seen(second, third, "10.0.0.5") == FAR.address
+            nodes.send_update(NetworkNews("front", peers=(nodes[number].peer,)))
+        assert (
+            observed_source(client, second, FAR.address) == observed_source(client, third, "10.0.0.5") == CLIENT.address
+        )
+        assert observed_source(second, third, "10.0.0.5") == FAR.address
 
 
-def test_an_address_that_was_given_anew_leads_to_its_new_holder(nodes: Nodes) -> None:
+def test_a_reassigned_address_leads_to_its_new_owner(nodes: Nodes) -> None:
     client, _ = nodes.begin(CLIENT, NEAR)
-    here = nodes.plug(NEAR, nodes.box("here"))
-    assert caller_seen(client, here, NEAR.address) == CLIENT.address
-    assert set(nodes.run(nodes[1].overlay.plugged())) == {CLIENT.container_id, "here"}
-    nodes.tell(NetworkNews("front", endpoints=(moved := replace(NEAR, node_number=2),)))
-    assert caller_seen(client, nodes.plug(moved, nodes.box("there")), NEAR.address) == CLIENT.address
+    here = nodes.attach(NEAR, nodes.box("here"))
+    assert observed_source(client, here, NEAR.address) == CLIENT.address
+    assert set(nodes.run(nodes[1].overlay.attached_networks())) == {CLIENT.container_id, "here"}
+    nodes.send_update(NetworkNews("front", endpoints=(moved := replace(NEAR, node_number=2),)))
+    assert observed_source(client, nodes.attach(moved, nodes.box("there")), NEAR.address) == CLIENT.address
 
 
 def test_a_network_may_take_the_subnet_of_one_that_goes_with_the_same_message(nodes: Nodes) -> None:
     nodes.begin(CLIENT, FAR, vips={"web": VIP})
     wider = NetworkSettings("wider", "10.0.0.0/16", "10.0.0.1")
     peers, web = (nodes[1].peer, nodes[2].peer), NetworkService("web", virtual_address=VIP)
-    nodes.tell(NetworkNews("wider", wider, (CLIENT, FAR), (web,), peers), gone=("front",))
+    nodes.send_update(NetworkNews("wider", wider, (CLIENT, FAR), (web,), peers), gone=("front",))
     client, far = nodes.box("client"), nodes.box("far")
-    for box, told in ((client, CLIENT), (far, FAR)):
-        overlay = nodes[told.node_number].overlay
-        nodes.run(overlay.plug(box.path.name, box.path, network_id="wider", address=told.address, link="eth0"))
-    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+    for box, endpoint_record in ((client, CLIENT), (far, FAR)):
+        overlay = nodes[endpoint_record.node_number].overlay
+        nodes.run(
+            overlay.attach(box.path.name, box.path, network_id="wider", address=endpoint_record.address, link="eth0")
+        )
+    assert observed_source(client, far, FAR.address, at=VIP) == CLIENT.address
 
 
 def test_a_container_that_leaves_one_network_keeps_the_other_and_its_way_to_names(nodes: Nodes) -> None:
     both, db = nodes.begin(CLIENT, endpoint("10.0.16.2", 1))
-    nodes.plug(endpoint("10.0.16.3", 1), both, link="eth1")
-    nodes.run(nodes[1].overlay.unplug(CLIENT.container_id, network_id="front"))
-    assert nodes.run(nodes[1].overlay.plugged())[CLIENT.container_id] == {"back"}
-    assert caller_seen(both, db, "10.0.16.2") == "10.0.16.3"
-    assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", OWN_RESOLVER)
+    nodes.attach(endpoint("10.0.16.3", 1), both, link="eth1")
+    nodes.run(nodes[1].overlay.detach(CLIENT.container_id, network_id="front"))
+    assert nodes.run(nodes[1].overlay.attached_networks())[CLIENT.container_id] == {"back"}
+    assert observed_source(both, db, "10.0.16.2") == "10.0.16.3"
+    assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", EMBEDDED_DNS_ADDRESS)
 
 
 def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:
@@ -217,14 +221,12 @@ def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(node
     ):
         with pytest.raises(refusal, match=words):
             nodes.run(
-                nodes[1].overlay.plug(CLIENT.container_id, path, network_id=network, address=address, link="eth0")
+                nodes[1].overlay.attach(CLIENT.container_id, path, network_id=network, address=address, link="eth0")
             )
     assert nodes[1].router.run(socket.if_nameindex) == before
 
 
-def test_no_container_is_plugged_in_before_networks_are_kept_apart(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_container_is_attached_before_networks_are_isolated(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: PacketFilter, script: str) -> str:
         raise Internal(f"nft refused {script}")
 
@@ -232,14 +234,14 @@ def test_no_container_is_plugged_in_before_networks_are_kept_apart(
     with pytest.raises(Internal):
         nodes.begin(CLIENT)
     with pytest.raises(Unavailable, match="keep this node's networks apart"):
-        nodes.plug(CLIENT)
+        nodes.attach(CLIENT)
 
 
 def test_a_tunnel_that_cannot_be_made_keeps_local_containers_from_nothing(nodes: Nodes) -> None:
     with nodes[1].machine.listen("0.0.0.0", PORT, UDP):
         with pytest.raises(FailedPrecondition, match="data path port"):
             nodes.begin(CLIENT, NEAR, replace(FAR, service_id=""), vips={"web": VIP})
-        assert caller_seen(nodes.plug(CLIENT), nodes.plug(NEAR), NEAR.address, at=VIP) == CLIENT.address
+        assert observed_source(nodes.attach(CLIENT), nodes.attach(NEAR), NEAR.address, at=VIP) == CLIENT.address
     nodes.run(nodes[1].overlay.converge(nodes[1].views))
     assert has_port(nodes[1])
 
@@ -247,10 +249,10 @@ def test_a_tunnel_that_cannot_be_made_keeps_local_containers_from_nothing(nodes:
 def test_a_kernel_without_ipv6_carries_the_networks_that_have_none(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Space, "has_ipv6", property(lambda _: False, lambda *_: None), raising=False)
+    monkeypatch.setattr(OverlayNamespace, "has_ipv6", property(lambda _: False, lambda *_: None), raising=False)
     client, server = nodes.begin(endpoint("10.0.16.2", 1), endpoint("10.0.16.3", 2))
-    nodes.tell(NetworkNews("front", NETWORKS["front"], (CLIENT, FAR), peers=(nodes[2].peer,)))
-    assert caller_seen(client, server, "10.0.16.3") == "10.0.16.2"
+    nodes.send_update(NetworkNews("front", NETWORKS["front"], (CLIENT, FAR), peers=(nodes[2].peer,)))
+    assert observed_source(client, server, "10.0.16.3") == "10.0.16.2"
     assert "fd00" not in nodes[1].router.ip("-6", "route", "show", "table", "all")
     with pytest.raises(FailedPrecondition, match="network front has IPv6"):
-        nodes.plug(CLIENT)
+        nodes.attach(CLIENT)

@@ -8,14 +8,14 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import PATIENCE_SECONDS, Box, Node, Nodes, caller_seen, endpoint, port_of
+from lib.overlay_nodes import TIMEOUT_SECONDS, Box, Node, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.overlay import overlay, rules
-from pyswarm.worker.network.rtnetlink import Door, Request, Watch
+from pyswarm.worker.network.rtnetlink import Request, RtnetlinkSocket, Watch
 
 pytestmark = pytest.mark.kernel
 
@@ -38,26 +38,26 @@ def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Nodes, Bo
 
 def state_of(node: Node) -> list[str]:
     """Return rules, routes, neighbours and links of the overlay namespace, without the indices of links."""
-    with closing(node.router.run(PacketFilter)) as nft, node.router.run(Door) as door:
-        links = door.links()
+    with closing(node.router.run(PacketFilter)) as nft, node.router.run(RtnetlinkSocket) as rtnl:
+        links = rtnl.links()
         name = {link.ifindex: link.name for link in links}
-        found = [(name.get(each.link), each._replace(link=0)) for each in (*door.routes(), *door.neighbours())]
+        found = [(name.get(each.link), each._replace(link=0)) for each in (*rtnl.routes(), *rtnl.neighbours())]
         shown = [*found, *(link._replace(ifindex=0, carries=False) for link in links)]
         return sorted([*map(str, shown), *re.split(r"[\n,{}]\s*", nft.run("list ruleset").replace(" }", "}"))])
 
 
-def test_a_successor_changes_nothing_and_knows_who_is_plugged_in(nodes: Nodes) -> None:
+def test_a_successor_changes_nothing_and_knows_the_attached_containers(nodes: Nodes) -> None:
     others = [endpoint(f"10.0.1.{n}", 2, "many") for n in range(1, 9)]
     secret = endpoint("10.0.32.2", 1, "own"), endpoint("10.0.32.3", 2)
     client, *_ = nodes.begin(CLIENT, FAR, *secret, vips={"web": VIP, "many": "10.0.15.2"})
-    nodes.tell(NetworkNews("front", endpoints=tuple(reversed(others))))
-    nodes.tell(NetworkNews("front", gone_endpoints=("10.0.1.7",)))
+    nodes.send_update(NetworkNews("front", endpoints=tuple(reversed(others))))
+    nodes.send_update(NetworkNews("front", gone_endpoints=("10.0.1.7",)))
     node = nodes.restart(1)
-    assert nodes.run(node.overlay.plugged()) == {CLIENT.container_id: {"front"}, "at-10.0.32.2": {"secret"}}
+    assert nodes.run(node.overlay.attached_networks()) == {CLIENT.container_id: {"front"}, "at-10.0.32.2": {"secret"}}
     with closing(node.router.run(PacketFilter)) as nft, closing(node.router.run(Watch)) as watch:
         generation = nft.generation()
         nodes.run(node.overlay.converge(node.views))
-        nodes.plug(CLIENT, client)
+        nodes.attach(CLIENT, client)
         assert (nft.generation(), watch.causes() - {0}) == (generation, set())
     assert "eth0" in client.ip("link", "show", "up")
 
@@ -68,7 +68,7 @@ def test_another_versions_chains_are_replaced_under_open_connections(
     client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
     listening = far.listen(FAR.address)
     calling = client.call(VIP, port_of(listening))
-    monkeypatch.setattr(rules, "DEALT_TCP", 5)
+    monkeypatch.setattr(rules, "BALANCED_TCP", 5)
     node = nodes.restart(1)
     with closing(node.router.run(PacketFilter)) as nft:
         generation = nft.generation()
@@ -100,26 +100,26 @@ def test_another_versions_chains_are_replaced_under_open_connections(
         pytest.param("ip link del to0a000002", id="a container's link is removed"),
     ],
 )
-def test_what_somebody_has_broken_is_repaired(broken: tuple[Nodes, Box, Box], damage: str) -> None:
+def test_external_damage_is_repaired(broken: tuple[Nodes, Box, Box], damage: str) -> None:
     nodes, client, far = broken
     before, (tool, *arguments) = state_of(nodes[1]), damage.split()
     getattr(nodes[1].router, tool)(*arguments)
     assert state_of(nodes[1]) != before
     nodes.run(nodes[1].overlay.repair())
     assert state_of(nodes[1]) == before
-    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+    assert observed_source(client, far, FAR.address, at=VIP) == CLIENT.address
 
 
 def test_a_namespace_that_was_unpinned_is_pinned_again_unasked(
     broken: tuple[Nodes, Box, Box], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes, before = broken[0], state_of(broken[0][1])
-    monkeypatch.setattr(overlay, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(overlay, "REPAIR_SECONDS", 0.001)
     namespaces.remove(nodes[1].router.path)
 
     async def keep_until_pinned() -> None:
-        async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
-            keeping = group.create_task(nodes[1].overlay.keep())
+        async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
+            keeping = group.create_task(nodes[1].overlay.run())
             while not await asyncio.to_thread(namespaces.is_pinned, nodes[1].router.path):
                 pass
             keeping.cancel()
@@ -128,21 +128,21 @@ def test_a_namespace_that_was_unpinned_is_pinned_again_unasked(
     assert state_of(nodes[1]) == before
 
 
-def test_a_look_reads_nothing_back_after_our_own_changes(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repair_reads_nothing_back_after_our_own_changes(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.begin(endpoint("10.0.16.2", 1), endpoint("10.0.16.3", 2), vips={"db": "10.0.31.1"})
     nodes[1].router.ip("link", "show", "pswvoid")  # asked for a new link, the kernel catches up with its state
     nodes.run(nodes[1].overlay.repair())
-    nodes.tell(NetworkNews("back", endpoints=(endpoint("10.0.16.4", 2, "db"),)))
+    nodes.send_update(NetworkNews("back", endpoints=(endpoint("10.0.16.4", 2, "db"),)))
     monkeypatch.delattr(PacketFilter, "run")
-    monkeypatch.delattr(Door, "routes")
+    monkeypatch.delattr(RtnetlinkSocket, "routes")
     nodes.run(nodes[1].overlay.repair())
 
 
-def test_news_are_followed_although_somebody_has_just_flushed_the_rules(nodes: Nodes) -> None:
+def test_updates_are_applied_although_the_rules_were_just_flushed(nodes: Nodes) -> None:
     client, far = nodes.begin(CLIENT, replace(FAR, is_serving=False), vips={"web": VIP})
     nodes[1].router.nft("flush ruleset")
-    nodes.tell(NetworkNews("front", endpoints=(FAR,)))
-    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+    nodes.send_update(NetworkNews("front", endpoints=(FAR,)))
+    assert observed_source(client, far, FAR.address, at=VIP) == CLIENT.address
 
 
 class Death(BaseException):
@@ -151,7 +151,7 @@ class Death(BaseException):
 
 def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
-    node, ask, run, steps_left = nodes[1], Door.ask, PacketFilter.run, -1
+    node, ask, run, steps_left = nodes[1], RtnetlinkSocket.ask, PacketFilter.run, -1
     whole = state_of(node)
 
     def step() -> None:
@@ -160,8 +160,8 @@ def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypat
         if steps_left == 0:
             raise Death
 
-    def dying_ask(door: Door, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
-        ask(door, requests, accept=accept)
+    def dying_ask(rtnl: RtnetlinkSocket, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
+        ask(rtnl, requests, accept=accept)
         if requests:
             step()
 
@@ -173,9 +173,9 @@ def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypat
 
     def set_up() -> None:
         nodes.run(node.overlay.converge(node.views))
-        nodes.plug(CLIENT, client)
+        nodes.attach(CLIENT, client)
 
-    monkeypatch.setattr(Door, "ask", dying_ask)
+    monkeypatch.setattr(RtnetlinkSocket, "ask", dying_ask)
     monkeypatch.setattr(PacketFilter, "run", dying_run)
     for steps in count(1):
         nodes.run(node.overlay.remove_everything())
@@ -186,14 +186,14 @@ def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypat
         nodes.restart(1)
         set_up()
         assert state_of(node) == whole, f"after {steps} steps"
-        assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+        assert observed_source(client, far, FAR.address, at=VIP) == CLIENT.address
     assert steps > 10
 
 
-def test_a_node_that_leaves_has_nothing_left_although_the_name_server_still_has_its_sockets(nodes: Nodes) -> None:
+def test_a_node_that_leaves_has_nothing_left_although_the_dns_server_still_has_its_sockets(nodes: Nodes) -> None:
     client, *_ = nodes.begin(CLIENT, FAR, endpoint("10.0.32.2", 1), endpoint("10.0.32.3", 2))
     node = nodes.restart(1)
-    with node.router.run(Door) as kept:
+    with node.router.run(RtnetlinkSocket) as kept:
         nodes.run(node.overlay.remove_everything())
         assert [link.name for link in kept.links() if link.name.startswith(("psw", "to"))] == []
     assert not node.router.path.exists()
@@ -206,21 +206,23 @@ def test_a_container_that_leaves_waits_for_no_removal_and_its_address_is_free_at
     broken: tuple[Nodes, Box, Box], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes, client, _ = broken
-    node, told = nodes[1], endpoint("10.0.0.9", 1)
-    first = nodes.plug(told)
+    node, endpoint_record = nodes[1], endpoint("10.0.0.9", 1)
+    first = nodes.attach(endpoint_record)
     with monkeypatch.context() as patched:
         patched.delattr(rtnetlink, "del_link")
-        nodes.run(node.overlay.unplug(told.container_id))
+        nodes.run(node.overlay.detach(endpoint_record.container_id))
         with pytest.raises(ConnectionRefusedError):
-            client.call(told.address, port_of(first.listen(told.address)))
-        second = nodes.plug(told, nodes.box("second"))
-        assert caller_seen(client, second, told.address) == CLIENT.address
-        nodes.run(node.overlay.unplug("second"))
-    assert caller_seen(client, nodes.plug(told, second), told.address) == CLIENT.address, "the same one may come back"
+            client.call(endpoint_record.address, port_of(first.listen(endpoint_record.address)))
+        second = nodes.attach(endpoint_record, nodes.box("second"))
+        assert observed_source(client, second, endpoint_record.address) == CLIENT.address
+        nodes.run(node.overlay.detach("second"))
+    assert observed_source(client, nodes.attach(endpoint_record, second), endpoint_record.address) == CLIENT.address, (
+        "the same one may come back"
+    )
     node.router.ip("link", "show", "to0a000009")  # asked for a new link, the kernel catches up with its state
     nodes.run(node.overlay.repair())
-    nodes.run(node.overlay.unplug("second"))
-    monkeypatch.delattr(Door, "routes")  # a link's removal is no reason to read everything back
+    nodes.run(node.overlay.detach("second"))
+    monkeypatch.delattr(RtnetlinkSocket, "routes")  # a link's removal is no reason to read everything back
     for _ in range(2):
         nodes.run(node.overlay.repair())
     assert "eth0" not in first.ip("link") + second.ip("link")
@@ -228,9 +230,9 @@ def test_a_container_that_leaves_waits_for_no_removal_and_its_address_is_free_at
 
 def test_a_container_whose_link_cannot_be_made_again_keeps_no_other_repair_back(broken: tuple[Nodes, Box, Box]) -> None:
     nodes, client, far = broken
-    meddler = nodes.plug(endpoint("10.0.0.10", 1))
+    meddler = nodes.attach(endpoint("10.0.0.10", 1))
     meddler.ip("link", "del", "eth0")
     meddler.ip("link", "add", "eth0", "address", "02:42:0a:00:00:0a", "type", "bridge")
     nodes[1].router.ip("route", "del", FAR.address)
     nodes.run(nodes[1].overlay.repair())
-    assert caller_seen(client, far, FAR.address) == CLIENT.address
+    assert observed_source(client, far, FAR.address) == CLIENT.address

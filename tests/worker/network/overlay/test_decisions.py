@@ -17,7 +17,7 @@ from pyswarm.worker.network.overlay.balancing import Balancing
 from pyswarm.worker.network.overlay.elements import Elements
 from pyswarm.worker.network.overlay.layout import link_mtu
 from pyswarm.worker.network.overlay.remotes import Remotes
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
 
 NOTHING = Views(OwnPlace(1, 4789))
 OWN = DataPath("10.9.0.1", 1500, public_key="key")
@@ -25,10 +25,10 @@ VIP = "10.0.15.1"
 
 
 @st.composite
-def news(draw: st.DrawFn) -> News:
+def news(draw: st.DrawFn) -> NetworkUpdate:
     id, third = draw(st.sampled_from([("front", 0), ("secret", 32)]))
     if draw(st.integers(0, 9)) == 0:
-        return News(gone_networks=(id,))
+        return NetworkUpdate(gone_networks=(id,))
     addresses, names = st.integers(2, 9).map(lambda n: f"10.0.{third}.{n}"), st.sampled_from("ab")
     endpoints = st.builds(
         endpoint, addresses, st.integers(1, 3), st.sampled_from(["a", "a", "b", ""]), is_serving=st.booleans()
@@ -42,7 +42,7 @@ def news(draw: st.DrawFn) -> News:
         mtu=st.sampled_from([1400, 1500]),
         public_key=st.sampled_from(["", "key"]),
     )
-    told = NetworkNews(
+    network_update = NetworkNews(
         id,
         draw(st.sampled_from([NETWORKS[id], None])),
         draw(st.lists(endpoints, max_size=8).map(tuple)),
@@ -51,47 +51,51 @@ def news(draw: st.DrawFn) -> News:
         gone_endpoints=draw(st.lists(addresses, max_size=4).map(tuple)),
         gone_services=draw(st.lists(names, max_size=1).map(tuple)),
     )
-    return News(networks=(told,))
+    return NetworkUpdate(networks=(network_update,))
 
 
 def service_of(backends: int, *, services: int = 1) -> tuple[Views, list[Endpoint]]:
     first = IPv4Address("10.0.0.2")
-    told = [endpoint(str(first + n), 2, f"s{n // backends}") for n in range(backends * services)]
+    endpoints = [endpoint(str(first + n), 2, f"s{n // backends}") for n in range(backends * services)]
     vips = tuple(NetworkService(f"s{n}", virtual_address=str(IPv4Address(VIP) - n)) for n in range(services))
     network = replace(NETWORKS["front"], subnet6="")
-    whole = NetworkNews("front", network, tuple(told), vips, (Peer(2, address="10.9.0.2"),))
-    return after(NOTHING, [News(networks=(whole,))])[0], told
+    whole = NetworkNews("front", network, tuple(endpoints), vips, (Peer(2, address="10.9.0.2"),))
+    return apply_updates(NOTHING, [NetworkUpdate(networks=(whole,))])[0], endpoints
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.lists(news(), min_size=1, max_size=2), max_size=6))
-def test_what_changes_lead_to_is_what_a_successor_would_leave_as_it_is(batches: list[list[News]]) -> None:
+def test_what_changes_lead_to_is_what_a_successor_would_leave_as_it_is(batches: list[list[NetworkUpdate]]) -> None:
     views, balancing = NOTHING, Balancing(NOTHING, {})
     remotes = {kind: Remotes(views, OWN, is_encrypted=kind) for kind in (False, True)}
     kernel: Elements = {}
     for batch in batches:
         hops = {kind: (each.hops(), dict(each.peers)) for kind, each in remotes.items()}
-        views, changes = after(views, batch)
+        views, changes = apply_updates(views, batch)
         had, wanted = balancing.follow(views, changes.networks)
         assert had.items() <= kernel.items()
         assert not (wanted.keys() - had.keys()) & kernel.keys()
         kernel = {key: value for key, value in kernel.items() if key not in had} | wanted
         assert kernel == Balancing(views, kernel).elements(views)
         for kind, (routes, peers) in hops.items():
-            difference, anew = remotes[kind].follow(views, changes), Remotes(views, OWN, is_encrypted=kind)
-            assert {a: hop for a, hop in routes.items() if a not in difference.had} | difference.wanted == anew.hops()
+            difference, recomputed = remotes[kind].follow(views, changes), Remotes(views, OWN, is_encrypted=kind)
+            assert {
+                a: hop for a, hop in routes.items() if a not in difference.had
+            } | difference.wanted == recomputed.hops()
             gone, come = ({turn[side] for turn in difference.peers} - {None} for side in (0, 1))
-            assert (set(peers.values()) - gone) | come == set(anew.peers.values())
+            assert (set(peers.values()) - gone) | come == set(recomputed.peers.values())
 
 
 def test_every_backend_has_one_slot_and_most_draws_hit_one() -> None:
-    views, told = service_of(0)
+    views, endpoints = service_of(0)
     balancing = Balancing(views, {})
     for count in range(1, 201):
-        told.append(endpoint(f"10.0.1.{count}", 2, "s0"))
-        views, changes = after(views, [News(networks=(NetworkNews("front", endpoints=(told[-1],)),))])
+        endpoints.append(endpoint(f"10.0.1.{count}", 2, "s0"))
+        views, changes = apply_updates(
+            views, [NetworkUpdate(networks=(NetworkNews("front", endpoints=(endpoints[-1],)),))]
+        )
         _, wanted = balancing.follow(views, changes.networks)
-        assert wanted["backends", f"{VIP} . {count - 1:#010x}"] == told[-1].address
+        assert wanted["backends", f"{VIP} . {count - 1:#010x}"] == endpoints[-1].address
         assert count <= int(wanted["vips", VIP].removeprefix("goto below")) < 2 * count
     assert f"chain {rules.drawing_chain(1_000_000)} " in rules.table("ip")
 
@@ -105,9 +109,11 @@ def test_a_successor_takes_ghosts_and_doubles_out_and_leaves_the_others_in_their
 
 def test_one_backends_change_is_one_small_transaction_however_many_services_and_backends_there_are() -> None:
     def change(backends: int, services: int) -> Callable[[], None]:
-        views, told = service_of(backends, services=services)
+        views, endpoints = service_of(backends, services=services)
         balancing, remotes = Balancing(views, {}), Remotes(views, OWN, is_encrypted=False)
-        views, changes = after(views, [News(networks=(NetworkNews("front", gone_endpoints=(told[0].address,)),))])
+        views, changes = apply_updates(
+            views, [NetworkUpdate(networks=(NetworkNews("front", gone_endpoints=(endpoints[0].address,)),))]
+        )
 
         def follow() -> None:
             (script,) = elements.scripts(*balancing.follow(views, changes.networks))
@@ -119,7 +125,7 @@ def test_one_backends_change_is_one_small_transaction_however_many_services_and_
     assert max(steps_of(change(10, 200)), steps_of(change(2000, 1))) < 1.1 * steps_of(change(10, 1))
 
 
-def test_large_sets_are_loaded_in_parts_and_no_virtual_address_before_its_backends() -> None:
+def test_large_sets_are_loaded_in_parts_and_no_virtual_ip_before_its_backends() -> None:
     views, _ = service_of(1200)
     scripts = list(elements.scripts({}, Balancing(views, {}).elements(views)))
     assert [" vips " in script for script in scripts] == [False, False, True]

@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import PORT, Nodes, caller_seen, endpoint, port_of
+from lib.overlay_nodes import PORT, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkNews
@@ -33,8 +33,8 @@ def test_the_rules_know_the_encrypting_device_by_its_name() -> None:
 def test_the_only_way_of_an_encrypted_network_leads_through_the_encrypting_device(nodes: Nodes) -> None:
     client, server, *_ = nodes.begin(CLIENT, SERVER, *PLAIN, vips={"db": "10.0.47.1"})
     nodes[1].machine.ip("link", "set", "uplink", "down")
-    assert caller_seen(client, server, SERVER.address, at="10.0.47.1") == CLIENT.address
-    assert caller_seen(client, server, "fd00:c::3") == "fd00:c::2"
+    assert observed_source(client, server, SERVER.address, at="10.0.47.1") == CLIENT.address
+    assert observed_source(client, server, "fd00:c::3") == "fd00:c::2"
     assert "mtu 1390" in client.ip("link", "show", "eth0")
     assert "mtu 1440" in nodes[1].router.ip("link", "show", ENCRYPTING_DEVICE)
 
@@ -42,11 +42,11 @@ def test_the_only_way_of_an_encrypted_network_leads_through_the_encrypting_devic
 def test_a_peer_without_a_key_gets_no_route_and_the_device_goes_with_the_last_peer(nodes: Nodes) -> None:
     client, server, *_ = nodes.begin(CLIENT, SERVER, *PLAIN)
     port = port_of(server.listen(SERVER.address))
-    nodes.tell(NetworkNews("secret", peers=(replace(nodes[2].peer, public_key=""),)), only=[1])
+    nodes.send_update(NetworkNews("secret", peers=(replace(nodes[2].peer, public_key=""),)), only=[1])
     with pytest.raises(ConnectionRefusedError):
         client.call(SERVER.address, port)
     assert ENCRYPTING_DEVICE not in nodes[1].router.ip("link")
-    nodes.tell(NetworkNews("secret", peers=(nodes[2].peer,)), only=[1])
+    nodes.send_update(NetworkNews("secret", peers=(nodes[2].peer,)), only=[1])
     client.call(SERVER.address, port)
     assert nodes[1].cable.peers == {2}
 

@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 import pytest
 from lib.names_node import until
-from lib.overlay_nodes import PORT, Box, Nodes, caller_seen, endpoint, port_of
+from lib.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
 
-from pyswarm.proto.codec.name_servers import OWN_RESOLVER
+from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
 from pyswarm.worker.network import netfilter, netlink
 from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.netlink import attributes
-from pyswarm.worker.network.rtnetlink import Door
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 pytestmark = pytest.mark.kernel
 
@@ -43,14 +43,14 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             endpoint("10.0.0.5", 1, "starting", is_serving=False),
             vips={"near": "10.0.15.1", "far": "10.0.15.2", "starting": "10.0.15.3", "db": "10.0.31.1"},
         )
-        nodes.plug(endpoint("10.0.16.5", 1), boxes[-1], link="eth1")
+        nodes.attach(endpoint("10.0.16.5", 1), boxes[-1], link="eth1")
         yield Scene(nodes, *boxes)
 
 
 def test_containers_reach_each_other_on_one_node_and_on_two(scene: Scene) -> None:
     for server, last in ((scene.near, 3), (scene.far, 4)):
-        assert caller_seen(scene.client, server, f"10.0.0.{last}") == "10.0.0.2"
-        assert caller_seen(scene.client, server, f"fd00:a::{last}") == "fd00:a::2"
+        assert observed_source(scene.client, server, f"10.0.0.{last}") == "10.0.0.2"
+        assert observed_source(scene.client, server, f"fd00:a::{last}") == "fd00:a::2"
 
 
 def test_a_containers_link_looks_as_with_docker(scene: Scene) -> None:
@@ -59,10 +59,10 @@ def test_a_containers_link_looks_as_with_docker(scene: Scene) -> None:
 
 
 def test_a_container_has_one_neighbour_for_good_and_a_node_one_entry_for_each_peer(scene: Scene) -> None:
-    caller_seen(scene.client, scene.far, "10.0.0.4")
+    observed_source(scene.client, scene.far, "10.0.0.4")
     assert scene.client.ip("-4", "neigh").strip() == "10.0.0.1 dev eth0 lladdr 02:42:0a:00:00:01 PERMANENT"
-    with scene.nodes[2].router.run(Door) as door:
-        assert [entry.remote for entry in door.fdb_entries(door.existing_link("pswplain").ifindex)] == ["10.9.0.1"]
+    with scene.nodes[2].router.run(RtnetlinkSocket) as rtnl:
+        assert [entry.remote for entry in rtnl.fdb_entries(rtnl.existing_link("pswplain").ifindex)] == ["10.9.0.1"]
 
 
 def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_limit(scene: Scene) -> None:
@@ -74,10 +74,10 @@ def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_
 @pytest.mark.parametrize(
     ("vip", "address", "own"), [("10.0.15.2", "10.0.0.4", "10.0.0.2"), ("fd00:a::f02", "fd00:a::4", "fd00:a::2")]
 )
-def test_a_virtual_address_takes_every_protocol_and_keeps_the_callers_address(
+def test_a_virtual_ip_takes_every_protocol_and_keeps_the_callers_address(
     scene: Scene, vip: str, address: str, own: str
 ) -> None:
-    assert caller_seen(scene.client, scene.far, address, at=vip) == own
+    assert observed_source(scene.client, scene.far, address, at=vip) == own
     scene.client.ping(vip)
     server = scene.far.listen(address, kind=UDP)
     asking = scene.client.call(vip, port_of(server), UDP)
@@ -87,12 +87,12 @@ def test_a_virtual_address_takes_every_protocol_and_keeps_the_callers_address(
 
 
 def test_a_service_can_call_itself(scene: Scene) -> None:
-    assert caller_seen(scene.near, scene.near, "10.0.0.3", at="10.0.15.1") == "10.0.0.1"
-    assert caller_seen(scene.near, scene.near, "fd00:a::3", at="fd00:a::f01") == "fd00:a::1"
+    assert observed_source(scene.near, scene.near, "10.0.0.3", at="10.0.15.1") == "10.0.0.1"
+    assert observed_source(scene.near, scene.near, "fd00:a::3", at="fd00:a::f01") == "fd00:a::1"
 
 
 @pytest.mark.parametrize("address", ["10.0.0.99", "fd00:a::99", "10.0.15.3", "fd00:a::f03"])
-def test_an_address_that_nobody_has_and_a_service_that_nobody_serves_refuse_at_once(scene: Scene, address: str) -> None:
+def test_an_unassigned_address_and_a_service_without_backends_refuse_at_once(scene: Scene, address: str) -> None:
     with pytest.raises(ConnectionRefusedError):
         scene.client.call(address, 80)
     for _ in range(10):  # more than the kernel answers in a second by default
@@ -118,7 +118,7 @@ def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) ->
     ("other", "own", "to"),
     [
         ("10.0.0.3", "10.0.0.2", "10.0.0.4"),
-        (OWN_RESOLVER, "10.0.0.2", "10.0.0.4"),
+        (EMBEDDED_DNS_ADDRESS, "10.0.0.2", "10.0.0.4"),
         ("fd00:a::3", "fd00:a::2", "fd00:a::4"),
     ],
 )
@@ -132,21 +132,21 @@ def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str,
     assert server.recv(64) == own.encode()
 
 
-def test_questions_reach_the_name_server_untracked(scene: Scene) -> None:
+def test_queries_reach_the_dns_server_untracked(scene: Scene) -> None:
     router = scene.nodes[1].router
-    with router.listen(OWN_RESOLVER, 53, UDP) as server, router.listen(OWN_RESOLVER, 53):
-        scene.both.call(OWN_RESOLVER, 53)
-        asking = scene.both.call(OWN_RESOLVER, 53, UDP)
+    with router.listen(EMBEDDED_DNS_ADDRESS, 53, UDP) as server, router.listen(EMBEDDED_DNS_ADDRESS, 53):
+        scene.both.call(EMBEDDED_DNS_ADDRESS, 53)
+        asking = scene.both.call(EMBEDDED_DNS_ADDRESS, 53, UDP)
         asking.send(b"question")
         server.sendto(b"answer", asker := server.recvfrom(16)[1])
         assert (asking.recv(16), asker[0]) == (b"answer", "10.0.0.5")
     with closing(router.run(Conntrack)) as conntrack:
-        found = conntrack.conversations(53) + conntrack.conversations(53, protocol="tcp")
-    assert [each for each in found if each.address == OWN_RESOLVER] == []
+        found = conntrack.entries(53) + conntrack.entries(53, protocol="tcp")
+    assert [each for each in found if each.address == EMBEDDED_DNS_ADDRESS] == []
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.2"])
-def test_no_loopback_is_reached_over_a_link_but_at_the_name_servers_port(scene: Scene, address: str) -> None:
+def test_no_loopback_is_reached_over_a_link_except_at_the_dns_servers_port(scene: Scene, address: str) -> None:
     ports = [port_of(each.listen(address)) for each in (scene.both, scene.nodes[1].router)]
     way = (f"{address}/32", "via", "10.0.0.1", "dev", "eth0", "onlink", "src", "10.0.0.2", "table", "local")
     scene.client.ip("route", "prepend", *way)
@@ -161,9 +161,9 @@ def test_no_loopback_is_reached_over_a_link_but_at_the_name_servers_port(scene: 
 def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(scene: Scene) -> None:
     scene.client.ping("10.0.0.1")
     scene.client.ping("fd00:a::1")
-    scene.client.ping(OWN_RESOLVER)
+    scene.client.ping(EMBEDDED_DNS_ADDRESS)
     port = port_of(scene.nodes[1].router.listen("0.0.0.0"))
-    for address in ("10.0.0.1", OWN_RESOLVER):
+    for address in ("10.0.0.1", EMBEDDED_DNS_ADDRESS):
         with pytest.raises(ConnectionRefusedError):
             scene.client.call(address, port)
     scene.client.ip("route", "replace", "10.0.16.0/20", "via", "10.0.0.1", "dev", "eth0", "onlink")
@@ -194,17 +194,17 @@ def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Scene, addr
         pytest.param("be_liberal", 1, id="a packet outside of the window resets none"),
     ],
 )
-def test_connections_through_a_virtual_address_are_not_cut_short(scene: Scene, setting: str, value: int) -> None:
+def test_connections_through_a_virtual_ip_are_not_cut_short(scene: Scene, setting: str, value: int) -> None:
     assert (
         int(scene.nodes[1].router.run(Path(f"/proc/sys/net/netfilter/nf_conntrack_tcp_{setting}").read_text)) == value
     )
 
 
-def seconds_left(door: socket.socket, port: int) -> int:
+def seconds_left(sock: socket.socket, port: int) -> int:
     """Return how long the kernel still remembers the connection to a port (linux/netfilter/nfnetlink_conntrack.h)."""
     get, original, protocol, destination_port, timeout = 0x101, 1, 2, 3, 7
     request = netlink.message(get, netlink.REQUEST | netlink.DUMP, 1, bytes([socket.AF_INET, 0, 0, 0]))
-    entries = [attributes(body[4:]) for body in netfilter.dumped(door, request, of="connections")]
+    entries = [attributes(body[4:]) for body in netfilter.dumped(sock, request, of="connections")]
     ports = [attributes(attributes(each[original])[protocol]).get(destination_port) for each in entries]
     return int.from_bytes(entries[ports.index(port.to_bytes(2))][timeout])
 
@@ -212,12 +212,12 @@ def seconds_left(door: socket.socket, port: int) -> int:
 def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_most_of_an_hour(scene: Scene) -> None:
     listening = scene.far.listen("10.0.0.4", 999)  # no other test's, so the connection is known by it
     calling = scene.client.call("10.0.15.2", 999)
-    with listening.accept()[0] as accepted, closing(scene.nodes[1].router.run(netfilter.new_socket)) as door:
+    with listening.accept()[0] as accepted, closing(scene.nodes[1].router.run(netfilter.new_socket)) as sock:
         accepted.settimeout(calling.gettimeout())
-        until(lambda: seconds_left(door, 999) > 4 * 24 * 3600)
+        until(lambda: seconds_left(sock, 999) > 4 * 24 * 3600)
         calling.shutdown(socket.SHUT_WR)
         assert accepted.recv(16) == b""
-        until(lambda: 3000 < seconds_left(door, 999) <= 3600)  # once the end is acknowledged
+        until(lambda: 3000 < seconds_left(sock, 999) <= 3600)  # once the end is acknowledged
 
 
 def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_name(scene: Scene) -> None:
@@ -228,11 +228,11 @@ def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_
         "add table ip only; add chain ip only out { type filter hook output priority 0; };"
         f"add rule ip only out udp dport {PORT} ip saddr != 10.9.0.1 drop"
     )
-    assert caller_seen(scene.client, scene.far, "10.0.0.4", at="10.0.15.2") == "10.0.0.2"
+    assert observed_source(scene.client, scene.far, "10.0.0.4", at="10.0.15.2") == "10.0.0.2"
 
 
 def test_tunnels_lead_over_ipv6_too(tmp_path: Path) -> None:
     with closing(Nodes(tmp_path, prefix="fd09::")) as nodes:
         client, server = nodes.begin(endpoint("10.0.0.2", 1), endpoint("10.0.0.3", 2))
-        assert caller_seen(client, server, "10.0.0.3") == "10.0.0.2"
+        assert observed_source(client, server, "10.0.0.3") == "10.0.0.2"
         assert "mtu 1430" in client.ip("link", "show", "eth0")

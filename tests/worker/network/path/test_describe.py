@@ -46,27 +46,27 @@ def node(paths: NodePaths) -> Iterator[Node]:
     ],
 )
 def test_a_nodes_address_and_mtu(node: Node, paths: NodePaths, address: str, towards: str, found: str, mtu: int):
-    told = node.run(lambda: data_path_of(paths, address=address, towards=towards))
-    assert (told.address, told.mtu) == (found, mtu)
+    described = node.run(lambda: data_path_of(paths, address=address, towards=towards))
+    assert (described.address, described.mtu) == (found, mtu)
 
 
 @pytest.mark.kernel
-def test_a_node_tells_which_networks_it_has_routes_to_so_that_no_subnet_hides_them(node: Node, paths: NodePaths):
+def test_a_node_reports_which_networks_it_has_routes_to_so_that_no_subnet_hides_them(node: Node, paths: NodePaths):
     assert node.run(lambda: data_path_of(paths, address="", towards="")).routed == ("10.0.16.0/20", "10.9.0.0/24")
 
 
-def test_of_too_many_routes_the_widest_are_told():
+def test_of_too_many_routes_the_widest_are_reported():
     found = [Route("eth0", IPv4Network(f"10.1.{2 * n}.0/24")) for n in range(100)]
-    told = foreign_networks([*found, Route("vpn", IPv4Network("10.200.0.0/16"))])
-    assert len(told) == ROUTED_MAX
-    assert told[-1] == IPv4Network("10.200.0.0/16")
+    described = foreign_networks([*found, Route("vpn", IPv4Network("10.200.0.0/16"))])
+    assert len(described) == ROUTED_MAX
+    assert described[-1] == IPv4Network("10.200.0.0/16")
 
 
 @pytest.mark.kernel
 def test_trying_the_kernel_leaves_nothing(node: Node, tmp_path: Path):
     before = node.ip("link"), node.nft("list ruleset")
-    told = node.run(lambda: data_path_of(NodePaths(tmp_path), address="", towards=""))
-    assert (told.has_overlay, told.lacks) == (True, "")
+    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="", towards=""))
+    assert (described.has_overlay, described.lacks) == (True, "")
     assert (node.ip("link"), node.nft("list ruleset")) == before
     assert list(NodePaths(tmp_path).run.iterdir()) == []
 
@@ -77,9 +77,9 @@ def test_a_kernel_without_vxlan_is_described_as_such(node: Node, tmp_path: Path,
         raise OSError(errno.EOPNOTSUPP, "Unknown device type")
 
     monkeypatch.setattr(describe, "_make_tunnel", refuse)
-    told = node.run(lambda: data_path_of(NodePaths(tmp_path), address="10.9.0.1", towards=""))
-    assert (told.has_overlay, told.has_mesh, told.public_key) == (False, False, "")
-    assert told.lacks == "the kernel has no VXLAN"
+    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="10.9.0.1", towards=""))
+    assert (described.has_overlay, described.has_mesh, described.public_key) == (False, False, "")
+    assert described.lacks == "the kernel has no VXLAN"
 
 
 def test_the_key_is_made_once_and_for_root_alone(tmp_path: Path):

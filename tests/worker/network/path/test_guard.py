@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from lib.peer_nodes import PORT, Node, news_of, nodes_on_a_switch, peer
+from lib.peer_nodes import PORT, Node, full_update, nodes_on_a_switch, peer
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
@@ -15,7 +15,7 @@ from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.data_path import MESH_VNI, OVERLAY_VNI
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.path.guard import Guard
-from pyswarm.worker.network.views import Views, after
+from pyswarm.worker.network.views import Views, apply_updates
 
 pytestmark = pytest.mark.kernel
 
@@ -29,8 +29,8 @@ class Guarded:
         self.node, self.views = node, Views()
         self.guard = Guard(DataPath("10.9.0.1"))
 
-    def tell(self, *peers: Peer, **settings: object) -> None:
-        self.views, changes = after(self.views, [news_of(1, *peers, **settings)])
+    def set_peers(self, *peers: Peer, **settings: object) -> None:
+        self.views, changes = apply_updates(self.views, [full_update(1, *peers, **settings)])
         self.node.do(self.guard.follow(self.views, changes))
 
     def generation(self) -> int:
@@ -50,7 +50,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 @pytest.fixture
 def guarded(nodes: list[Node]) -> Iterator[Guarded]:
     made = Guarded(nodes[1])
-    made.tell(peer(1), peer(2))
+    made.set_peers(peer(1), peer(2))
     yield made
     made.node.do(made.guard.remove_everything())
     made.node.do(made.guard.close())
@@ -114,13 +114,13 @@ def test_the_data_path_port_hears_only_the_clusters_nodes(nodes: list[Node], vni
 
 
 def test_peers_over_ipv6_are_heard_and_strangers_are_not(nodes: list[Node], guarded: Guarded):
-    guarded.tell(peer(2, address="fd09::2"))
+    guarded.set_peers(peer(2, address="fd09::2"))
     assert [hears(nodes[1], sender, "fd09::1") for sender in nodes[2:]] == [True, False]
     assert not hears(nodes[1], nodes[2])
 
 
 @pytest.mark.usefixtures("guarded")
-def test_dockers_packets_on_the_same_port_are_not_judged(nodes: list[Node]):
+def test_dockers_packets_on_the_same_port_are_not_filtered(nodes: list[Node]):
     assert hears(nodes[1], nodes[3], vni=DOCKERS_VNI)
 
 
@@ -137,21 +137,21 @@ def test_packets_between_peers_do_not_fill_the_table_of_connections(nodes: list[
 
 
 def test_a_node_with_another_address_is_heard_there_and_no_longer_at_the_old_one(nodes: list[Node], guarded: Guarded):
-    guarded.tell(peer(2, address="10.9.0.3"))
+    guarded.set_peers(peer(2, address="10.9.0.3"))
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [False, True]
 
 
 def test_an_address_that_two_peers_have_stays_until_both_have_gone(nodes: list[Node], guarded: Guarded):
-    guarded.tell(peer(2), peer(7, address="10.9.0.2"), peer(3))
-    guarded.tell(peer(7, address="10.9.0.2"), peer(3))
+    guarded.set_peers(peer(2), peer(7, address="10.9.0.2"), peer(3))
+    guarded.set_peers(peer(7, address="10.9.0.2"), peer(3))
     assert hears(nodes[1], nodes[2])
-    guarded.tell(peer(3))
+    guarded.set_peers(peer(3))
     assert not hears(nodes[1], nodes[2])
 
 
 def test_the_next_port_is_guarded_only_while_something_is_encrypted(nodes: list[Node], guarded: Guarded):
     assert hears(nodes[1], nodes[3], port=PORT + 1)
-    guarded.tell(peer(2), is_encrypted=True)
+    guarded.set_peers(peer(2), is_encrypted=True)
     assert [hears(nodes[1], sender, port=PORT + 1) for sender in nodes[2:]] == [True, False]
 
 
@@ -184,29 +184,29 @@ def test_a_user_without_privileges_sends_nothing_into_a_network(nodes: list[Node
         "add table inet pyswarm_guard { flags dormant; }",
     ],
 )
-def test_what_others_change_is_restored_at_the_next_look(nodes: list[Node], guarded: Guarded, damage: str):
+def test_what_others_change_is_restored_at_the_next_resync(nodes: list[Node], guarded: Guarded, damage: str):
     guarded.node.nft(damage)
-    guarded.node.do(guarded.guard.look())
+    guarded.node.do(guarded.guard.resync())
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [True, False]
 
 
-def test_news_that_find_the_table_gone_set_it_up_again(nodes: list[Node], guarded: Guarded):
+def test_an_update_that_finds_the_table_gone_sets_it_up_again(nodes: list[Node], guarded: Guarded):
     guarded.node.nft("flush ruleset")
-    guarded.tell(peer(2), peer(8))
+    guarded.set_peers(peer(2), peer(8))
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [True, False]
 
 
 def test_a_second_worker_changes_nothing(guarded: Guarded):
     many = [peer(n, address=f"10.8.{n // 250}.{n % 250}") for n in range(2, 700)]
-    guarded.tell(*many, peer(700, address="fd09::2"), peer(701, address="} ; flush ruleset"), is_encrypted=True)
+    guarded.set_peers(*many, peer(700, address="fd09::2"), peer(701, address="} ; flush ruleset"), is_encrypted=True)
     before, second = guarded.generation(), Guard(DataPath("10.9.0.1"))
-    for step in (second.converge(guarded.views), second.look(), second.close()):
+    for step in (second.converge(guarded.views), second.resync(), second.close()):
         guarded.node.do(step)
     assert guarded.generation() == before
 
 
-def test_without_peers_nobody_is_heard_and_then_the_table_goes(nodes: list[Node], guarded: Guarded):
-    guarded.tell(peer(1))
+def test_without_peers_nothing_is_accepted_and_then_the_table_goes(nodes: list[Node], guarded: Guarded):
+    guarded.set_peers(peer(1))
     assert not hears(nodes[1], nodes[2])
-    guarded.node.do(guarded.guard.look())
+    guarded.node.do(guarded.guard.resync())
     assert guarded.node.nft("list tables") == ""

@@ -4,9 +4,9 @@ import pytest
 
 from pyswarm.worker.network.path.findings import isolation_of
 from pyswarm.worker.network.path.reachability import Reachability
-from pyswarm.worker.network.path.rounds import Tunnel, Way
+from pyswarm.worker.network.path.rounds import PeerPath, Tunnel
 
-WAY = Way(Tunnel.OVERLAY, 2)
+WAY = PeerPath(Tunnel.OVERLAY, 2)
 
 
 def states(outcomes: str) -> str:
@@ -44,8 +44,8 @@ def test_a_peer_that_left_is_forgotten() -> None:
     assert reachability.unreachable == reachability.silent == set()
 
 
-PLAIN = [Way(tunnel, number) for tunnel in (Tunnel.OVERLAY, Tunnel.MESH) for number in (2, 3)]
-ENCRYPTED = [Way(Tunnel.ENCRYPTED, number) for number in (2, 3)]
+PLAIN = [PeerPath(tunnel, number) for tunnel in (Tunnel.OVERLAY, Tunnel.MESH) for number in (2, 3)]
+ENCRYPTED = [PeerPath(Tunnel.ENCRYPTED, number) for number in (2, 3)]
 
 
 @pytest.mark.parametrize(
@@ -58,6 +58,6 @@ ENCRYPTED = [Way(Tunnel.ENCRYPTED, number) for number in (2, 3)]
     ],
 )
 def test_a_node_is_isolated_when_it_reaches_none_of_several_peers(
-    probed: list[Way], silent: list[Way], ports: list[str]
+    probed: list[PeerPath], silent: list[PeerPath], ports: list[str]
 ) -> None:
     assert [problem.what.split()[-1] for problem in isolation_of(probed, silent, port=4789)] == ports

@@ -16,12 +16,12 @@ from pyswarm.proto.model.network_views import OwnPlace, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.data_path import stand_in
+from pyswarm.worker.network.data_path import tunnel_address
 from pyswarm.worker.network.path import keys
 from pyswarm.worker.network.path.describe import data_path_of
 from pyswarm.worker.network.path.guard import Guard
 from pyswarm.worker.network.path.wireguard import DEVICE, WireGuard
-from pyswarm.worker.network.views import Turn
+from pyswarm.worker.network.views import Delta
 
 pytestmark = pytest.mark.kernel
 
@@ -35,7 +35,7 @@ class End:
         self.node, self.number, self.paths = node, number, NodePaths(root)
         self.namespace = self.paths.overlay_namespace
         self.device = WireGuard(self.paths)
-        namespaces.furnish(self.namespace, lambda: None)
+        namespaces.create_and_run(self.namespace, lambda: None)
 
     def peer(self, **others: object) -> Peer:
         return peer(self.number, public_key=keys.public_key(keys.private_key(self.paths)), **others)
@@ -53,7 +53,7 @@ class End:
             listening.settimeout(seconds)
             sending.bind((source, 0))
             with suppress(OSError):  # also: the device has no key for that address
-                sending.sendto(bytes(1392), (stand_in(other.number), 9))
+                sending.sendto(bytes(1392), (tunnel_address(other.number), 9))
                 return len(listening.recv(2000)) == 1392
             return False
 
@@ -82,7 +82,7 @@ def ends(nodes: list[Node], tmp_path: Path) -> Iterator[list[End]]:
 
 
 @pytest.mark.parametrize("prefix", ["10.9.0.", "fd09::"])
-def test_nodes_reach_each_other_at_their_stand_ins(ends: list[End], prefix: str):
+def test_nodes_reach_each_other_at_their_tunnel_addresses(ends: list[End], prefix: str):
     one, other = ends
     for end in ends:
         end.converge(*(each.peer(address=f"{prefix}{each.number}") for each in ends))
@@ -96,12 +96,12 @@ def test_a_node_cannot_send_as_another_one(ends: list[End]):
     one, other = ends
     for end in ends:
         end.converge(one.peer(), other.peer())
-    one.node.ip("address", "add", stand_in(7), "dev", DEVICE, namespace=one.namespace)
-    assert one.reaches(other, source=stand_in(1))
-    assert not one.reaches(other, source=stand_in(7), seconds=LOST_SECONDS)
+    one.node.ip("address", "add", tunnel_address(7), "dev", DEVICE, namespace=one.namespace)
+    assert one.reaches(other, source=tunnel_address(1))
+    assert not one.reaches(other, source=tunnel_address(7), seconds=LOST_SECONDS)
 
 
-def test_a_second_worker_keeps_the_sessions_and_mends_what_differs(ends: list[End]):
+def test_a_second_worker_keeps_the_sessions_and_repairs_what_differs(ends: list[End]):
     one, other = ends
     many = [peer(n, address="10.9.0.9", public_key=base64.b64encode(os.urandom(32)).decode()) for n in range(3, 700)]
     one.converge(other.peer(), *many)
@@ -119,13 +119,13 @@ def test_peers_come_change_their_key_and_go(ends: list[End]):
     other.converge(one.peer())
     assert not one.reaches(other)
     before = other.peer()
-    one.device.follow([Turn(None, before)])
+    one.device.follow([Delta(None, before)])
     assert one.reaches(other)
     keys.key_file(other.paths).unlink()
     other.converge(one.peer())
-    one.device.follow([Turn(before, other.peer())])
+    one.device.follow([Delta(before, other.peer())])
     assert one.reaches(other)
-    one.device.follow([Turn(other.peer(), None)])
+    one.device.follow([Delta(other.peer(), None)])
     assert one.shown("peers") == []
 
 
