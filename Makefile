@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 build: $(VENV)/.ready
 	@deploy/turn-off-services.sh
 	@$(PY) proto/generate.py
-	@$(PY) -m compileall -q proto cli engine manager worker agent_runtime deploy
+	@$(PY) -m compileall -q proto common cli engine manager worker agent_runtime deploy
 
 $(VENV)/.ready: pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c manager/_huge_pages.c
@@ -23,7 +23,7 @@ $(VENV)/.ready: pyproject.toml setup.py requirements.lock agent_runtime/kernel/_
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
 	@$(PY) proto/generate.py
-	@mkdir -p build/tree/pyswarm && for room in proto cli engine manager worker agent_runtime deploy; do ln -sfn ../../../$$room build/tree/pyswarm/$$room; done
+	@mkdir -p build/tree/pyswarm && for room in proto common cli engine manager worker agent_runtime deploy; do ln -sfn ../../../$$room build/tree/pyswarm/$$room; done
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
@@ -75,7 +75,7 @@ lab-down: build
 # --- tests: `make test` is what decides; the others are its parts
 
 # What an interrupted run leaves on the machine is removed.
-PYTEST = $(PY) tests/tidily.py $(PY) -m pytest
+PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
 # tests/conftest.py says what is tested one after the other.
 SIDE_BY_SIDE = -n 2 --dist loadgroup
 
@@ -117,7 +117,7 @@ nemesis: test-prerequisites
 # Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind.
 .PHONY: nemesis-gray nemesis-gray-short
 nemesis-gray: test-prerequisites
-	@$(PY) tests/tidily.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
 
 nemesis-gray-short:
 	@$(MAKE) nemesis-gray OPTIONS='--rounds 7 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clock-leader,clone'
@@ -148,7 +148,7 @@ kills-build: test-prerequisites
 EXAMPLES ?= 20000
 .PHONY: fuzz
 fuzz: test-prerequisites
-	@FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout 0 tests/agent_runtime/image/test_extract_fuzz.py \
+	@FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout 0 tests/agent_runtime/image/layers/test_extract_fuzz.py \
 	  tests/agent_runtime/bundle/test_config_validation.py
 
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.

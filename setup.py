@@ -15,7 +15,7 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import CompileError, LinkError
 
 ROOT = Path(__file__).resolve().parent
-ROOMS = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+ROOMS = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 GENERATOR = run_path(str(ROOT / "proto" / "generate.py"))
 # Examples, units, templates and scripts: all in `deploy` that is not Python.
 DEPLOY_FILES = [

@@ -9,9 +9,9 @@ from pathlib import Path
 from pyswarm.agent_runtime.bundle.etc_files import LINKS
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.room import ImageGcMonitor
 from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -18,35 +18,35 @@ from typing import Any
 
 import uvloop
 
-from pyswarm.agent_runtime.builder.door import BuilderService
-from pyswarm.agent_runtime.container.adjust import ContainerUpdater
-from pyswarm.agent_runtime.container.execs import ExecLauncher
-from pyswarm.agent_runtime.container.files import FileCopier
+from pyswarm.agent_runtime.builder.servicer import BuilderService
+from pyswarm.agent_runtime.components import assemble
+from pyswarm.agent_runtime.container.copy_files import FileCopier
+from pyswarm.agent_runtime.container.exec.launcher import ExecLauncher
 from pyswarm.agent_runtime.container.images import ImageStore
-from pyswarm.agent_runtime.container.statistics import StatsCollector
+from pyswarm.agent_runtime.container.stats.collector import StatsCollector
+from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.ending import stop_all_containers
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
+from pyswarm.agent_runtime.image.gc.monitor import ImageGcMonitor
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore as RegistryImages
-from pyswarm.agent_runtime.image.web import HttpTransport
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.syscalls import trim_heap
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.parts import assemble
-from pyswarm.agent_runtime.room import ImageGcMonitor
 from pyswarm.agent_runtime.service import RuntimeService
+from pyswarm.agent_runtime.shutdown import stop_all_containers
 from pyswarm.agent_runtime.volume.plugins import Plugins
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.daemon.free_memory import trim_heap_when_idle
+from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.settings_file import load_startup_settings
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.free_memory import trim_heap_when_idle
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.server import serve_unix
-from pyswarm.proto.settings_file import load_startup_settings
-from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server

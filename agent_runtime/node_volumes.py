@@ -6,13 +6,17 @@ from collections.abc import Mapping, Sequence
 
 from pyswarm.agent_runtime.bundle.build import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.own_volumes import AnonymousVolume, anonymous_volumes_of, containers_by_volume
+from pyswarm.agent_runtime.container.mounts.anonymous_volumes import (
+    AnonymousVolume,
+    anonymous_volumes_of,
+    containers_by_volume,
+)
 from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes
-from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.volume_options import volume_problems
+from pyswarm.common.specs.volume_options import volume_problems
+from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -9,26 +9,26 @@ from typing import Any
 import grpc
 import msgspec
 
-from pyswarm.agent_runtime.container.adjust import ContainerUpdater
-from pyswarm.agent_runtime.container.attach import Attachment
-from pyswarm.agent_runtime.container.exec_session import ExecSession
-from pyswarm.agent_runtime.container.exec_streams import ExecStreams
-from pyswarm.agent_runtime.container.execs import CannotExecute, ExecLauncher, ExecProcess
-from pyswarm.agent_runtime.container.files import FileCopier
-from pyswarm.agent_runtime.container.lives.attachment import RestartableAttachment
-from pyswarm.agent_runtime.container.log_records import log_records
+from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.container.attach.attachment import Attachment
+from pyswarm.agent_runtime.container.attach.restartable import RestartableAttachment
+from pyswarm.agent_runtime.container.copy_files import FileCopier
+from pyswarm.agent_runtime.container.exec.launcher import CannotExecute, ExecLauncher, ExecProcess
+from pyswarm.agent_runtime.container.exec.session import ExecSession
+from pyswarm.agent_runtime.container.exec.streams import ExecStreams
+from pyswarm.agent_runtime.container.logs.records import log_records
 from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerRecord
-from pyswarm.agent_runtime.container.statistics import StatsCollector
+from pyswarm.agent_runtime.container.stats.collector import StatsCollector
+from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.disk import Disk
-from pyswarm.agent_runtime.kernel.cgroup_extras import missing_features
+from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
 from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
-from pyswarm.agent_runtime.parts import RuntimeComponents
-from pyswarm.agent_runtime.reported import stream_progress
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
+from pyswarm.agent_runtime.progress import stream_progress
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
 from pyswarm.proto.v1 import types_pb2 as types

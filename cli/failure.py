@@ -6,8 +6,8 @@ Docker), and 130 for Ctrl-C.
 
 import click
 
+from pyswarm.common.printable import escape_message, escape_text
 from pyswarm.proto.errors import InvalidStackFile, SwarmError
-from pyswarm.proto.printable import escape_message, escape_text
 
 EXIT_FAILURE = 1
 EXIT_BAD_FLAG = 125

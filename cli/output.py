@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO, cast
 
-from pyswarm.proto.printable import escape_text
+from pyswarm.common.printable import escape_text
 
 
 @contextmanager

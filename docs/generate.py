@@ -10,7 +10,7 @@ import click
 
 from pyswarm.cli.examples import EXAMPLES
 from pyswarm.cli.main import cli
-from pyswarm.proto.codec.stack_file import vocabulary as v
+from pyswarm.common.compose import known_keys as v
 
 REFERENCE = Path(__file__).with_name("reference")
 

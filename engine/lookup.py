@@ -1,4 +1,4 @@
-"""Resolve a container name or id from a client, by the rules in `proto/codec/name_resolution.py`.
+"""Resolve a container name or id from a client, by the rules in `common/rules/reference_resolution.py`.
 
 The worker is not queried, so that streams and files remain available while it is down.
 """
@@ -7,15 +7,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pyswarm.common.clients.container_lookup import lookup_container
+from pyswarm.common.docker_api.container_state import TASK_LABEL
+from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.docker.container_state import TASK_LABEL
-from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.container_lookup import lookup_container
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
-    from pyswarm.proto.task_lookup import TaskMatch
+    from pyswarm.common.clients.task_lookup import TaskMatch
 
 
 def is_task(container: pb.Container) -> bool:

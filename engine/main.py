@@ -26,17 +26,17 @@ import signal
 import socket
 from typing import Final
 
+from pyswarm.common import log as logging
+from pyswarm.common.daemon import engine_sockets
+from pyswarm.common.daemon.engine_sockets import HANDOVER, EngineSettings, Sockets
+from pyswarm.common.daemon.free_memory import trim_heap_when_idle
+from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.engine.heap import trim_heap
 from pyswarm.engine.node import Node
 from pyswarm.engine.server import Server
-from pyswarm.proto import engine_sockets
-from pyswarm.proto import log as logging
-from pyswarm.proto.engine_sockets import HANDOVER, EngineSettings, Sockets
-from pyswarm.proto.free_memory import trim_heap_when_idle
-from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.event_loop import GrpcSelectorLoop
-from pyswarm.proto.timeouts import repair_timeouts
 
 log = logging.get_logger(__name__)
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 
+from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.engine.streams.execs import Execs
 from pyswarm.proto import errors
 from pyswarm.proto.errors import Internal, NotAManager, SwarmError, Unavailable
-from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 
 if TYPE_CHECKING:
-    from pyswarm.engine.buildkit.meeting import BuildKitState
+    from pyswarm.engine.buildkit.rendezvous import BuildKitState
     from pyswarm.proto.v1.build_pb2_grpc import BuilderAsyncStub
     from pyswarm.proto.v1.control_pb2_grpc import ControlAsyncStub
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
@@ -71,7 +71,7 @@ class Node:
 
     @cached_property
     def buildkit(self) -> "BuildKitState":
-        from pyswarm.engine.buildkit.meeting import BuildKitState
+        from pyswarm.engine.buildkit.rendezvous import BuildKitState
 
         return BuildKitState()
 

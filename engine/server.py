@@ -5,12 +5,12 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from pyswarm.common.log import get_logger
 from pyswarm.engine import routes
 from pyswarm.engine.http.connection import serve_connection
 from pyswarm.engine.http.router import Router
 from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
 from pyswarm.engine.node import Node
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

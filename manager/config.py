@@ -6,10 +6,10 @@ Both are read once, at startup.
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from pyswarm.common.node.node_record import read_node_record
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.manager.raft.records.settings import RaftSettings
-from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.node_record import read_node_record
 from pyswarm.proto.paths import API_PORT, BOOTSTRAP_PORT, RAFT_PORT, NodePaths
 
 QUORUM_LOST_ELECTIONS = 1.875

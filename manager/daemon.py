@@ -11,6 +11,13 @@ import grpc.aio
 import msgspec
 from cryptography import x509
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.daemon.supervisor_client import notify_each_supervisor, notify_supervisor
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.instance import check_not_duplicate
+from pyswarm.common.pki.identity import check_time
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, LocalCAServicer
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.discovery import DiscoveryServicer
@@ -27,15 +34,15 @@ from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
-from pyswarm.manager.leader.aside import DecisionThread
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
+from pyswarm.manager.leader.leadership import during_leadership, follow_addresses
 from pyswarm.manager.leader.loop import lead
-from pyswarm.manager.leader.tenure import during_leadership, follow_addresses
+from pyswarm.manager.leader.offload import DecisionThread
 from pyswarm.manager.leader.upgrade import raise_format
 from pyswarm.manager.member.admission import Admission
-from pyswarm.manager.member.agreement import CorruptionChecker
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate
+from pyswarm.manager.member.corruption_check import CorruptionChecker
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.member.leaders_ca import LeadersCA
 from pyswarm.manager.member.recover import undo_interrupted_replace
@@ -44,16 +51,11 @@ from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, KeyFile, create_key_file, has_key_file, open_key_file
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.checkpoints import Checkpoint
-from pyswarm.manager.store.collector import collect_periodically
+from pyswarm.manager.store.gc_tuning import collect_periodically
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import STATE_ANEW, FailedPrecondition, PermissionDenied, SwarmError
-from pyswarm.proto.identity import check_time
-from pyswarm.proto.instance import check_not_duplicate
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import ManagerStatus, Node, Object
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.rpc.client import open_channel
@@ -67,8 +69,6 @@ from pyswarm.proto.rpc.tls import (
     raft_ssl_contexts,
     server_credentials,
 )
-from pyswarm.proto.supervisor_client import notify_each_supervisor, notify_supervisor
-from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import (
     ca_pb2_grpc,
     control_pb2_grpc,

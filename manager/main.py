@@ -22,19 +22,19 @@ from typing import TYPE_CHECKING, Any
 
 import uvloop
 
+from pyswarm.common import log as logging
+from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.node.settings_file import load_startup_settings
+from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.config import load_config
 from pyswarm.manager.member.state_lock import hold_state
 from pyswarm.manager.memory import use_huge_pages
-from pyswarm.manager.store.collector import set_up_collector
-from pyswarm.proto import log as logging
+from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.errors import Locked, SwarmError
-from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc import core_log
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
-from pyswarm.proto.settings_file import load_startup_settings
-from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.proto.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
 
 if TYPE_CHECKING:
     from pyswarm.manager.daemon import ManagerDaemon

@@ -1,13 +1,16 @@
-"""The protocol between pyswarm's components. It imports none of them.
+"""The protocol between daemons and clients: wire messages (`v1`), the frozen object model (`model`), their
+translation (`codec`), and the gRPC layer (`rpc`).
 
-It holds the wire messages (`v1`), the frozen object model (`model`), the conversion between the two (`codec`) and the
-gRPC transport (`rpc`). Other shared code belongs in `common`, and code that one component needs belongs in that
-component.
+Shared code that is not protocol is in `common`. Importing this package configures gRPC.
 """
 
 import os
 import sys
 from typing import Final
+
+from pyswarm.common import legacy_imports
+
+legacy_imports.install()
 
 # TLS 1.3 only. Python gRPC cannot set a minimum version, so its TLS 1.2 cipher list is set to one suite that needs an
 # RSA certificate. Ours are all ECDSA, so no 1.2 handshake finds a shared cipher. gRPC reads this on import.

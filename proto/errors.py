@@ -50,7 +50,7 @@ class SwarmError(Exception):
     code: ClassVar[str] = "internal"
     remedy: str = ""
     node_condition: str = ""
-    """Set on an error from another daemon of this node that the node itself caused (codec/node_faults.py)."""
+    """Set on an error from another daemon of this node that the node itself caused (rules/node_faults.py)."""
 
     def __init__(self, message: str, *, remedy: str | None = None) -> None:
         super().__init__(message)

@@ -79,12 +79,12 @@ class NodePaths:
 
     @property
     def kept_volumes_file(self) -> Path:
-        """The volumes that hold service data (kept_volumes.py)."""
+        """The volumes that hold service data (node/kept_volumes.py)."""
         return self.worker / "volumes.json"
 
     @property
     def kept_images_file(self) -> Path:
-        """Which images the node is to keep, and why (kept_images.py)."""
+        """Which images the node is to keep, and why (node/kept_images.py)."""
         return self.worker / "images.json"
 
     @property

@@ -12,7 +12,7 @@ from lib import prerequisites_plugin
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
-from pyswarm.proto.timeouts import repair_timeouts
+from pyswarm.common.timeouts import repair_timeouts
 
 if TYPE_CHECKING:
     from lib.own_node import StandaloneNode

@@ -2,3 +2,7 @@
 
 It never imports `manager` or `agent_runtime`.
 """
+
+from pyswarm.common import legacy_imports
+
+legacy_imports.install()

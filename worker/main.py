@@ -17,20 +17,20 @@ from typing import TYPE_CHECKING
 
 import uvloop
 
-from pyswarm.proto import log as logging
-from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.common import log as logging
+from pyswarm.common.daemon.free_memory import trim_heap_when_idle
+from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.daemon.supervisor_client import notify_supervisor
+from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.node.settings_file import load_startup_settings
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.free_memory import trim_heap_when_idle
-from pyswarm.proto.loop_heartbeat import start_heartbeat
-from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
-from pyswarm.proto.settings_file import load_startup_settings
-from pyswarm.proto.supervisor_client import notify_supervisor
-from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.local.part import StandaloneSubsystem
-from pyswarm.worker.network.nft import trim_heap
+from pyswarm.worker.network.kernel.nft import trim_heap
 from pyswarm.worker.runtime.client import RuntimeClient
+from pyswarm.worker.standalone.subsystem import StandaloneSubsystem
 
 if TYPE_CHECKING:
     from pyswarm.worker.member import ClusterMember

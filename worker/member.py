@@ -9,39 +9,39 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
-from pyswarm.proto import log as logging
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.common import log as logging
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.daemon.supervisor_client import notify_supervisor
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.node.instance import Instance
+from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.instance import Instance
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.proto.rpc.tls import channel_credentials
-from pyswarm.proto.supervisor_client import notify_supervisor
 from pyswarm.proto.v1 import dispatcher_pb2, raft_pb2, raft_pb2_grpc
 from pyswarm.worker.agent.agent import Agent
-from pyswarm.worker.agent.contact import Contact
 from pyswarm.worker.agent.credentials import Credentials
 from pyswarm.worker.agent.describe import declared_in, describe_node
-from pyswarm.worker.agent.journal import Journal
+from pyswarm.worker.agent.dispatcher.contact import Contact
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.dispatcher.session import Sessions
 from pyswarm.worker.agent.logs import LogPublisher
-from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.role import NodeRole, RoleState
-from pyswarm.worker.agent.session import Sessions
+from pyswarm.worker.agent.tasks.journal import Journal
 from pyswarm.worker.conditions.exits import report_exits
 from pyswarm.worker.conditions.monitor import ConditionMonitor
 from pyswarm.worker.conditions.probes import NodeProbes
-from pyswarm.worker.layers.part import ImageDistribution, hold_image
-from pyswarm.worker.local.networks.own_networks import StandaloneNetworks
+from pyswarm.worker.image_peers.distribution import ImageDistribution, hold_image
+from pyswarm.worker.network.datapath.describe import data_path_of
 from pyswarm.worker.network.networks import Networks
-from pyswarm.worker.network.path.describe import data_path_of
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.secrets.files import SecretFiles
+from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.volumes.kept import KeptVolumes
 
 log = logging.get_logger(__name__)

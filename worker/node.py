@@ -19,14 +19,14 @@ import asyncio
 import os
 import signal
 
-from pyswarm.proto import lock_file
-from pyswarm.proto import log as logging
+from pyswarm.common import log as logging
+from pyswarm.common.node import lock_file
+from pyswarm.common.node.interpreter import check_interpreter
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.interpreter import check_interpreter
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
-from pyswarm.worker.supervisor.log_files import rotate_logs
+from pyswarm.worker.supervisor.log_rotation import rotate_logs
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.server import SupervisorServer
 from pyswarm.worker.supervisor.systemd import Systemd
@@ -94,7 +94,7 @@ def main() -> None:
     if arguments.validate:
         # Parsing the settings needs more imports than the supervisor may load.
         root = ["--root", arguments.root] if arguments.root else []
-        os.execv(sys.executable, [sys.executable, "-m", "pyswarm.proto.settings_file", *root])
+        os.execv(sys.executable, [sys.executable, "-m", "pyswarm.common.node.settings_file", *root])
     logging.configure(component="pyswarmd")
     paths = NodePaths.from_environment(arguments.root)
     try:

@@ -10,27 +10,27 @@ from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.agent_runtime.builder.bases import BaseImages
-from pyswarm.agent_runtime.builder.conversation import BuildSession, StepFailed, StepProgress
-from pyswarm.agent_runtime.builder.doing import StepExecutor
+from pyswarm.agent_runtime.builder.base_images import BaseImages
+from pyswarm.agent_runtime.builder.directories import BuildDirectories
+from pyswarm.agent_runtime.builder.environment import BuildEnvironment
+from pyswarm.agent_runtime.builder.execute_step import StepExecutor
 from pyswarm.agent_runtime.builder.files.sources import Sources
 from pyswarm.agent_runtime.builder.files.trees import Tree
-from pyswarm.agent_runtime.builder.folders import BuildDirectories
-from pyswarm.agent_runtime.builder.layering import flattened
-from pyswarm.agent_runtime.builder.plan.documents import ImageState, after_step, image_config, state_from_config
+from pyswarm.agent_runtime.builder.layer_writer import flattened
+from pyswarm.agent_runtime.builder.plan.image_config import ImageState, after_step, image_config, state_from_config
 from pyswarm.agent_runtime.builder.plan.request import options_of
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Origin, Plan, Stage, Step, reads_of
-from pyswarm.agent_runtime.builder.tools import BuildEnvironment
+from pyswarm.agent_runtime.builder.session import BuildSession, StepFailed, StepProgress
+from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.image.content import disk_error
-from pyswarm.agent_runtime.image.holds import Stack
-from pyswarm.agent_runtime.image.making import Hold, image_name
+from pyswarm.agent_runtime.image.gc.holds import Stack
 from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
-from pyswarm.agent_runtime.image.pull import KeyedLocks, first_error
+from pyswarm.agent_runtime.image.registry.pull import KeyedLocks, first_error
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.parts import RuntimeComponents
+from pyswarm.agent_runtime.image.writer import Hold, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
+from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 

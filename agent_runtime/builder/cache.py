@@ -1,4 +1,4 @@
-"""Build cache: listing, pruning and garbage collection. `plan/collection.py` decides what is removed."""
+"""Build cache: listing, pruning and garbage collection. `plan/eviction.py` decides what is removed."""
 
 import asyncio
 import os
@@ -9,12 +9,12 @@ from itertools import starmap
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.builder.folders import ID_LENGTH, BuildDirectories
-from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, select_for_gc, select_for_prune
-from pyswarm.agent_runtime.image.making import ImageWriter
+from pyswarm.agent_runtime.builder.directories import ID_LENGTH, BuildDirectories
+from pyswarm.agent_runtime.builder.plan.eviction import STEP, Record, select_for_gc, select_for_prune
 from pyswarm.agent_runtime.image.manifest import chain_ids
+from pyswarm.agent_runtime.image.writer import ImageWriter
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.clock import Clock
+from pyswarm.common.clock import Clock
 from pyswarm.proto.v1 import build_pb2 as pb
 
 _COLLECTION_SECONDS = 600.0

@@ -7,15 +7,15 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple
 
-from pyswarm.agent_runtime.builder.files.choosing import Selection, digest_of, select_files
+from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.copying import copy, is_archive, make_folder, owner_of
+from pyswarm.agent_runtime.builder.files.selection import Selection, digest_of, select_files
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, Tree, closing_descriptor, opened, overlay
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Source
-from pyswarm.agent_runtime.builder.tools import BuildEnvironment
-from pyswarm.agent_runtime.image.beneath import BadLayer
-from pyswarm.agent_runtime.image.extract import extract
-from pyswarm.agent_runtime.image.in_directory import opened_directory
-from pyswarm.agent_runtime.image.layers import decompressed
+from pyswarm.agent_runtime.image.layers.extract import extract
+from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
+from pyswarm.agent_runtime.image.layers.layer_store import decompressed
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.proto.errors import InvalidArgument
 

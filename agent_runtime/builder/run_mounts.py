@@ -6,8 +6,9 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.agent import forwarded_agent
-from pyswarm.agent_runtime.builder.files.choosing import digest_of, select_mounted
+from pyswarm.agent_runtime.builder.directories import fill
+from pyswarm.agent_runtime.builder.environment import BuildEnvironment
+from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import (
     DIRECTORY,
     Tree,
@@ -16,14 +17,13 @@ from pyswarm.agent_runtime.builder.files.trees import (
     overlay,
     submount,
 )
-from pyswarm.agent_runtime.builder.folders import fill
 from pyswarm.agent_runtime.builder.plan.steps import Mounted, Run
-from pyswarm.agent_runtime.builder.tools import BuildEnvironment
+from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_directory
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.dockerfile.flags import RunMount
+from pyswarm.common.dockerfile.flags import RunMount
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import types_pb2 as types
 

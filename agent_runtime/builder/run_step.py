@@ -6,16 +6,16 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 
-from pyswarm.agent_runtime.builder.conversation import StepFailed, StepProgress
-from pyswarm.agent_runtime.builder.door import BUILD_LABEL
-from pyswarm.agent_runtime.builder.files.choosing import digest_of, select_mounted
+from pyswarm.agent_runtime.builder.environment import BuildEnvironment
+from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import Tree, opened
 from pyswarm.agent_runtime.builder.mount_points import mount_points
 from pyswarm.agent_runtime.builder.plan.steps import Run
 from pyswarm.agent_runtime.builder.run_mounts import RunMounts
-from pyswarm.agent_runtime.builder.tools import BuildEnvironment
+from pyswarm.agent_runtime.builder.servicer import BUILD_LABEL
+from pyswarm.agent_runtime.builder.session import StepFailed, StepProgress
 from pyswarm.agent_runtime.container.prepare import BuildStepExtras
-from pyswarm.agent_runtime.image.holds import Stack
+from pyswarm.agent_runtime.image.gc.holds import Stack
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import HOST_GATEWAY

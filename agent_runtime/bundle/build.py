@@ -27,14 +27,14 @@ from pyswarm.agent_runtime.bundle.runtime_spec import (
     Spec,
 )
 from pyswarm.agent_runtime.kernel import capabilities
-from pyswarm.agent_runtime.kernel.cgroup_limits import DEFAULT_PIDS, PERIOD_MICROSECONDS, Limits
+from pyswarm.agent_runtime.kernel.cgroups.limits import DEFAULT_PIDS, PERIOD_MICROSECONDS, Limits
 from pyswarm.agent_runtime.kernel.numbers import RLIMIT_NUMBERS
 from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES, DATA, SUBPATH_MARK
 from pyswarm.agent_runtime.volume.declared import mounts_of
-from pyswarm.proto.codec.mount_target import is_reserved_target
-from pyswarm.proto.codec.mount_text import PROPAGATIONS, is_tmpfs_option
-from pyswarm.proto.codec.validate_surroundings import is_namespaced_sysctl
-from pyswarm.proto.codec.volume_name import check_volume_name
+from pyswarm.common.specs.mount_target import is_reserved_target
+from pyswarm.common.specs.mount_text import PROPAGATIONS, is_tmpfs_option
+from pyswarm.common.validation.host_settings import is_namespaced_sysctl
+from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.networks import HOST
@@ -109,7 +109,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         annotations={**config.labels, **config.annotations},
     )
     if config.HasField("confinement"):
-        from pyswarm.agent_runtime.bundle.confined import apply_confinement
+        from pyswarm.agent_runtime.bundle.confinement import apply_confinement
 
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.

@@ -1,7 +1,7 @@
 """Translate `linux.resources` to cgroup v1 and v2 files, with the OCI specification's conversions. Pure.
 
 0 or absent means "not given", -1 "no limit". A requested setting whose file is missing is an error, except for the few
-that kernels have dropped. In v2, device rules are an eBPF program: see `kernel/device_filter.py`.
+that kernels have dropped. In v2, device rules are an eBPF program: see `cgroups/device_filter.py`.
 """
 
 import math
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.bundle.spec_linux import BlockIO, CpuLimit, DeviceRule, MemoryLimit, Resources
-from pyswarm.agent_runtime.kernel.cgroup_limits import DEVICES_ALLOWED, Setting
+from pyswarm.agent_runtime.kernel.cgroups.limits import DEVICES_ALLOWED, Setting
 
 
 class CurrentLimits(NamedTuple):

@@ -17,7 +17,15 @@ import stat
 import struct
 
 from pyswarm.agent_runtime.bundle import defaults, mount_options, terminals
-from pyswarm.agent_runtime.bundle.become import (
+from pyswarm.agent_runtime.bundle.constants import (
+    DEVICE_TYPES,
+    IO_CLASSES,
+    PERSONALITIES,
+    PERSONALITY_FLAGS,
+    SCHEDULER_FLAGS,
+    SCHEDULER_POLICIES,
+)
+from pyswarm.agent_runtime.bundle.drop_privileges import (
     AT_THE_GATE,
     Filter,
     StartBarrier,
@@ -27,18 +35,10 @@ from pyswarm.agent_runtime.bundle.become import (
     join_new_keyring,
     reset_signals,
 )
-from pyswarm.agent_runtime.bundle.entering import clone_flags, enter_namespaces, set_names
-from pyswarm.agent_runtime.bundle.ground import InitialMounts
 from pyswarm.agent_runtime.bundle.handover import Handover, devices
-from pyswarm.agent_runtime.bundle.machine_facts import (
-    DEVICE_TYPES,
-    IO_CLASSES,
-    PERSONALITIES,
-    PERSONALITY_FLAGS,
-    SCHEDULER_FLAGS,
-    SCHEDULER_POLICIES,
-)
+from pyswarm.agent_runtime.bundle.initial_mounts import InitialMounts
 from pyswarm.agent_runtime.bundle.mounting import MountWriter
+from pyswarm.agent_runtime.bundle.namespaces import clone_flags, enter_namespaces, set_names
 from pyswarm.agent_runtime.bundle.rootfs import RootfsWriter
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Process, Spec
 from pyswarm.agent_runtime.kernel import numbers as n

@@ -9,7 +9,7 @@ link, so none of our descriptors allows an escape (CVE-2024-21626).
 import os
 from dataclasses import dataclass
 
-from pyswarm.agent_runtime.bundle.become import (
+from pyswarm.agent_runtime.bundle.drop_privileges import (
     Filter,
     StartBarrier,
     apply_apparmor_profile,

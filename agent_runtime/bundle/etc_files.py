@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS, is_on_loopback, parse_nameservers, search_domains
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, is_on_loopback, parse_nameservers, search_domains
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import msgspec
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process, User
-from pyswarm.proto.codec.units import whole_number
+from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 
 _LARGEST_ID = 2**31 - 1

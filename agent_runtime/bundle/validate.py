@@ -10,7 +10,7 @@ from typing import NoReturn
 
 import msgspec
 
-from pyswarm.agent_runtime.bundle.machine_facts import IO_CLASSES, SCHEDULER_FLAGS, SCHEDULER_POLICIES
+from pyswarm.agent_runtime.bundle.constants import IO_CLASSES, SCHEDULER_FLAGS, SCHEDULER_POLICIES
 from pyswarm.agent_runtime.bundle.mount_options import parse
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process, Spec
 from pyswarm.agent_runtime.kernel import capabilities

@@ -4,21 +4,21 @@ import asyncio
 import os
 from collections.abc import Iterable
 
-from pyswarm.agent_runtime.container.endings import ExitHandler
+from pyswarm.agent_runtime.container.changes import Paused
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import Paused
+from pyswarm.agent_runtime.container.exits import ExitHandler
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.kept_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.launch import Launcher
-from pyswarm.agent_runtime.container.life import Action
+from pyswarm.agent_runtime.container.lifecycle import Action
+from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Phase
 from pyswarm.agent_runtime.container.recovery import Discovery, RecoveredState
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
-from pyswarm.proto.clock import Clock
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -6,16 +6,16 @@ which operation is allowed in which phase.
 
 import asyncio
 
-from pyswarm.agent_runtime.container.endings import ExitHandler
+from pyswarm.agent_runtime.container.changes import Started
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import Started
+from pyswarm.agent_runtime.container.exits import ExitHandler
 from pyswarm.agent_runtime.container.images import ImageStore
 from pyswarm.agent_runtime.container.inventory import Inventory, not_found
-from pyswarm.agent_runtime.container.kept_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
-from pyswarm.agent_runtime.container.life import Action, Request, action_for
-from pyswarm.agent_runtime.container.lives import renewals
+from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
+from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.logs.drivers import settings_of
+from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.prepare import Preparer
 from pyswarm.agent_runtime.container.record import (
     ContainerOutcome,
@@ -26,11 +26,11 @@ from pyswarm.agent_runtime.container.record import (
     parse_signal,
 )
 from pyswarm.agent_runtime.container.removal import BackgroundEraser
+from pyswarm.agent_runtime.container.runs import transitions
 from pyswarm.agent_runtime.container.stopping import ContainerStopper
-from pyswarm.agent_runtime.container.turns import ContainerLocks
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.trees import remove_tree
-from pyswarm.proto.clock import Clock
+from pyswarm.common.clock import Clock
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -184,7 +184,7 @@ class Containers:
             self._inventory.check_present(entry)
             if action_for(entry.record, Request.START) is Action.LAUNCH:
                 if entry.record.config.restartable:
-                    await renewals.prepare_next_run(self._inventory, entry, network)
+                    await transitions.prepare_next_run(self._inventory, entry, network)
                 await self._start(entry)
             return entry.record
 
@@ -199,7 +199,7 @@ class Containers:
             if is_restartable:
                 if entry.record.exited is not None:
                     self._exit_handler.release(entry.record.id)
-                renewals.record_failed_start(self._inventory, entry, outcome)
+                transitions.record_failed_start(self._inventory, entry, outcome)
             else:
                 self._exit_handler.finish_without_cleanup(entry, outcome)
             default_remedy = f"Correct {'its command' if is_restartable else _TASK_CONFIG_SOURCE} or its image."
@@ -219,8 +219,8 @@ class Containers:
 
         async def fail(entry: Entry) -> None:
             if entry.record.config.restartable and action_for(entry.record, Request.START) is Action.LAUNCH:
-                await renewals.prepare_next_run(self._inventory, entry, None)
-                renewals.record_failed_start(
+                await transitions.prepare_next_run(self._inventory, entry, None)
+                transitions.record_failed_start(
                     self._inventory, entry, ContainerOutcome(_NOT_STARTED, self._clock.now(), error=reason)
                 )
 
@@ -240,7 +240,9 @@ class Containers:
         return entry.record.to_message()
 
     async def rename(self, container_id: str, name: str) -> pb.Container:
-        return await self._locks.run_locked(container_id, lambda entry: renewals.rename(self._inventory, entry, name))
+        return await self._locks.run_locked(
+            container_id, lambda entry: transitions.rename(self._inventory, entry, name)
+        )
 
     def resize(self, container_id: str, size: pb.TerminalSize) -> pb.Container:
         """Resize the terminal of a running container; does nothing if it has none."""

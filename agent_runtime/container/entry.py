@@ -6,9 +6,9 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.agent_runtime.bundle.become import Steps
+from pyswarm.agent_runtime.bundle.drop_privileges import Steps
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
-from pyswarm.agent_runtime.container.lives.audience import AttachedClients, TeeTarget
+from pyswarm.agent_runtime.container.attach.clients import AttachedClients, TeeTarget
 from pyswarm.agent_runtime.container.logs.drivers import target_for
 from pyswarm.agent_runtime.container.logs.file import ContainerLog
 from pyswarm.agent_runtime.container.logs.format import STDIN
@@ -19,7 +19,7 @@ from pyswarm.agent_runtime.container.logs.taps import Listener
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord
 from pyswarm.agent_runtime.container.spawner.client import Gate
-from pyswarm.proto.clock import Clock
+from pyswarm.common.clock import Clock
 
 
 @dataclass

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.container.record import ContainerRecord
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.codec.container_name import container_name
+from pyswarm.common.clock import Clock
+from pyswarm.common.values.container_name import container_name
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

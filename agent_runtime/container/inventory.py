@@ -6,13 +6,13 @@
 import os
 from collections.abc import AsyncIterator, Iterator
 
+from pyswarm.agent_runtime.container.changes import HasExited, ResetForRestart, StateChange
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.events import Events
-from pyswarm.agent_runtime.container.facts import HasExited, ResetForRestart, StateChange
-from pyswarm.agent_runtime.container.life import Action, Request, Transition, action_for, apply_change
+from pyswarm.agent_runtime.container.lifecycle import Action, Request, Transition, action_for, apply_change
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.watchers import Watchers
-from pyswarm.proto.clock import Clock
+from pyswarm.common.clock import Clock
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

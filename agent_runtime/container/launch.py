@@ -11,16 +11,16 @@ import asyncio
 import os
 from contextlib import closing
 
-from pyswarm.agent_runtime.bundle.become import Steps, explain_failure
+from pyswarm.agent_runtime.bundle.drop_privileges import Steps, explain_failure
 from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
 from pyswarm.agent_runtime.container.prepare import Prepared, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.codec.node_faults import node_condition_of
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.inotify import OVERFLOWED, Inotify
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

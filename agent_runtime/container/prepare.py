@@ -16,24 +16,24 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle import build, etc_files, runtime_spec, users
 from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
-from pyswarm.agent_runtime.bundle.kept_programs import program_for
+from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
-from pyswarm.agent_runtime.container import opening
+from pyswarm.agent_runtime.container import descriptors as opening
 from pyswarm.agent_runtime.container.logs.format import STDIN, STREAMS
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE, StateDirectory
 from pyswarm.agent_runtime.kernel import mounts, rootfs_files, small_files
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
-from pyswarm.agent_runtime.kernel.cgroup_view import CgroupView
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.view import CgroupView
 from pyswarm.agent_runtime.kernel.program import Program
-from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
+from pyswarm.agent_runtime.kernel.seccomp.filters import SeccompFilters
 from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.agent_runtime.volume.volumes import Volumes
-from pyswarm.proto.codec.name_servers import RESOLVER_FILES
+from pyswarm.common.values.resolv_conf import RESOLVER_FILES
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.model.networks import HOST
@@ -41,8 +41,8 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
-    from pyswarm.agent_runtime.container.grants import PrivilegeSetup
-    from pyswarm.agent_runtime.container.node_devices import DeviceSet
+    from pyswarm.agent_runtime.container.devices import DeviceSet
+    from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 
 _DIRECTORY = os.O_DIRECTORY | os.O_CLOEXEC
 _NEW = os.O_CREAT | os.O_TRUNC
@@ -104,7 +104,7 @@ class Preparer:
 
     @cached_property
     def privileges(self) -> "PrivilegeSetup":
-        from pyswarm.agent_runtime.container.grants import PrivilegeSetup
+        from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 
         return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps)
 

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from pyswarm.agent_runtime.bundle.build import argv_of
 from pyswarm.agent_runtime.kernel.process import ProcessId
-from pyswarm.proto.codec.units import whole_number
+from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Iterable
 
 from pyswarm.agent_runtime.kernel.trees import remove_tree
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

@@ -31,8 +31,8 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import DecodeError
 
-from pyswarm.agent_runtime.container.lives import files as lives
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
+from pyswarm.agent_runtime.container.runs import files as lives
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, correct_record, show_record
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -41,8 +41,8 @@ from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.top_directory import mark_top_directory
 from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 

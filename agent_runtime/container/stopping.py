@@ -3,16 +3,16 @@
 import asyncio
 import signal
 
+from pyswarm.agent_runtime.container.changes import StopRequested, Unpaused
 from pyswarm.agent_runtime.container.entry import Entry
-from pyswarm.agent_runtime.container.facts import StopRequested, Unpaused
 from pyswarm.agent_runtime.container.inventory import Inventory
-from pyswarm.agent_runtime.container.life import Action, Request, action_for
-from pyswarm.agent_runtime.container.lives.files import write_was_stopped
+from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
+from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.record import Phase, parse_signal
-from pyswarm.agent_runtime.container.turns import ContainerLocks
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.container.runs.files import write_was_stopped
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 log = get_logger(__name__)

@@ -10,12 +10,12 @@ from msgspec import Struct
 
 from pyswarm.agent_runtime.image.config import normalised
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest
-from pyswarm.agent_runtime.image.facts import ImageInfo, read_image_info
-from pyswarm.agent_runtime.image.layers import LayerStore
+from pyswarm.agent_runtime.image.info import ImageInfo, read_image_info
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, Manifest, read_json, read_manifest
 from pyswarm.agent_runtime.image.references import References
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
+from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.image.arrivals import PartialLayer
+from pyswarm.agent_runtime.image.downloads import PartialLayer
 from pyswarm.agent_runtime.image.manifest import check_digest, digest_of
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.node_faults import node_condition_of
+from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.errors import MAKE_ROOM, Internal, ResourceExhausted
 from pyswarm.proto.errors import WrongDigest as WrongDigest
 

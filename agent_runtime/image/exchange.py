@@ -11,13 +11,14 @@ from pathlib import Path
 
 import zstandard
 
-from pyswarm.agent_runtime.image.arrivals import ActiveDownloads, ImageDocuments, PartialLayer
-from pyswarm.agent_runtime.image.beneath import BadLayer
+from pyswarm.agent_runtime.image.archive.save import rechunked
 from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.config import read_config
 from pyswarm.agent_runtime.image.content import ContentStore, WrongDigest, disk_error
-from pyswarm.agent_runtime.image.entries import STREAM_BYTES_MAX
-from pyswarm.agent_runtime.image.layers import LayerStore
+from pyswarm.agent_runtime.image.downloads import ActiveDownloads, ImageDocuments, PartialLayer
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.image.layers.tar_reader import STREAM_BYTES_MAX
 from pyswarm.agent_runtime.image.manifest import (
     chain_ids,
     choose_platform,
@@ -27,9 +28,8 @@ from pyswarm.agent_runtime.image.manifest import (
     read_json,
     read_manifest,
 )
-from pyswarm.agent_runtime.image.outgoing import rechunked
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.image_reference import parse_reference
+from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

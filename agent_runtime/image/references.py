@@ -11,9 +11,9 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.image.content import disk_error, sync_directory
 from pyswarm.agent_runtime.image.origins import Origins
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.image_reference import parse_reference
-from pyswarm.proto.log import get_logger
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.image_reference import parse_reference
 
 log = get_logger(__name__)
 

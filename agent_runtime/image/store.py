@@ -15,25 +15,26 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.image import archive, remote
+from pyswarm.agent_runtime.image.archive import load as archive
+from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
-from pyswarm.agent_runtime.image.holds import LayerHolds, Stack
-from pyswarm.agent_runtime.image.layers import LayerStore
-from pyswarm.agent_runtime.image.logins import ANONYMOUS, Login, callers_login, login_at
-from pyswarm.agent_runtime.image.making import ImageWriter, image_name
+from pyswarm.agent_runtime.image.gc.holds import LayerHolds, Stack
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import chain_ids, digest_of
-from pyswarm.agent_runtime.image.outgoing import rechunked, save_images
-from pyswarm.agent_runtime.image.pull import KeyedLocks, Progress, Puller
-from pyswarm.agent_runtime.image.push import Pushed, Pusher, Report
-from pyswarm.agent_runtime.image.registry import Registry
-from pyswarm.agent_runtime.image.retries import StatusCallback
-from pyswarm.agent_runtime.image.shared_progress import SharedProgress
-from pyswarm.agent_runtime.image.web import HttpTransport
+from pyswarm.agent_runtime.image.registry import inspect
+from pyswarm.agent_runtime.image.registry.client import Registry
+from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, callers_login, login_at
+from pyswarm.agent_runtime.image.registry.pull import KeyedLocks, Progress, Puller
+from pyswarm.agent_runtime.image.registry.push import Pushed, Pusher, Report
+from pyswarm.agent_runtime.image.registry.retries import StatusCallback
+from pyswarm.agent_runtime.image.registry.shared_progress import SharedProgress
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidReference, NotFound, ResourceExhausted
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
@@ -194,13 +195,13 @@ class ImageStore:
         """Return what a registry has by this name. Raises as `resolve_digest` does."""
         wanted = parse_reference(reference)
         async with await self._registry(wanted, login=login) as registry:
-            return await remote.describe_image(registry, wanted)
+            return await inspect.describe_image(registry, wanted)
 
     async def remote_tags(self, reference: str, login: pb.RegistryLogin) -> list[str]:
         """Return the tags of a reference's repository. Raises as `resolve_digest` does."""
         wanted = parse_reference(reference)
         async with await self._registry(wanted, login=login) as registry:
-            return await remote.tags(registry, wanted)
+            return await inspect.tags(registry, wanted)
 
     async def must_be_in_registry(self, reference: str) -> None:
         """Raise NotFound unless a registry has REPOSITORY@DIGEST; also PermissionDenied, Unavailable."""

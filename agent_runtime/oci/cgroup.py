@@ -14,10 +14,11 @@ from pathlib import Path, PurePosixPath
 from pyswarm.agent_runtime.bundle import cgroup_files
 from pyswarm.agent_runtime.bundle.spec_linux import Resources
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig
-from pyswarm.agent_runtime.kernel import cgroup_layout, device_filter
-from pyswarm.agent_runtime.kernel.cgroup_limits import Setting
-from pyswarm.agent_runtime.kernel.cgroup_view import inherit_cpus
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups import device_filter
+from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
+from pyswarm.agent_runtime.kernel.cgroups.limits import Setting
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition
 

@@ -16,10 +16,10 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.bundle import runtime_spec
-from pyswarm.agent_runtime.bundle.become import LISTENER, NO_FILTER, WAIT_LABEL, Filter
 from pyswarm.agent_runtime.bundle.compile import compile_container
-from pyswarm.agent_runtime.bundle.ground import HostMounts
+from pyswarm.agent_runtime.bundle.drop_privileges import LISTENER, NO_FILTER, WAIT_LABEL, Filter
 from pyswarm.agent_runtime.bundle.handover import of_command_line
+from pyswarm.agent_runtime.bundle.initial_mounts import HostMounts
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
 from pyswarm.agent_runtime.bundle.spec_linux import Seccomp
@@ -31,13 +31,13 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.mounts import kernel_mounts_outside
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace, own_capabilities
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
-from pyswarm.agent_runtime.oci import abandoned, hooks, listener, scope, terminal
+from pyswarm.agent_runtime.oci import abandoned, hooks, scope, seccomp_listener, terminal
+from pyswarm.agent_runtime.oci.apparmor import refuse_without_apparmor
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
-from pyswarm.agent_runtime.oci.cgroup_place import place
+from pyswarm.agent_runtime.oci.cgroup_path import place
 from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, steps_of, synchronize
 from pyswarm.agent_runtime.oci.messages import timestamp
 from pyswarm.agent_runtime.oci.prepare import Opened, host_id_of, open_all, rootfs_path, with_cgroup_mounts
-from pyswarm.agent_runtime.oci.profile import refuse_without_apparmor
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
 from pyswarm.agent_runtime.oci.state import Container, StateRoot, make_fifo
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
@@ -204,7 +204,7 @@ class _Creator:
         synchronize(sync, report, steps, spec.process, {
             HOOKS: lambda: self._run_hooks(container, child),
             CONSOLE: lambda: self._terminal(child),
-            LISTENER: lambda: listener.hand_over(spec, container, child.pid, child.pidfd),
+            LISTENER: lambda: seccomp_listener.hand_over(spec, container, child.pid, child.pidfd),
         })  # fmt: skip
         first = next(index for index, step in enumerate(steps) if step.label == WAIT_LABEL)
         container = msgspec.structs.replace(container, first_step=first, steps=steps[first:])
@@ -264,16 +264,16 @@ def seccomp_filter(seccomp: Seccomp | None, cache: Path) -> Filter:
     """Return the compiled filter of a config.json. Raises InvalidConfig."""
     if seccomp is None:
         return NO_FILTER
-    from pyswarm.agent_runtime.kernel import seccomp_config  # the library takes its time to load
+    from pyswarm.agent_runtime.kernel.seccomp import oci_config  # the library takes its time to load
 
     try:
-        code = seccomp_config.filter_of(seccomp, cache)
+        code = oci_config.filter_of(seccomp, cache)
     except ValueError as error:
         raise InvalidConfig("linux.seccomp", str(error)) from error
     flags = 0
     for name in seccomp.flags:
         flags |= n.SECCOMP_FILTER_FLAGS[name]
-    return Filter(code, flags, seccomp_config.wants_listener(seccomp))
+    return Filter(code, flags, oci_config.wants_listener(seccomp))
 
 
 def chown_standard_streams(uid: int) -> None:

@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 
 from pyswarm.agent_runtime.bundle import defaults, mount_options, runtime_spec
-from pyswarm.agent_runtime.bundle.machine_facts import NAMESPACES, SECCOMP_ACTIONS, SECCOMP_OPERATORS
+from pyswarm.agent_runtime.bundle.constants import NAMESPACES, SECCOMP_ACTIONS, SECCOMP_OPERATORS
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Linux, Mount, Namespace, Process, Rlimit, Root, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import DeviceRule, Resources
-from pyswarm.agent_runtime.kernel import capabilities, cgroup_layout
+from pyswarm.agent_runtime.kernel import capabilities
+from pyswarm.agent_runtime.kernel.cgroups import layout
 from pyswarm.agent_runtime.kernel.numbers import SECCOMP_FILTER_FLAGS
 from pyswarm.agent_runtime.oci.rootless import rootless_spec
 from pyswarm.proto.errors import AlreadyExists
@@ -23,7 +24,7 @@ _CGROUPS = Mount("/sys/fs/cgroup", "cgroup", "cgroup", ("nosuid", "noexec", "nod
 def example_spec() -> Spec:
     """Return the spec of a shell on a read-only rootfs, with a terminal, as runc's `spec` has it."""
     namespaces = ["pid", "network", "ipc", "uts", "mount"]
-    if not cgroup_layout.detect().v1:
+    if not layout.detect().v1:
         namespaces.append("cgroup")  # as in runc and crun: tools written for them may add it themselves
     return Spec(
         process=Process(

@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.bundle import runtime_spec
-from pyswarm.agent_runtime.bundle.become import LISTENER, Filter
 from pyswarm.agent_runtime.bundle.compile_exec import JoinHandover, compile_join
+from pyswarm.agent_runtime.bundle.drop_privileges import LISTENER, Filter
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process, Spec
 from pyswarm.agent_runtime.bundle.terminals import CONSOLE
 from pyswarm.agent_runtime.bundle.users import with_default_environment
@@ -22,9 +22,10 @@ from pyswarm.agent_runtime.kernel import executor, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.process import exit_code, open_pidfd
 from pyswarm.agent_runtime.kernel.rootfs_files import read_file
-from pyswarm.agent_runtime.oci import listener, terminal
+from pyswarm.agent_runtime.oci import seccomp_listener, terminal
+from pyswarm.agent_runtime.oci.apparmor import refuse_without_apparmor
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
-from pyswarm.agent_runtime.oci.cgroup_place import joined
+from pyswarm.agent_runtime.oci.cgroup_path import joined
 from pyswarm.agent_runtime.oci.create import (
     chown_standard_streams,
     grantable_capabilities,
@@ -33,7 +34,6 @@ from pyswarm.agent_runtime.oci.create import (
 )
 from pyswarm.agent_runtime.oci.launch import StartFailed, set_oom_score, steps_of, synchronize
 from pyswarm.agent_runtime.oci.lifecycle import forward_signals, refuse_unless, wait_for
-from pyswarm.agent_runtime.oci.profile import refuse_without_apparmor
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, status_of
 from pyswarm.proto.errors import InvalidArgument
@@ -220,7 +220,7 @@ def _join(
 
     handlers = {
         CONSOLE: take_terminal,
-        LISTENER: lambda: listener.hand_over(spec, container, child.pid, childs_pidfd),
+        LISTENER: lambda: seccomp_listener.hand_over(spec, container, child.pid, childs_pidfd),
     }
     try:
         synchronize(ours, report, steps_of(program), process, handlers, until_executed=True)

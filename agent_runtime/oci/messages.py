@@ -5,7 +5,7 @@ import json
 import sys
 from pathlib import Path
 
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 
 
 class Messages:

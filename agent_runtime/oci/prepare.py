@@ -12,10 +12,10 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.agent_runtime.bundle import mount_options
-from pyswarm.agent_runtime.bundle.entering import NAMESPACE_FLAGS
+from pyswarm.agent_runtime.bundle.constants import DEVICE_TYPES
 from pyswarm.agent_runtime.bundle.handover import Handover, binds, copies_up
-from pyswarm.agent_runtime.bundle.machine_facts import DEVICE_TYPES
 from pyswarm.agent_runtime.bundle.mount_options import Propagation
+from pyswarm.agent_runtime.bundle.namespaces import NAMESPACE_FLAGS
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import IdMapping, Namespace
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, reject

@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from pyswarm.agent_runtime.bundle import cgroup_files
 from pyswarm.agent_runtime.bundle.spec_linux import Resources
 from pyswarm.agent_runtime.bundle.validate import reject
-from pyswarm.agent_runtime.kernel import cgroup_layout, systemd
-from pyswarm.agent_runtime.kernel.cgroup_limits import Setting
+from pyswarm.agent_runtime.kernel import systemd
+from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
+from pyswarm.agent_runtime.kernel.cgroups.limits import Setting
 from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 

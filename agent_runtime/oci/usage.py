@@ -7,7 +7,7 @@ import errno
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent_runtime.kernel.cgroup_limits import counter
+from pyswarm.agent_runtime.kernel.cgroups.limits import counter
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 
 

@@ -1,4 +1,4 @@
 """Protect the node's daemons from its containers: a cap on all containers together, and priority for the daemons.
 
-A single container's own limits belong in `kernel/cgroups.py`.
+A single container's own limits belong in `cgroups/manager.py`.
 """

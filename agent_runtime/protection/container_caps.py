@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import small_files
-from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
-from pyswarm.agent_runtime.kernel.cgroup_limits import Limits, counter
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
+from pyswarm.agent_runtime.kernel.cgroups.limits import Limits, counter
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED, CgroupUsage, plan_limits
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 from typing import Final
 
 from pyswarm.agent_runtime.kernel import small_files
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.process import start_ticks
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 from pyswarm.proto.paths import NodePaths
 
 log = get_logger(__name__)

@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import Callable
 
-from pyswarm.agent_runtime.kernel.cgroup_limits import Limits
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.limits import Limits
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED
 from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.protection.daemon_priority import DaemonPriority
-from pyswarm.proto.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity, system_reserve
-from pyswarm.proto.codec.node_settings.record import NodeSettings
-from pyswarm.proto.own_thread import run_in_dedicated_thread
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity, system_reserve
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.paths import NodePaths
 
 CHECK_SECONDS = 5

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.proto.codec.mount_target import is_reserved_target
+from pyswarm.common.specs.mount_target import is_reserved_target
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 

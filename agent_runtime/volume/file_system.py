@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.agent_runtime.bundle import mount_options
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.proto.codec.volume_options import binds
+from pyswarm.common.specs.volume_options import binds
 
 _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})

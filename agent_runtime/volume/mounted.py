@@ -13,15 +13,15 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.volume.file_system import FileSystem, file_system_of
-from pyswarm.agent_runtime.volume.mounting import Mounter, address_of
+from pyswarm.agent_runtime.volume.mounter import Mounter, address_of
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin, origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
-from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.volume_options import volume_problems
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.log import get_logger
+from pyswarm.common.specs.volume_options import volume_problems
+from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from pyswarm.proto.codec.volume_options import LOCAL
+from pyswarm.common.specs.volume_options import LOCAL
 
 
 class VolumeOrigin(NamedTuple):

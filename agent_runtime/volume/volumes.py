@@ -24,9 +24,9 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_directory
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume import DATA
-from pyswarm.agent_runtime.volume.filling import populate_mounted
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
-from pyswarm.proto.codec.volume_name import check_volume_name
+from pyswarm.agent_runtime.volume.populate import populate_mounted
+from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 
 _RECORD = "volume.json"

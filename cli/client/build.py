@@ -14,7 +14,7 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import CHUNK_BYTES, runtime_channel
 from pyswarm.cli.client.ssh_agent import Agent, converse
 from pyswarm.cli.settings import Settings
-from pyswarm.proto.codec.dockerfile.patterns import walk
+from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.proto.errors import Internal, SwarmError, Unavailable
 from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import build_pb2 as pb

@@ -4,27 +4,27 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, cast
 
-from pyswarm.cli.client.own import connect_own
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, RuntimeClient, runtime_channel
+from pyswarm.cli.client.standalone import connect_own
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import container_json
 from pyswarm.cli.view.containers import StoredContainer, published_at
-from pyswarm.proto.codec.docker import container_list
-from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import ContainerView, join_records
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.name_resolution import (
+from pyswarm.common.clients.container_lookup import lookup_container, resolve_bounds
+from pyswarm.common.docker_api import container_list
+from pyswarm.common.docker_api.container_json import inspect_json
+from pyswarm.common.docker_api.container_state import ContainerView, join_records
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.reference_resolution import (
     named_candidate,
     resolve,
 )
-from pyswarm.proto.container_lookup import lookup_container, resolve_bounds
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.rpc.patience import patiently
 from pyswarm.proto.v1 import local_pb2, runtime_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
-    from pyswarm.proto.task_lookup import TaskMatch
+    from pyswarm.common.clients.task_lookup import TaskMatch
 
 _STOP_TIMEOUT_SECONDS = 90.0
 """How long stopping may take beyond the grace period."""

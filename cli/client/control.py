@@ -1,7 +1,7 @@
 """Client for the control API: takes and returns model objects, and accepts names and ids as users type them.
 
-Every call has a deadline. Calls go to the manager given by `--host` (abroad.py provides the certificate), or else to
-the local manager over its unix socket.
+Every call has a deadline. Calls go to the manager given by `--host` (admin_certificate.py provides the certificate), or
+else to the local manager over its unix socket.
 """
 
 import json
@@ -13,18 +13,18 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.records import ServiceRow, StackChange, TaskList
 from pyswarm.cli.settings import Settings
-from pyswarm.proto.addresses import with_port
-from pyswarm.proto.backup_facts import BackupMetadata
+from pyswarm.common.backup.metadata import BackupMetadata
+from pyswarm.common.node.addresses import with_port
+from pyswarm.common.node.full_disk import full_disk
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, NotAManager, NotFound, Unavailable
-from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.client import open_channel, open_unix_channel
 from pyswarm.proto.rpc.tls import channel_credentials
-from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc, types_pb2
 
@@ -320,7 +320,7 @@ def _apply_request(
 async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
     """Yield a client of the manager that `settings` select. Raises NotAManager, Unavailable."""
     if settings.host:
-        from pyswarm.cli.client.abroad import administrator_certificates
+        from pyswarm.cli.client.admin_certificate import administrator_certificates
 
         certificates = await administrator_certificates(settings)
         channel = open_channel(with_port(settings.host), channel_credentials(certificates))

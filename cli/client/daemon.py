@@ -6,11 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
+from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
-from pyswarm.proto.interpreter import check_interpreter
 
 START_TIMEOUT_SECONDS = 60.0
 UNIT_TIMEOUT_SECONDS = 450.0

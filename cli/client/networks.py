@@ -8,12 +8,12 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, conn
 from pyswarm.cli.client.local_socket import for_root_only, is_served
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
+from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Attachment, Network, Service
-from pyswarm.proto.node_record import read_node_record
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import networks_pb2 as pb

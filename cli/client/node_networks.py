@@ -15,8 +15,8 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import own_address
-from pyswarm.proto.codec.docker.container_state import name_of
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.common.docker_api.container_state import name_of
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import OutcomeUnknown
 from pyswarm.proto.model.networks import BRIDGE, HOST, NONE
 from pyswarm.proto.v1 import runtime_pb2 as pb

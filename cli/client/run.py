@@ -8,7 +8,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from pyswarm.cli.standard_streams import discard_output
-from pyswarm.proto.timeouts import repair_timeouts
+from pyswarm.common.timeouts import repair_timeouts
 
 T = TypeVar("T")
 

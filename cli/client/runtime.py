@@ -5,14 +5,14 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, BinaryIO, cast
 
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images import StoredImage, split_reference
 from pyswarm.cli.view.volumes import StoredVolume
-from pyswarm.proto.codec.docker import image_list, volume_json
-from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.common.docker_api import image_list, volume_json
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.model.spec import VolumeSpec
 from pyswarm.proto.rpc.client import open_unix_channel

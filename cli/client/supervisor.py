@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import for_root_only
 from pyswarm.cli.settings import Settings
 from pyswarm.proto import errors

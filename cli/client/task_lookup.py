@@ -6,8 +6,8 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, conn
 from pyswarm.cli.client.networks import connect_worker_pool
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.task_lookup import TaskMatch, find_task
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.task_lookup import TaskMatch, find_task
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub, DiscoveryStub
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.cli.client.daemon import START_TIMEOUT_SECONDS, ensure_running
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import Unavailable

@@ -3,7 +3,7 @@
 import click
 from click.shell_completion import get_completion_class
 
-from pyswarm.cli.noun import Command
+from pyswarm.cli.command_classes import Command
 
 
 @click.command(

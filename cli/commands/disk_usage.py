@@ -5,9 +5,9 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_row, cache_rows
 from pyswarm.cli.view.containers import container_rows
@@ -21,9 +21,9 @@ from pyswarm.cli.view.disk_usage import (
     kind_rows,
     volume_usage_rows,
 )
-from pyswarm.cli.view.leaving import GC_COLUMNS, GcPlan, gc_note, gc_rows
+from pyswarm.cli.view.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 
 
 @click.command("df", cls=Command, help="Show this node's disk usage: images, containers, volumes and build cache.")

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
-from pyswarm.cli.doctor.of_cluster import connectivity_findings, node_findings
-from pyswarm.cli.doctor.of_machine import machine_findings
+from pyswarm.cli.doctor.machine_findings import machine_findings
 from pyswarm.cli.failure import EXIT_FAILURE
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.proto.addresses import with_port
+from pyswarm.common.node.addresses import with_port
 from pyswarm.proto.errors import InvalidArgument
 
 
@@ -45,7 +45,7 @@ def doctor(
             "a manager's port must be below 65535: it also uses the next port", remedy="Check the port."
         )
     # Imported late: it loads gRPC, which would delay errors about flags.
-    from pyswarm.cli.doctor.look_node import gather_facts
+    from pyswarm.cli.doctor.probe_node import gather_facts
 
     facts = run(gather_facts(settings, remotes, data_path_port=data_path_port))
     findings = [*machine_findings(facts), *node_findings(facts), *connectivity_findings(facts)]

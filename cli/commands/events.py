@@ -10,6 +10,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.task_lookup import one_task
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
     echo_event,
     echo_stderr,
@@ -19,17 +20,16 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.facts import rfc3339
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.events import cluster_event_json
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.name_resolution import (
+from pyswarm.cli.view.pretty import rfc3339
+from pyswarm.common.clients.container_lookup import add_current_ids
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.events import cluster_event_json
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.reference_resolution import (
     any_refers_to,
     named_candidate,
 )
-from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")

@@ -8,13 +8,13 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, object_format_option
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_docker_fields
+from pyswarm.common.node.full_disk import full_disk
+from pyswarm.common.node.settings_file import settings_in_force
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
-from pyswarm.proto.full_disk import full_disk
-from pyswarm.proto.settings_file import settings_in_force
 
 if TYPE_CHECKING:
     from pyswarm.cli.client.control import ControlClient

@@ -11,17 +11,17 @@ from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.client.task_lookup import one_task
-from pyswarm.cli.commands.networks.network_inspect import described_network, with_its_networks
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.networks.inspect import described_network, with_its_networks
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.images import find_image, image_json
 from pyswarm.cli.view.volumes import volume_json
-from pyswarm.proto.codec.docker.cluster.node_json import node_json
-from pyswarm.proto.codec.docker.cluster.payload_json import payload_json
-from pyswarm.proto.codec.docker.cluster.service_json import service_json
-from pyswarm.proto.codec.docker.cluster.task_json import task_json
-from pyswarm.proto.container_lookup import TaskNotHere
+from pyswarm.common.clients.container_lookup import TaskNotHere
+from pyswarm.common.docker_api.cluster.node_json import node_json
+from pyswarm.common.docker_api.cluster.payload_json import payload_json
+from pyswarm.common.docker_api.cluster.service_json import service_json
+from pyswarm.common.docker_api.cluster.task_json import task_json
 from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, SwarmError
 
 Json = Mapping[str, Any]

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
-from pyswarm.cli.commands.in_sequence import update_with_retry
 from pyswarm.cli.commands.membership.readdress import readdress
-from pyswarm.cli.commands.moving import wait_until_drained
+from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -27,15 +27,15 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
+from pyswarm.cli.commands.task_waits import wait_until_drained
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_nodes
 from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, node_warnings
-from pyswarm.proto.addresses import advertise_address, machine_addresses
-from pyswarm.proto.codec.docker.cluster.node_json import node_json
+from pyswarm.common.docker_api.cluster.node_json import node_json
+from pyswarm.common.node.addresses import advertise_address, machine_addresses
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec

@@ -5,21 +5,21 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.containers import connect_containers
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import report_event
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.images.build_cache import prune_cache
-from pyswarm.cli.commands.images.image_prune import remove_images
+from pyswarm.cli.commands.images.prune import remove_images
 from pyswarm.cli.commands.networks.network import remove_unused_networks
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters
 from pyswarm.cli.commands.volume import remove_volumes, unused_volumes
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.prune import COMMON_FILTERS, build_cache_request, prune_event, select_containers
-from pyswarm.proto.codec.human import size
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.prune import COMMON_FILTERS, build_cache_request, prune_event, select_containers
+from pyswarm.common.values.human import size
 from pyswarm.proto.errors import SwarmError
 
 _filter_option = click.option(

@@ -12,14 +12,14 @@ import click
 
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Column, Row, render_list
 from pyswarm.cli.view.templates import compile_escaping
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.template import compile_template, unescape
-from pyswarm.proto.codec.text_encoding import encoding_of
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.printable import escape_line, escape_message
+from pyswarm.common.template.engine import compile_template, unescape
+from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
-from pyswarm.proto.printable import escape_line, escape_message
 
 Command = Callable[..., Any]
 T = TypeVar("T")

@@ -6,10 +6,10 @@ import platform
 import click
 
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, object_format_option
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.facts import render_fields
+from pyswarm.cli.view.pretty import render_fields
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 

@@ -7,6 +7,7 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime, report_event
+from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_each_failure,
@@ -17,18 +18,17 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes import VOLUME_COLUMNS, StoredVolume, volume_json, volume_rows
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
-from pyswarm.proto.codec.docker.volume_json import FILTERS
-from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.volume_options import volume_problems
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
+from pyswarm.common.docker_api.volume_json import FILTERS
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.specs.volume_options import volume_problems
+from pyswarm.common.validation.problems import raise_if_any
 from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.kept_volumes import read_kept_volumes
 from pyswarm.proto.model.spec import VolumeSpec
 
 

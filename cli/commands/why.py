@@ -7,11 +7,11 @@ from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_template, format_option
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.why import explanation_text
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.v1 import control_pb2 as pb
 
 

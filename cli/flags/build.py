@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from pyswarm.cli.client.build import Directory
 from pyswarm.cli.client.ssh_agent import Agent, key_in
-from pyswarm.proto.codec.dockerfile.addresses import repository_of
-from pyswarm.proto.codec.dockerfile.flags import fields
-from pyswarm.proto.codec.dockerfile.lines import BYTES_MAX
-from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns
+from pyswarm.common.dockerfile.flags import fields
+from pyswarm.common.dockerfile.lines import BYTES_MAX
+from pyswarm.common.dockerfile.patterns import ignore_patterns
+from pyswarm.common.dockerfile.urls import repository_of
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
 SECRET_BYTES_MAX = 500 * 1024

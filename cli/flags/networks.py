@@ -1,6 +1,6 @@
 """Convert network flags to the model: those of `network create`, and `--network` of services (pure).
 
-Validation is in proto/codec/validate_network.py.
+Validation is in common/validation/network.py.
 """
 
 import csv
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.flags.merge import merged
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.proto.codec.subnet_text import AnySubnet, parse_address, parse_subnet
+from pyswarm.common.values.subnets import AnySubnet, parse_address, parse_subnet
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkReference, NetworkSpec, Subnet
 

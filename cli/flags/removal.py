@@ -11,11 +11,11 @@ from typing import Any
 
 from pyswarm.cli.flags.merge import version_of
 from pyswarm.cli.flags.networks import name_among
-from pyswarm.cli.flags.powers import device_names
+from pyswarm.cli.flags.privileges import device_names
 from pyswarm.cli.flags.values import parse_publish
-from pyswarm.proto.codec import constraint
-from pyswarm.proto.codec.affinity import parse_affinity
-from pyswarm.proto.codec.validate_surroundings import parse_host
+from pyswarm.common.specs import constraint
+from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.common.validation.host_settings import parse_host
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.spec import ServiceSpec
 

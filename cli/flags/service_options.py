@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from pyswarm.cli.flags.health import HEALTH_OPTIONS
-from pyswarm.cli.flags.powers import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
-from pyswarm.cli.flags.surroundings import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
+from pyswarm.cli.flags.host_config import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
+from pyswarm.cli.flags.privileges import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
 from pyswarm.cli.flags.types import (
     BYTES,
     CANARY,
@@ -31,7 +31,7 @@ from pyswarm.cli.flags.types import (
     VOLUME_POLICY,
 )
 from pyswarm.cli.flags.unsupported import UNSUPPORTED_OPTIONS
-from pyswarm.proto.codec.log_settings import JSON_FILE, LOG_DRIVERS
+from pyswarm.common.specs.log_settings import JSON_FILE, LOG_DRIVERS
 from pyswarm.proto.model.spec import MODES
 
 _FILE_USE = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"

@@ -9,12 +9,12 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.health import with_health
+from pyswarm.cli.flags.host_config import with_host_config
 from pyswarm.cli.flags.log_driver import with_log_driver
 from pyswarm.cli.flags.merge import merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
-from pyswarm.cli.flags.powers import with_privileges
+from pyswarm.cli.flags.privileges import with_privileges
 from pyswarm.cli.flags.removal import resolve_removals
-from pyswarm.cli.flags.surroundings import with_host_config
 from pyswarm.cli.flags.values import (
     parse_config,
     parse_env,
@@ -25,9 +25,9 @@ from pyswarm.cli.flags.values import (
     parse_secret,
 )
 from pyswarm.cli.flags.words import words_of
-from pyswarm.proto.codec.constraint import label_preferences
-from pyswarm.proto.codec.generic_resources import parse_reservation
-from pyswarm.proto.codec.ports import parse_short_port
+from pyswarm.common.specs.constraint import label_preferences
+from pyswarm.common.specs.generic_resources import parse_reservation
+from pyswarm.common.values.ports import parse_short_port
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import PIDS_MAX, ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (

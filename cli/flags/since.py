@@ -1,6 +1,6 @@
 """Parse `--since` and `--until`: a timestamp, or a duration before now (pure)."""
 
-from pyswarm.proto.codec.docker.times import parse_time_or_age
+from pyswarm.common.docker_api.times import parse_time_or_age
 
 _EARLIEST = 1.0
 """The value of `--since 0`, because a bound of 0 means no bound."""

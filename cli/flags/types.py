@@ -5,8 +5,8 @@ from typing import Any, Generic, TypeVar
 
 import click
 
-from pyswarm.proto.codec.canary import parse_canary
-from pyswarm.proto.codec.units import parse_bytes, parse_duration, parse_nano_cpus
+from pyswarm.common.specs.canary import parse_canary
+from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.states import (
     Availability,

@@ -3,10 +3,10 @@
 import csv
 from collections.abc import Iterable, Mapping, Sequence
 
-from pyswarm.proto.codec.mount_text import with_recursion, with_service_propagation
-from pyswarm.proto.codec.ports import check_protocol, parse_short_port, with_published
-from pyswarm.proto.codec.units import parse_bytes
-from pyswarm.proto.codec.volume_options import LOCAL
+from pyswarm.common.specs.mount_text import with_recursion, with_service_propagation
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.common.values.ports import check_protocol, parse_short_port, with_published
+from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import ConfigReference, FileTarget, Mount, PortConfig, SecretReference, VolumeSpec
 from pyswarm.proto.model.states import MountType, PublishMode

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.view.tasks import natural
-from pyswarm.proto.codec.docker.cluster.task_json import task_error
+from pyswarm.common.docker_api.cluster.task_json import task_error
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateState
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
-from pyswarm.proto.codec.task_waits import (
+from pyswarm.common.rules.task_waits import (
     current_update_config,
     pulled_bytes,
     stall_limit_seconds,

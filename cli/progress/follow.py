@@ -13,7 +13,7 @@ from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Ser
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import ServiceRow
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import NodeState

@@ -1,6 +1,6 @@
 """Render an image pull: one line whenever a layer's status changes (pure)."""
 
-from pyswarm.proto.codec.human import size
+from pyswarm.common.values.human import size
 
 
 class PullLines:

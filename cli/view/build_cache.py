@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.human import ago, size
+from pyswarm.common.values.human import ago, size
 from pyswarm.proto.v1 import build_pb2 as pb
 
 CACHE_COLUMNS = (

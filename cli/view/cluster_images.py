@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.images import split_reference
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.human import ago, size
+from pyswarm.common.values.human import ago, size
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 COLUMNS = (

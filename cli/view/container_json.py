@@ -6,10 +6,10 @@ The id is the task's, times have six fractional digits, and lists are empty rath
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.volumes import StoredVolume
-from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import ContainerView
+from pyswarm.common.docker_api.container_json import inspect_json
+from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Mapping, Sequence
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.human import binary_size, size
+from pyswarm.common.values.human import binary_size, size
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 STATS_COLUMNS = (

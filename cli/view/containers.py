@@ -6,10 +6,10 @@ from types import MappingProxyType
 
 from msgspec import Struct
 
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.human import ago, length, size
-from pyswarm.proto.codec.image_reference import without_digest
+from pyswarm.common.values.human import ago, length, size
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.v1 import local_pb2
 
 CONTAINER_COLUMNS = (

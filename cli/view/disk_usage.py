@@ -9,7 +9,7 @@ from pyswarm.cli.view.containers import StoredContainer
 from pyswarm.cli.view.images import IMAGE_COLUMNS, StoredImage, image_rows
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.volumes import StoredVolume
-from pyswarm.proto.codec.human import size
+from pyswarm.common.values.human import size
 
 _DIGITS = 4
 

@@ -4,13 +4,13 @@ from collections.abc import Iterable
 
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.view.tasks import natural
-from pyswarm.proto.codec.docker.cluster.selection import (
+from pyswarm.common.docker_api.cluster.list_filters import (
     check_filter_values,
     node_matches,
     service_matches,
     task_matches,
 )
-from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.model.objects import Node, Task
 
 

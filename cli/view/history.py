@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.human import ago, size
+from pyswarm.common.values.human import ago, size
 
 COLUMNS = (
     column("IMAGE", "ID"),

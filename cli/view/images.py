@@ -5,12 +5,12 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.image_list import matches_reference
-from pyswarm.proto.codec.human import ago, size
-from pyswarm.proto.codec.image_reference import parse_reference, without_digest
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.image_list import matches_reference
+from pyswarm.common.values.human import ago, size
+from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
 IMAGE_COLUMNS = (

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.cli.view.facts import Field, render_fields
-from pyswarm.proto.codec.node_settings.read import as_toml
+from pyswarm.cli.view.pretty import Field, render_fields
+from pyswarm.common.node_config.parse import as_toml
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.spec import ClusterSpec
 

@@ -8,9 +8,9 @@ from operator import itemgetter
 from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.tasks import SHORT_ID, task_name
-from pyswarm.proto.printable import escape_line
+from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1.types_pb2 import LogPiece
 
 

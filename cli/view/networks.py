@@ -7,9 +7,9 @@ from typing import Any
 
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.cli.view.tasks import SHORT_ID, natural
-from pyswarm.proto.codec.docker.cluster.network_json import driver_of, scope_of, with_prefix
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.networks import passing
+from pyswarm.common.docker_api.cluster.network_json import driver_of, scope_of, with_prefix
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.networks import passing
 from pyswarm.proto.model.objects import Network
 
 Json = dict[str, Any]

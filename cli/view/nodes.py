@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.view.facts import render_fields, rfc3339
+from pyswarm.cli.view.pretty import render_fields, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
-from pyswarm.proto.codec.generic_resources import as_text
-from pyswarm.proto.codec.units import format_bytes, format_nano_cpus
+from pyswarm.common.specs.generic_resources import as_text
+from pyswarm.common.values.units import format_bytes, format_nano_cpus
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.resources import Resources

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pyswarm.cli.view.table import Column, Row, column, render_list
-from pyswarm.proto.codec.human import size
+from pyswarm.common.values.human import size
 from pyswarm.proto.v1 import raft_pb2 as pb
 
 HELD = "held"

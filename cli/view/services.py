@@ -4,17 +4,17 @@ from collections import Counter
 from collections.abc import Sequence
 
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.facts import Field, render_fields, rfc3339
 from pyswarm.cli.view.ports import ports_text
-from pyswarm.cli.view.powers import privilege_fields
+from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.privileges import privilege_fields
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.tasks import SHORT_ID
-from pyswarm.proto.codec.cron import next_run_time
-from pyswarm.proto.codec.docker.cluster.service_json import move_order
-from pyswarm.proto.codec.generic_resources import as_text
-from pyswarm.proto.codec.human import ago
-from pyswarm.proto.codec.image_reference import without_digest
-from pyswarm.proto.codec.units import format_bytes, format_duration, format_nano_cpus
+from pyswarm.common.docker_api.cluster.service_json import move_order
+from pyswarm.common.specs.generic_resources import as_text
+from pyswarm.common.values.cron import next_run_time
+from pyswarm.common.values.human import ago
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.common.values.units import format_bytes, format_duration, format_nano_cpus
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.resources import PIDS_MAX, Resources

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from pyswarm.proto.printable import escape_line
+from pyswarm.common.printable import escape_line
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _WORDS = {

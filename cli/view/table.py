@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pyswarm.cli.view.templates import compile_escaping
-from pyswarm.proto.codec.template import compile_template, heading, unescape
-from pyswarm.proto.printable import escape_line
+from pyswarm.common.printable import escape_line
+from pyswarm.common.template.engine import compile_template, heading, unescape
 
 Row = Mapping[str, Any]
 """One object by Docker's field names."""

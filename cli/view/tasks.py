@@ -6,10 +6,10 @@ from typing import Any
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.ports import ports_text
 from pyswarm.cli.view.table import Row, column
-from pyswarm.proto.codec.docker.cluster.task_json import task_error
-from pyswarm.proto.codec.human import ago
-from pyswarm.proto.codec.image_reference import without_digest
-from pyswarm.proto.codec.task_waits import update_wait_reason, wait_reason
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.rules.task_waits import update_wait_reason, wait_reason
+from pyswarm.common.values.human import ago
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import PublishMode, TaskState
 

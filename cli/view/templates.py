@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from pyswarm.proto.codec.template import compile_template
-from pyswarm.proto.printable import escape_line
+from pyswarm.common.printable import escape_line
+from pyswarm.common.template.engine import compile_template
 
 _FIRST_PLACEHOLDER: Final = 0xD800
 """Lone high surrogates: no decoded text contains them."""

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.pretty import rfc3339
 from pyswarm.cli.view.table import Row, column
 
 VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from pyswarm.cli.view.table import render_table
-from pyswarm.proto.codec.human import ago
-from pyswarm.proto.printable import escape_line
+from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import ago
 from pyswarm.proto.v1 import control_pb2 as pb
 
 NODES_SHOWN = 4

@@ -11,7 +11,7 @@ from botocore import exceptions
 from botocore.config import Config
 from botocore.parsers import ResponseParserError
 
-from pyswarm.deploy.machines.port import DeployError
+from pyswarm.deploy.machines.interface import DeployError
 
 RETRY_REMEDY = "Fix that and run the same command again: it resumes."
 

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.shape import CLUSTER_TAG
-from pyswarm.deploy.machines.port import Artefact, DeployError, Report
+from pyswarm.deploy.machines.interface import Artefact, DeployError, Report
 
 _MISSING = ("404", "NoSuchBucket", "NoSuchKey", "NotFound")
 _BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")

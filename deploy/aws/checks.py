@@ -12,7 +12,7 @@ from urllib.request import Request, urlopen
 from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.groups import instances
 from pyswarm.deploy.aws.shape import Shape
-from pyswarm.deploy.machines.port import DeployError
+from pyswarm.deploy.machines.interface import DeployError
 
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "arm64"}
 _MEMORY_MIB_MIN = 1024

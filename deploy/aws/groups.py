@@ -7,7 +7,7 @@ from typing import Any
 
 from pyswarm.deploy.aws.api import AwsApi, AwsError
 from pyswarm.deploy.aws.shape import CLUSTER_TAG, ROLE_TAG
-from pyswarm.deploy.machines.port import Machine, MachineState, Role
+from pyswarm.deploy.machines.interface import Machine, MachineState, Role
 
 NOT_TERMINATED = {
     "Name": "instance-state-name",

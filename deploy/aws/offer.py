@@ -2,7 +2,7 @@
 
 from pyswarm.deploy.aws.shape import SYSTEMS
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS
-from pyswarm.deploy.machines.port import Offer, Option, Provider, ProviderContext
+from pyswarm.deploy.machines.interface import Offer, Option, Provider, ProviderContext
 
 
 def _open(context: ProviderContext) -> Provider:

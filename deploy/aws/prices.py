@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.shape import MANAGER_ROOT_GIB, Shape
-from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
+from pyswarm.deploy.machines.interface import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _LINUX = {"operatingSystem": "Linux", "tenancy": "Shared", "preInstalledSw": "NA", "capacitystatus": "Used"}
 _NOTE = (

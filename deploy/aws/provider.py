@@ -16,7 +16,7 @@ from pyswarm.deploy.aws.prices import price_of
 from pyswarm.deploy.aws.shape import Shape, artefact_of
 from pyswarm.deploy.aws.stack import OperationResult, Stack, StackState
 from pyswarm.deploy.machines.cloud_options import cloud_shell, public_key_of
-from pyswarm.deploy.machines.port import (
+from pyswarm.deploy.machines.interface import (
     DataLossWarning,
     DeployError,
     DesiredCluster,

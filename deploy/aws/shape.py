@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Options
+from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options
 
 CLUSTER_TAG = "pyswarm:cluster"
 ROLE_TAG = "pyswarm:role"

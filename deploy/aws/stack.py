@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any
 
 from pyswarm.deploy.aws.api import AwsApi, AwsError
-from pyswarm.deploy.machines.port import DeployError, Report
+from pyswarm.deploy.machines.interface import DeployError, Report
 
 POLL_SECONDS = 5.0
 TIMEOUT_SECONDS = 3600.0

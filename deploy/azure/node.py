@@ -13,9 +13,9 @@ from typing import Final, TypeVar
 import aiohttp
 import msgspec
 
-from pyswarm.deploy.boot.port import Cloud, Identity, TerminationNotice
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.deploy.boot.interface import Cloud, Identity, TerminationNotice
 from pyswarm.deploy.boot.settings import FILE, BootSettings, Role
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 
 _STORAGE: Final = "https://storage.azure.com/"

@@ -1,7 +1,7 @@
 """The options of `pyswarm deploy up azure`. Azure's library is imported when the provider is opened."""
 
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS
-from pyswarm.deploy.machines.port import Offer, Option, Provider, ProviderContext
+from pyswarm.deploy.machines.interface import Offer, Option, Provider, ProviderContext
 
 
 def _open(context: ProviderContext) -> Provider:

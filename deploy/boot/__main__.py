@@ -7,16 +7,16 @@ import sys
 
 import aiohttp
 
+from pyswarm.common import log
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.deploy.boot import files, settings
-from pyswarm.deploy.boot.life import TRY_SECONDS, Lifecycle, poll_until
+from pyswarm.deploy.boot.interface import Connect
+from pyswarm.deploy.boot.lifecycle import TRY_SECONDS, Lifecycle, poll_until
 from pyswarm.deploy.boot.machine import Machine
 from pyswarm.deploy.boot.node import LocalNode
-from pyswarm.deploy.boot.port import Connect
-from pyswarm.proto import log
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
 
 METADATA_URL = "http://169.254.169.254"
 

@@ -10,16 +10,16 @@ from typing import Protocol, TypeVar, assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.join_token import parse_join_token
 from pyswarm.deploy.boot import board, joining, upkeep
 from pyswarm.deploy.boot.board import NEWCOMER, ROSTER, Claim, Newcomer, Outcome, Roster, claim_key, outcome_key
+from pyswarm.deploy.boot.interface import Cloud, Identity
 from pyswarm.deploy.boot.joining import BootState, Observation, Step, Term
 from pyswarm.deploy.boot.node import Node
-from pyswarm.deploy.boot.port import Cloud, Identity
 from pyswarm.deploy.boot.settings import Role
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import FailedPrecondition, JoinTokenInvalid
-from pyswarm.proto.join_token import parse_join_token
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

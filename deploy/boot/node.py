@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
+from pyswarm.deploy.boot.interface import Identity
 from pyswarm.deploy.boot.joining import NodeStatus
-from pyswarm.deploy.boot.port import Identity
 from pyswarm.deploy.boot.settings import Role
 from pyswarm.deploy.boot.upkeep import Manager
 from pyswarm.proto.errors import NodeRemoved, Unavailable

@@ -39,7 +39,7 @@ def enable() -> None:
 
 
 def fence() -> None:
-    from pyswarm.worker.network.nft import PacketFilter
+    from pyswarm.worker.network.kernel.nft import PacketFilter
 
     PacketFilter().run(ISOLATION_RULES)
 

@@ -18,13 +18,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan
-from pyswarm.proto.interpreter import check_interpreter
 
 LABS = Path("/var/lib/pyswarm-lab")
 API_PORT = 2377
@@ -64,7 +64,8 @@ class Lab:
         if lab.plan != plan:
             existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
-                f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} workers; "
+                f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
+                "workers; "
                 f"take it down first: pyswarm lab down --name {name}"
             )
         return lab

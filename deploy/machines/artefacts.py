@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from pyswarm.deploy.machines.port import Artefact, DeployError
+from pyswarm.deploy.machines.interface import Artefact, DeployError
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+~-]{0,200}\.(?:deb|tar\.gz)")
 _SHA256 = re.compile(r"[0-9a-f]{64}")

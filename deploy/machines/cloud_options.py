@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.deploy.machines.port import DeployError, Option, Options, ProviderContext
+from pyswarm.deploy.machines.interface import DeployError, Option, Options, ProviderContext
 from pyswarm.deploy.machines.shells import SshShell
 
 CLOUD_OPTIONS = (

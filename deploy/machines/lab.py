@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.deploy.lab.lab import LABS, Lab, LabNotFound
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import LabPlan
-from pyswarm.deploy.machines.port import (
+from pyswarm.deploy.machines.interface import (
     DeployError,
     DesiredCluster,
     Machine,

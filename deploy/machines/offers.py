@@ -4,7 +4,7 @@ import importlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from pyswarm.deploy.machines.port import DeployError, Offer, Provider, ProviderContext
+from pyswarm.deploy.machines.interface import DeployError, Offer, Provider, ProviderContext
 
 
 @dataclass(frozen=True)

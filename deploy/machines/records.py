@@ -15,8 +15,8 @@ from typing import TypeVar
 
 import msgspec
 
-from pyswarm.cli.whole_file import open_atomic
-from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Options
+from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Options
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ import socket
 import struct
 import sys
 
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.supervisor.processes import Process
 
 _DOES_NOT_RUN = 3
@@ -54,8 +54,8 @@ async def start(paths: NodePaths) -> None:
 
 
 async def clear(paths: NodePaths) -> None:
+    from pyswarm.common.node.settings_file import load_startup_settings
     from pyswarm.proto.model.networks import DataPath
-    from pyswarm.proto.settings_file import load_startup_settings
     from pyswarm.worker.network.networks import Networks
 
     if not paths.network_file.exists():

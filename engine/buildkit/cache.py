@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.engine.buildkit.telling import timestamp
+from pyswarm.engine.buildkit.status import timestamp
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit

@@ -13,18 +13,18 @@ from typing import Any, Final
 
 import grpc
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
 from pyswarm.engine.buildkit.cache import filter_records, record_of
 from pyswarm.engine.buildkit.handlers import server_stream_handler, tunnel_handler, unary_handler
 from pyswarm.engine.buildkit.job import Job
-from pyswarm.engine.buildkit.meeting import Rendezvous
+from pyswarm.engine.buildkit.rendezvous import Rendezvous
 from pyswarm.engine.buildkit.session import serve_session
-from pyswarm.engine.buildkit.solving import SolveFailed, Solver
-from pyswarm.engine.buildkit.wishes import definition_of, is_remote_context
+from pyswarm.engine.buildkit.solve_request import definition_of, is_remote_context
+from pyswarm.engine.buildkit.solver import SolveFailed, Solver
+from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.engine.together import run_alongside
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 from pyswarm.proto.v1 import local_pb2, runtime_pb2

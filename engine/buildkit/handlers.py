@@ -7,10 +7,10 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError, Message
 
-from pyswarm.engine.buildkit.joining import Pipe
-from pyswarm.engine.buildkit.solving import SolveFailed
-from pyswarm.engine.buildkit.telling import failure_of
-from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.engine.buildkit.grpc_bridge import Pipe
+from pyswarm.engine.buildkit.solver import SolveFailed
+from pyswarm.engine.buildkit.status import failure_of
+from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 

@@ -1,4 +1,4 @@
-"""A BuildKit client's session, on which the engine makes the calls. File transfer: receiving.py and sending.py."""
+"""A BuildKit client's session, on which the engine makes the calls. File transfer: filesync.py and filesend.py."""
 
 import asyncio
 import base64
@@ -10,7 +10,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from pyswarm.engine.buildkit import joining
+from pyswarm.engine.buildkit import grpc_bridge
 from pyswarm.engine.node import Node
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1 import buildkit_pb2 as kit
@@ -147,10 +147,10 @@ class Session:
                 yield chunk.data
 
 
-async def serve_session(node: Node, headers: Mapping[str, str], pipe: joining.Pipe) -> None:
+async def serve_session(node: Node, headers: Mapping[str, str], pipe: grpc_bridge.Pipe) -> None:
     """Register the session named in `headers` for builds, until its connection ends. Raises SwarmError."""
     name = headers.get(ID_HEADER, "")
     key = headers.get("x-docker-expose-session-sharedkey") or name
-    async with joining.open_bridged_channel(node.paths.run) as (channel, local_socket):
+    async with grpc_bridge.open_bridged_channel(node.paths.run) as (channel, local_socket):
         with node.buildkit.sessions.registered(name, Session(channel, key[-_KEY_CHARACTERS_MAX:])):
-            await joining.splice(pipe, local_socket)
+            await grpc_bridge.splice(pipe, local_socket)

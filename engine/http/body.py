@@ -6,7 +6,7 @@ from typing import Final
 
 import h11
 
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.wire import Wire
 
 HEAD_BYTES_MAX: Final = 1 << 20

@@ -1,4 +1,4 @@
-"""Serve one HTTP connection: read a request, dispatch it to its route, repeat. reply.py writes the responses."""
+"""Serve one HTTP connection: read a request, dispatch it to its route, repeat. response_writer.py writes the responses."""
 
 import asyncio
 from contextlib import suppress
@@ -6,17 +6,17 @@ from typing import Final
 
 import h11
 
-from pyswarm.engine.http.answers import Buffered, Hijacked, Response, Streamed, json_response
+from pyswarm.common.log import get_logger
 from pyswarm.engine.http.body import RequestReader
-from pyswarm.engine.http.failures import ClientDisconnected, HttpError, message_of, status_of
-from pyswarm.engine.http.reply import ResponseWriter
+from pyswarm.engine.http.errors import ClientDisconnected, HttpError, message_of, status_of
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.response_writer import ResponseWriter
+from pyswarm.engine.http.responses import Buffered, Hijacked, Response, Streamed, json_response
 from pyswarm.engine.http.router import Router
 from pyswarm.engine.http.target import read_target
 from pyswarm.engine.http.wire import Wire
 from pyswarm.engine.node import Node
 from pyswarm.proto.errors import Internal, SwarmError
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from pyswarm.common.docker_api.filters import Filters, parse_filters
+from pyswarm.common.docker_api.json_object import JsonObject, parse_json
+from pyswarm.common.docker_api.times import parse_timestamp
 from pyswarm.engine.http.body import RequestReader
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.docker.filters import Filters, parse_filters
-from pyswarm.proto.codec.docker.members import JsonObject, parse_json
-from pyswarm.proto.codec.docker.times import parse_timestamp
 from pyswarm.proto.errors import InvalidArgument
 
 _LARGE_CHUNK_BYTES = 1 << 19

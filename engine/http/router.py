@@ -4,8 +4,8 @@ import importlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from pyswarm.engine.http.answers import Response
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response
 
 Handler = Callable[[Request], Awaitable[Response]]
 

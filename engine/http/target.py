@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import parse_qs, quote, unquote
 
-from pyswarm.proto.codec.docker.versions import OLDEST, version_text
+from pyswarm.common.docker_api.versions import OLDEST, version_text
 from pyswarm.proto.errors import InvalidArgument
 
 FIELDS_MAX: Final = 10_000

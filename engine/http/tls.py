@@ -12,14 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.common.daemon.engine_sockets import CLIENT_UNIT, SERVER_UNIT, EngineSettings
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.roles import OU_OF_ROLE
+from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.engine.http.revoked import RevokedFile
 from pyswarm.engine.http.wire import CHUNK_BYTES, Wire
-from pyswarm.proto.engine_sockets import CLIENT_UNIT, SERVER_UNIT, EngineSettings
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.roles import OU_OF_ROLE
 from pyswarm.proto.rpc.tls import ROOT_CA
 
 log = get_logger(__name__)

@@ -9,7 +9,7 @@ import termios
 from contextlib import suppress
 from typing import Final
 
-from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.engine.http.errors import ClientDisconnected
 
 CHUNK_BYTES: Final = 256 * 1024
 

@@ -1,4 +1,4 @@
-"""The Docker API's endpoints. Each calls the node's daemons, and `proto/codec/docker` builds the response.
+"""The Docker API's endpoints. Each calls the node's daemons, and `common/docker_api` builds the response.
 
 Each module here has a `routes = Routes()`, and is listed below under the first segment of each of its paths.
 """
@@ -17,9 +17,9 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     # Containers, and what goes in and out of them.
     "containers": (
         "containers",
-        "containers_life",
+        "containers_lifecycle",
         "attach",
-        "build_taking",
+        "commit",
         "exec",
         "files",
         "logs",
@@ -34,7 +34,7 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "build": ("build",),
     "grpc": ("buildkit",),
     "session": ("buildkit",),
-    "commit": ("build_taking",),
+    "commit": ("commit",),
     "distribution": ("images_transfer",),
     # Volumes.
     "volumes": ("volumes",),
@@ -45,6 +45,6 @@ MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "nodes": ("cluster.nodes",),
     "services": ("cluster.services", "cluster.logs"),
     "tasks": ("cluster.tasks", "cluster.logs"),
-    "secrets": ("cluster.payloads",),
-    "configs": ("cluster.payloads",),
+    "secrets": ("cluster.secrets_and_configs",),
+    "configs": ("cluster.secrets_and_configs",),
 }

@@ -2,19 +2,19 @@
 
 from collections.abc import Callable
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_bytes
+from pyswarm.common.values.detach_keys import DEFAULT_KEYS, parse_keys
 from pyswarm.engine.http import websocket
-from pyswarm.engine.http.answers import RAW_STREAM, Hijacked, HijackHandler, Response, empty, stream_type
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import RAW_STREAM, Hijacked, HijackHandler, Response, empty, stream_type
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.http.wire import Wire
 from pyswarm.engine.lookup import emit_event, find_container, must_run
 from pyswarm.engine.routes.logs import chosen_streams, require_readable_log
 from pyswarm.engine.streams.call import ProcessCall
-from pyswarm.engine.streams.ends import ClientStream, WebSocketStream
+from pyswarm.engine.streams.client_stream import ClientStream, WebSocketStream
 from pyswarm.engine.streams.relay import InputOptions, Relay
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.detach_keys import DEFAULT_KEYS, parse_keys
-from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, log_bytes
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

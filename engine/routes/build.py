@@ -7,21 +7,21 @@ from typing import Any
 
 import msgspec
 
-from pyswarm.engine.heap import roomy_heap
-from pyswarm.engine.http.answers import OnDisconnect, Response, empty, json_response, progress
-from pyswarm.engine.http.failures import HttpError
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOREVER_SECONDS
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.build import ClassicLines, short
-from pyswarm.proto.codec.docker.image_login import logins_of
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.build import ClassicLines, short
+from pyswarm.common.docker_api.prune import (
     BUILD_CACHE_FILTERS,
     build_cache_request,
 )
-from pyswarm.proto.codec.dockerfile.flags import extra_host
-from pyswarm.proto.codec.image_reference import parse_reference
+from pyswarm.common.docker_api.registry_auth import logins_of
+from pyswarm.common.dockerfile.flags import extra_host
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.engine.heap import roomy_heap
+from pyswarm.engine.http.errors import HttpError
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import OnDisconnect, Response, empty, json_response, progress
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.node import FOREVER_SECONDS
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, types_pb2

@@ -3,11 +3,11 @@
 from contextlib import aclosing
 from functools import partial
 
-from pyswarm.engine.buildkit import joining
+from pyswarm.engine.buildkit import grpc_bridge
 from pyswarm.engine.buildkit.control import Control
 from pyswarm.engine.buildkit.session import ID_HEADER, serve_session
-from pyswarm.engine.http.answers import Hijacked, Response
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Hijacked, Response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.http.wire import Wire
 from pyswarm.proto.errors import InvalidArgument
@@ -26,7 +26,7 @@ async def control(request: Request) -> Response:
 
     async def handler(wire: Wire) -> None:
         async with aclosing(Control(request.node)) as calls:
-            await joining.serve(wire, calls.handlers(), request.node.paths.run)
+            await grpc_bridge.serve(wire, calls.handlers(), request.node.paths.run)
 
     return Hijacked(handler, upgrade="h2c")
 

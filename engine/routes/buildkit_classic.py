@@ -10,12 +10,12 @@ import msgspec
 
 from pyswarm.engine.buildkit.control import host_gateway
 from pyswarm.engine.buildkit.job import Job
-from pyswarm.engine.buildkit.solving import SolveFailed, Solver
-from pyswarm.engine.buildkit.wishes import UPLOAD
-from pyswarm.engine.http.answers import Response, empty, progress
+from pyswarm.engine.buildkit.solve_request import UPLOAD
+from pyswarm.engine.buildkit.solver import SolveFailed, Solver
+from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, progress
 from pyswarm.engine.routes.build import Ulimit, typed_query
-from pyswarm.engine.together import run_alongside
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 

@@ -1,4 +1,4 @@
-"""Create, list, inspect and remove containers. Starting and stopping are in containers_life.py."""
+"""Create, list, inspect and remove containers. Starting and stopping are in containers_lifecycle.py."""
 
 import asyncio
 from collections.abc import Mapping
@@ -9,29 +9,29 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.engine.http.answers import JSON, Buffered, Response, empty, json_response
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container_id
-from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.engine.routes.containers_life import dispatch_by_owner, kernel_warnings
-from pyswarm.engine.routes.images_found import image_named
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker import container_list
-from pyswarm.proto.codec.docker.container_body.create import parse_create_request
-from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_rows import RowCache
-from pyswarm.proto.codec.docker.container_state import UP, ContainerView, join_records
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.image_list import no_such_image
-from pyswarm.proto.codec.docker.image_progress import platform_in, platform_mismatch
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clients.container_lookup import resolve_bounds
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api import container_list
+from pyswarm.common.docker_api.container_body.create import parse_create_request
+from pyswarm.common.docker_api.container_json import inspect_json
+from pyswarm.common.docker_api.container_rows import RowCache
+from pyswarm.common.docker_api.container_state import UP, ContainerView, join_records
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.image_list import no_such_image
+from pyswarm.common.docker_api.image_progress import platform_in, platform_mismatch
+from pyswarm.common.docker_api.prune import (
     COMMON_FILTERS,
     prune_event,
     select_containers,
 )
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import JSON, Buffered, Response, empty, json_response
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.lookup import find_container_id
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.containers_lifecycle import dispatch_by_owner, kernel_warnings
+from pyswarm.engine.routes.image_lookup import image_named
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.container_lookup import resolve_bounds
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb

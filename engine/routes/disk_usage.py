@@ -3,16 +3,16 @@
 from collections import Counter
 from typing import Any, Final
 
-from pyswarm.engine.http.answers import Response, json_response
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.container_list import list_json
+from pyswarm.common.docker_api.image_json import summary_json
+from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.docker_api.volume_json import volume_json
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.engine.routes.containers import list_containers_and_images
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.container_list import list_json
-from pyswarm.proto.codec.docker.image_json import summary_json
-from pyswarm.proto.codec.docker.times import rfc3339
-from pyswarm.proto.codec.docker.volume_json import volume_json
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -6,15 +6,15 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final
 
-from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line
+from pyswarm.common.clients.container_lookup import add_current_ids
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.events import FILTERS, event_json, matches_filters
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import Node
-from pyswarm.engine.routes.cluster.facts import cluster_events
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.events import FILTERS, event_json, matches_filters
-from pyswarm.proto.container_lookup import add_current_ids
+from pyswarm.engine.routes.cluster.info_events import cluster_events
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

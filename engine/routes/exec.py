@@ -4,24 +4,24 @@ import asyncio
 import os
 from typing import Final
 
-from pyswarm.engine.http.answers import Hijacked, Response, empty, json_response
+from pyswarm.common.docker_api.failed_start import failed_start
+from pyswarm.common.docker_api.frames import STDERR, STDOUT
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.printable import escape_message
+from pyswarm.common.values.detach_keys import DEFAULT_KEYS, parse_keys
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Hijacked, Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.http.wire import Wire
 from pyswarm.engine.lookup import emit_event, find_container, must_run
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.attach import hijacked, size_in, terminal_size
 from pyswarm.engine.streams.call import ProcessCall
-from pyswarm.engine.streams.ends import ClientStream
+from pyswarm.engine.streams.client_stream import ClientStream
 from pyswarm.engine.streams.execs import Exec
 from pyswarm.engine.streams.relay import InputOptions, Relay
-from pyswarm.proto.codec.detach_keys import DEFAULT_KEYS, parse_keys
-from pyswarm.proto.codec.docker.failed_start import failed_start
-from pyswarm.proto.codec.docker.frames import STDERR, STDOUT
-from pyswarm.proto.codec.docker.members import JsonObject
-from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
-from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()

@@ -4,11 +4,11 @@ import base64
 import stat
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 
-from pyswarm.engine.http.answers import TAR, Buffered, Response, Streamed, empty, json_line
+from pyswarm.common.docker_api.file_stat import stat_json
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import TAR, Buffered, Response, Streamed, empty, json_line
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import emit_event, find_container
-from pyswarm.proto.codec.docker.file_stat import stat_json
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

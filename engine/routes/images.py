@@ -4,24 +4,24 @@ from contextlib import suppress
 
 import msgspec
 
-from pyswarm.engine.http.answers import Response, empty, json_response
-from pyswarm.engine.http.failures import HttpError
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.engine.routes.images_found import all_images, image_named
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker import image_list
-from pyswarm.proto.codec.docker.image_json import history_json, inspect_json, summary_json
-from pyswarm.proto.codec.docker.image_progress import reference_in
-from pyswarm.proto.codec.docker.image_removal import check_removal, removal_json
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api import image_list
+from pyswarm.common.docker_api.image_json import history_json, inspect_json, summary_json
+from pyswarm.common.docker_api.image_progress import reference_in
+from pyswarm.common.docker_api.image_removal import check_removal, removal_json
+from pyswarm.common.docker_api.prune import (
     IMAGE_FILTERS,
     prune_event,
     select_images,
 )
+from pyswarm.common.node.kept_images import read_kept_images
+from pyswarm.engine.http.errors import HttpError
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.image_lookup import all_images, image_named
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.kept_images import read_kept_images
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()

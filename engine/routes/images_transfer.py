@@ -9,17 +9,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.engine.heap import roomy_heap
-from pyswarm.engine.http.answers import TAR, OnDisconnect, Response, Streamed, json_response, progress
-from pyswarm.engine.http.failures import ClientDisconnected, HttpError
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.engine.routes.build_taking import import_image
-from pyswarm.engine.routes.images_found import image_named
-from pyswarm.proto.codec.docker.image_json import distribution_json
-from pyswarm.proto.codec.docker.image_login import login_of
-from pyswarm.proto.codec.docker.image_progress import (
+from pyswarm.common.docker_api.image_json import distribution_json
+from pyswarm.common.docker_api.image_progress import (
     PullLines,
     loaded_lines,
     platform_in,
@@ -29,7 +20,16 @@ from pyswarm.proto.codec.docker.image_progress import (
     push_lines,
     reference_in,
 )
-from pyswarm.proto.codec.image_reference import ImageReference
+from pyswarm.common.docker_api.registry_auth import login_of
+from pyswarm.common.values.image_reference import ImageReference
+from pyswarm.engine.heap import roomy_heap
+from pyswarm.engine.http.errors import ClientDisconnected, HttpError
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import TAR, OnDisconnect, Response, Streamed, json_response, progress
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.engine.routes.commit import import_image
+from pyswarm.engine.routes.image_lookup import image_named
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

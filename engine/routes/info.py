@@ -7,15 +7,15 @@ import platform
 import uuid
 from pathlib import Path
 
-from pyswarm.engine.http.answers import Response, json_response
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.info import Machine, info_json
+from pyswarm.common.node.settings_file import settings_in_force
+from pyswarm.common.node_config.parse import settings_of
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, json_response
 from pyswarm.engine.http.router import Routes
-from pyswarm.engine.routes.cluster.facts import swarm_info
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.info import Machine, info_json
-from pyswarm.proto.codec.node_settings.read import settings_of
+from pyswarm.engine.routes.cluster.info_events import swarm_info
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import settings_in_force
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()

@@ -4,18 +4,18 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Final
 
-from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line, log_response
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_bytes
+from pyswarm.common.printable import escape_message
+from pyswarm.common.specs.log_settings import READABLE
+from pyswarm.common.values.units import whole_number
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line, log_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_standalone, is_up
 from pyswarm.engine.node import Node
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, log_bytes
-from pyswarm.proto.codec.log_settings import READABLE
-from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument, Unavailable
-from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -2,25 +2,25 @@
 
 from contextlib import suppress
 
-from pyswarm.engine.http.answers import Response, empty, json_response
-from pyswarm.engine.http.failures import HttpError
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.lookup import find_container, is_standalone
-from pyswarm.engine.routes.network_keepers import call_managers, cluster_networks, find_network, local_networks
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker import networks as shown
-from pyswarm.proto.codec.docker.container_body.endpoints import endpoint_of
-from pyswarm.proto.codec.docker.container_state import name_of
-from pyswarm.proto.codec.docker.network_requests import new_network
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api import networks as shown
+from pyswarm.common.docker_api.container_body.endpoints import endpoint_of
+from pyswarm.common.docker_api.container_state import name_of
+from pyswarm.common.docker_api.network_requests import new_network
+from pyswarm.common.docker_api.prune import (
     COMMON_FILTERS,
     prune_event,
     select_networks,
 )
-from pyswarm.proto.codec.docker.shown_ids import shown_id
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.engine.http.errors import HttpError
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.lookup import find_container, is_standalone
+from pyswarm.engine.routes.network_lookup import call_managers, cluster_networks, find_network, local_networks
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.objects import Network

@@ -1,7 +1,7 @@
 """`/_ping`, which every client calls first. It needs no other daemon."""
 
-from pyswarm.engine.http.answers import Buffered, Response
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Buffered, Response
 from pyswarm.engine.http.router import Routes
 
 routes = Routes()

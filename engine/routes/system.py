@@ -3,13 +3,13 @@
 import os
 import sys
 
-from pyswarm.engine.http.answers import Response, json_response
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.common.docker_api.registry_auth import login_in
+from pyswarm.common.docker_api.versions import version_json
+from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, normalize_registry
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, json_response
 from pyswarm.engine.http.router import Routes
-from pyswarm.proto.codec.docker.image_login import login_in
-from pyswarm.proto.codec.docker.versions import version_json
-from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, normalize_registry
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -4,17 +4,17 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from pyswarm.engine.http.answers import JSON, OnDisconnect, Response, Streamed, json_line, json_response
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.container_state import name_of
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.docker_api.stats import stats_json
+from pyswarm.common.docker_api.top import top_json
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import emit_event, find_container, must_run
 from pyswarm.engine.node import Node
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.container_state import name_of
-from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.docker.stats import stats_json
-from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

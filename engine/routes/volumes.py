@@ -3,21 +3,21 @@
 import secrets
 from contextlib import suppress
 
-from pyswarm.engine.http.answers import Response, empty, json_response
-from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.router import Routes
-from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.prune import (
     VOLUME_FILTERS,
     prune_event,
     select_volumes,
 )
-from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.docker.volume_json import FILTERS, filter_volumes, volume_json
-from pyswarm.proto.codec.volume_options import LOCAL
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.docker_api.volume_json import FILTERS, filter_volumes, volume_json
+from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.proto.kept_volumes import read_kept_volumes
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()

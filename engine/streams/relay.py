@@ -4,12 +4,12 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from pyswarm.engine.http.failures import ClientDisconnected
+from pyswarm.common.docker_api.frames import STDERR, STDOUT
+from pyswarm.common.values.detach_keys import DetachKeys
+from pyswarm.engine.concurrency import run_alongside
+from pyswarm.engine.http.errors import ClientDisconnected
 from pyswarm.engine.streams.call import ProcessCall
-from pyswarm.engine.streams.ends import ClientStream
-from pyswarm.engine.together import run_alongside
-from pyswarm.proto.codec.detach_keys import DetachKeys
-from pyswarm.proto.codec.docker.frames import STDERR, STDOUT
+from pyswarm.engine.streams.client_stream import ClientStream
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 LAST_INPUT_SECONDS: Final = 0.2

@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import Final
 
 from pyswarm.manager.allocator.hosts import NO_ADDRESS, hosts_of, no_address_on, number_of, text_of
-from pyswarm.manager.allocator.users import tasks_on
+from pyswarm.manager.allocator.network_usage import tasks_on
 from pyswarm.manager.store.kinds import KIND_NAMED, addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event

@@ -13,9 +13,9 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
 from itertools import count
 from typing import Final, NamedTuple
 
+from pyswarm.common.values.network_address import derive_ipv6
+from pyswarm.common.values.subnets import AnySubnet, parse_subnet
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.network_address import derive_ipv6
-from pyswarm.proto.codec.subnet_text import AnySubnet, parse_subnet
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_SUBNET_SIZE, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import Network
@@ -114,7 +114,8 @@ class SubnetAllocator:
         if other is None:
             return ()
         return (
-            f"network {spec.name}: subnet {subnet} overlaps {other.description}; containers on the network cannot reach what "
+            f"network {spec.name}: subnet {subnet} overlaps {other.description}; containers on the network cannot "
+            "reach what "
             "has an address of the subnet there. If they have to, give it another subnet.",
         )
 

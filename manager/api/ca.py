@@ -9,6 +9,10 @@ from typing import Any
 
 from cryptography import x509
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.manager.ca.docker_api import issue_for_docker_api
 from pyswarm.manager.ca.issue import check_clock, issue
 from pyswarm.manager.ca.renewal import (
@@ -25,8 +29,6 @@ from pyswarm.manager.store.changes import Create, Expect, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import (
     InvalidArgument,
     JoinTokenInvalid,
@@ -34,8 +36,6 @@ from pyswarm.proto.errors import (
     NotFound,
     PermissionDenied,
 )
-from pyswarm.proto.identity import NodeIdentity
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability, NodeState, Role

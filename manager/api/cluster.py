@@ -4,23 +4,23 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
+from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.ca.tokens import rotate_join_token
-from pyswarm.manager.orchestrator.cluster import update_cluster
+from pyswarm.manager.operations.cluster import update_cluster
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.codec.validate import validate_cluster_spec
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import Internal, InvalidArgument
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.unlock_key import UNLOCK_KEY_BYTES
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -12,35 +12,35 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.validation.specs import validate_node_spec, validate_service_spec
+from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.cluster import ClusterMethods, require_cluster
-from pyswarm.manager.api.encoded import NodeMessageCache
 from pyswarm.manager.api.events import stream_events
 from pyswarm.manager.api.explain import explain, explanation_message
 from pyswarm.manager.api.listing import encode_service_list, with_reachability
-from pyswarm.manager.api.payloads import PayloadMethods
+from pyswarm.manager.api.node_cache import NodeMessageCache
+from pyswarm.manager.api.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service
 from pyswarm.manager.api.stacks import StackMethods
 from pyswarm.manager.api.tasks import TaskMethods
-from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.api.watch import watch_events
 from pyswarm.manager.api.writes import WriteMethods, as_sent_in
 from pyswarm.manager.explain.explanation import task_name
 from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.leader.roles import check_demotion
-from pyswarm.manager.orchestrator import services as decide
-from pyswarm.manager.orchestrator.nodes import remove_node
+from pyswarm.manager.operations import services as decide
+from pyswarm.manager.operations.nodes import remove_node
 from pyswarm.manager.orchestrator.rebalance import PlannedMove, check_can_be_rebalanced, rebalance
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.codec.validate import validate_node_spec, validate_service_spec
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import NodeSpec, ServiceSpec
 from pyswarm.proto.model.states import Role

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
+from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.cluster import require_cluster
 from pyswarm.manager.api.listing import encode_service_list, with_reachability
 from pyswarm.manager.api.public import public
 from pyswarm.manager.api.selection import find_nodes
 from pyswarm.manager.api.tasks import list_tasks
-from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator
 
-from pyswarm.manager.explain.happenings import KINDS, user_events
+from pyswarm.common.clock import Clock
+from pyswarm.manager.explain.events import KINDS, user_events
 from pyswarm.manager.store.store import Commit, Store, Subscription
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import InvalidArgument, VersionTooOld
 from pyswarm.proto.v1 import control_pb2 as pb
 

@@ -7,7 +7,7 @@ from pyswarm.manager.explain.explanation import (
     explain_service,
     explain_task,
 )
-from pyswarm.manager.explain.story import Commits
+from pyswarm.manager.explain.history import Commits
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import control_pb2 as pb

@@ -3,14 +3,14 @@
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
+from pyswarm.common.clock import Clock
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
-from pyswarm.manager.orchestrator import cluster_images as decide
+from pyswarm.manager.operations import cluster_images as decide
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.rpc.identity import current_caller

@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.selection import find_services, in_stack
-from pyswarm.manager.api.turns import encode_in_batches
-from pyswarm.manager.orchestrator.services import ReplicaCounts, service_counts
+from pyswarm.manager.operations.services import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message

@@ -11,15 +11,15 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any
 
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.log_deduplication import LogDeduplicator
 from pyswarm.manager.api.needs import PathQuestions
 from pyswarm.manager.api.selection import find_tasks, one_service
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Selector, Store
-from pyswarm.proto.codec.told_lines import LogDeduplicator
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Object, Task
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.rpc.identity import check_caller, current_caller

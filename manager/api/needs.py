@@ -1,7 +1,7 @@
 """The Needs service: check whether nodes have the host paths that services need.
 
 Queries a few nodes first, and stops once one has all the paths. Runs on the leader and persists nothing.
-`manager/explain/needs.py` builds the queries and interprets the answers; the log broker's streams carry them. The
+`manager/explain/host_paths.py` builds the queries and interprets the answers; the log broker's streams carry them. The
 result for an older, disconnected or slow node stays unknown.
 """
 
@@ -10,15 +10,22 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from pyswarm.manager.explain.needs import NODES_ASKED_MAX, Answers, PathCheck, path_checks, paths_by_node, warnings_of
-from pyswarm.manager.explain.powers import NodePolicies
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.specs.privileges import privileges_of
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.explain.host_paths import (
+    NODES_ASKED_MAX,
+    Answers,
+    PathCheck,
+    path_checks,
+    paths_by_node,
+    warnings_of,
+)
+from pyswarm.manager.explain.privileges import NodePolicies
 from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.codec.powers import privileges_of
-from pyswarm.proto.codec.validate import validate_service_spec
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import needs_pb2 as pb

@@ -9,25 +9,25 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from pyswarm.manager.allocator.users import is_used
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.validation.network import RESERVED_NAMES, validate_network
+from pyswarm.common.validation.network_attachments import alias_problems
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.manager.allocator.network_usage import is_used
+from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.selection import find_networks, one_network
-from pyswarm.manager.api.turns import encode_in_batches
 from pyswarm.manager.dispatcher.networks import full_network_update
-from pyswarm.manager.orchestrator.attachments import connect, connect_standalone, disconnect, disconnect_standalone
-from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network
-from pyswarm.manager.orchestrator.network_references import awaits_upgrade, check_networks_known
-from pyswarm.manager.orchestrator.networks import create_network
+from pyswarm.manager.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
+from pyswarm.manager.operations.network_references import awaits_upgrade, check_networks_known
+from pyswarm.manager.operations.network_removal import prune_networks, remove_network
+from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.codec.own_ids import is_standalone_id
-from pyswarm.proto.codec.problems import raise_if_any
-from pyswarm.proto.codec.validate_network import RESERVED_NAMES, validate_network
-from pyswarm.proto.codec.validate_references import alias_problems
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.networks import NetworkSpec

@@ -7,13 +7,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import ManagerStatus, Node
 from pyswarm.proto.model.states import Reachability, Role
 from pyswarm.proto.rpc.identity import current_caller

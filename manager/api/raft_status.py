@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.manager.member.agreement import checkpoints_of
+from pyswarm.manager.member.corruption_check import checkpoints_of
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.status import MemberReport, RaftRole, group_status
 from pyswarm.manager.store.store import Store

@@ -3,17 +3,17 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from pyswarm.manager.allocator.users import present_networks
-from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.name_resolution import (
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.entropy import ID_LENGTH
+from pyswarm.common.rules.reference_resolution import (
     id_in,
     may_be_shown_id,
     resolve,
     service_in,
     task_candidate,
 )
-from pyswarm.proto.entropy import ID_LENGTH
+from pyswarm.manager.allocator.network_usage import present_networks
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task
 

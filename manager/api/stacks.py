@@ -4,21 +4,21 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from pyswarm.manager.api.payloads import config_spec, off_loop_for_templates, secret_spec
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.validation.network import validate_network
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.api.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.preview import Forecast, changed_specs, forecast
-from pyswarm.manager.orchestrator.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
 from pyswarm.manager.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.codec.validate import validate_service_spec
-from pyswarm.proto.codec.validate_network import validate_network
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb

@@ -5,11 +5,11 @@ from typing import Any
 
 from msgspec import Struct
 
-from pyswarm.manager.api.encoded import NodeMessageCache
+from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.listing import networks_with
+from pyswarm.manager.api.node_cache import NodeMessageCache
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
-from pyswarm.manager.api.turns import encode_in_batches
-from pyswarm.manager.orchestrator.corrected import runs_the_same
+from pyswarm.manager.orchestrator.pending_revision import runs_the_same
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store

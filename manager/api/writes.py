@@ -9,10 +9,12 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, cast
 
-from pyswarm.manager.api.payloads import config_spec, off_loop_for_templates, secret_spec
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.api.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.selection import one_config, one_secret, one_service
-from pyswarm.manager.orchestrator import services
-from pyswarm.manager.orchestrator.secrets import create_payload, relabel_payload, remove_payload
+from pyswarm.manager.operations import services
+from pyswarm.manager.operations.secrets import create_payload, relabel_payload, remove_payload
 from pyswarm.manager.store.batch import EntryTooLarge
 from pyswarm.manager.store.changes import Create, Expect, Plan, Update
 from pyswarm.manager.store.conflict import Conflict
@@ -21,8 +23,6 @@ from pyswarm.manager.store.gather import Decide, gather
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import check_understood, from_message
-from pyswarm.proto.codec.validate import validate_service_spec
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import InvalidArgument, NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.objects import AsSent
 from pyswarm.proto.model.spec import ServiceSpec

@@ -8,9 +8,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from pyswarm.common.daemon.engine_sockets import CLIENT_UNIT, SERVER_UNIT
 from pyswarm.manager.ca.issue import leaf
 from pyswarm.manager.ca.root import key_from_pem
-from pyswarm.proto.engine_sockets import CLIENT_UNIT, SERVER_UNIT
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import RootCA
 

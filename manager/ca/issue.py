@@ -6,12 +6,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from pyswarm.common.pki.identity import NodeIdentity, subject
+from pyswarm.common.pki.roles import OU_OF_ROLE
 from pyswarm.manager.ca.root import BACKDATE_SECONDS, ROOT_NAME, certificate_time, key_from_pem, leaf_usage
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.identity import NodeIdentity, subject
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.roles import OU_OF_ROLE
 
 
 def issue(

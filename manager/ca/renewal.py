@@ -10,13 +10,13 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec.structs import replace
 
+from pyswarm.common.pki.csr import is_renewal_signed
+from pyswarm.common.pki.identity import NodeIdentity, identity_of_subject
 from pyswarm.manager.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.store.changes import Expect, Plan, Update
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.csr import is_renewal_signed
 from pyswarm.proto.errors import MANAGER_ANEW, NodeRemoved, NotFound, PermissionDenied
-from pyswarm.proto.identity import NodeIdentity, identity_of_subject
 from pyswarm.proto.model.objects import Node, RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.identity import Caller

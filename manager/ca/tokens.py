@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
+from pyswarm.common.pki.join_token import make_join_token, parse_join_token, root_digest, same_token
 from pyswarm.proto.errors import JoinTokenInvalid
-from pyswarm.proto.join_token import make_join_token, parse_join_token, root_digest, same_token
 from pyswarm.proto.model.objects import JoinTokens, RootCA
 from pyswarm.proto.model.states import Role
 

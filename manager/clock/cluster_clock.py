@@ -1,7 +1,7 @@
 """A wall clock that does not jump by itself. monitor.py decides when it does."""
 
+from pyswarm.common.clock import Clock, wall_offset
 from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
-from pyswarm.proto.clock import Clock, wall_offset
 
 
 class ClusterClock:

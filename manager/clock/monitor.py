@@ -9,6 +9,8 @@ import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from pyswarm.common.clock import wall_offset
+from pyswarm.common.log import get_logger
 from pyswarm.manager.clock.agreement import PeerClock, Readings, TimeSelector, agree
 from pyswarm.manager.clock.cluster_clock import ClusterClock
 from pyswarm.manager.dispatcher.clock_skew import CLOCK_REMEDY, DISRUPTIVE_SECONDS, describe_skew
@@ -16,9 +18,7 @@ from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.raft.records.codec import ClockSample
 from pyswarm.manager.raft.records.membership import majority
-from pyswarm.proto.clock import wall_offset
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.kept_volumes import service_volumes_on
+from pyswarm.manager.dispatcher.service_volumes import service_volumes_on
 from pyswarm.manager.orchestrator.in_place import template_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event

@@ -9,9 +9,9 @@ from functools import lru_cache
 
 from msgspec import Struct
 
+from pyswarm.common.rules.image_retention import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, retention_key
 from pyswarm.manager.dispatcher.assignments import AssignedTask
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.image_keeping import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, retention_key
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.objects import ClusterImage, Task
 from pyswarm.proto.model.states import TaskState

@@ -1,8 +1,8 @@
 """Node liveness: sessions, heartbeats and heartbeat timeouts (pure: the caller passes the time).
 
-The timeouts and their reasons are in `proto/silence.py`, which agents use too. A closed connection does not shorten the
-timeout: a killed agent also closes its connection, and its supervisor restarts it, with its tasks, within the grace
-period.
+The timeouts and their reasons are in `common/heartbeat_timing.py`, which agents use too. A closed connection does not
+shorten the timeout: a killed agent also closes its connection, and its supervisor restarts it, with its tasks, within
+the grace period.
 
 The grace period adapts. A node whose heartbeats have been late gets that much more time, and each node is held to the
 heartbeat period that it was last sent.
@@ -12,7 +12,7 @@ import heapq
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from pyswarm.proto.silence import (
+from pyswarm.common.heartbeat_timing import (
     FIRST_SESSION_SECONDS,
     LATENESS_SECONDS_MAX,
     NEW_LEADER_SECONDS,

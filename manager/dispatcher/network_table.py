@@ -1,8 +1,8 @@
 """Incrementally update the views of all networks and of the routing mesh from store events (pure).
 
 Events only identify the objects to check. Each object's old contribution is computed from the previous snapshot and its
-new one from the current snapshot (presence.py), so nothing but its endpoints is cached for a task. A task whose service
-has neither networks nor ingress ports costs one set lookup.
+new one from the current snapshot (contribution.py), so nothing but its endpoints is cached for a task. A task whose
+service has neither networks nor ingress ports costs one set lookup.
 """
 
 from collections import Counter
@@ -12,9 +12,9 @@ from itertools import chain
 
 from msgspec import Struct
 
+from pyswarm.manager.dispatcher.contribution import MESH, Contribution, of_attachment, of_entry, of_task
 from pyswarm.manager.dispatcher.mesh import has_mesh, ingress_ports
 from pyswarm.manager.dispatcher.networks import is_placed, is_serving, reachable_peer, services_on, settings_of
-from pyswarm.manager.dispatcher.presence import MESH, Contribution, of_attachment, of_entry, of_task
 from pyswarm.manager.dispatcher.topics import Topics
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event

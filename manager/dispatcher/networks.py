@@ -9,9 +9,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, NetworkSettings, Peer
 from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
 from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task

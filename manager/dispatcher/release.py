@@ -1,9 +1,9 @@
 """Connection draining: delay a task's stop until no node sends it new connections (pure: the caller passes the time).
 
 The task is removed from the views first. Each node that receives this update, including the task's own, owes a receipt.
-The task is released with the last receipt, or at its deadline (`proto/silence.py`). A node whose session has ended owes
-nothing. A node that has not yet had a session with this leader does owe one, because it still acts on what the previous
-leader sent.
+The task is released with the last receipt, or at its deadline (`common/heartbeat_timing.py`). A node whose session has
+ended owes nothing. A node that has not yet had a session with this leader does owe one, because it still acts on what
+the previous leader sent.
 """
 
 import heapq

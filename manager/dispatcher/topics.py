@@ -1,13 +1,13 @@
 """The topics of all networks and of the mesh, as sums of contributions, and each node's subscriptions (pure).
 
-This module only adds and subtracts. presence.py computes what each object contributes, and network_table.py detects
+This module only adds and subtracts. contribution.py computes what each object contributes, and network_table.py detects
 when objects change.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
 from typing import TypeVar
 
-from pyswarm.manager.dispatcher.presence import MESH, Contribution
+from pyswarm.manager.dispatcher.contribution import MESH, Contribution
 from pyswarm.manager.dispatcher.topic import Entry, Key, Topic
 from pyswarm.proto.model.network_views import NetworkService, NetworkSettings, Share
 

@@ -9,26 +9,26 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.image_retention import IMAGE_REMARK
+from pyswarm.common.rules.task_waits import update_wait_reason, wait_reason
+from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.explain.data import awaited_volume_nodes, data_remedies, volume_node_groups
+from pyswarm.manager.explain.history import Commits, StoryStep, histories_of, history_of
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
-from pyswarm.manager.explain.story import Commits, StoryStep, histories_of, history_of
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
-from pyswarm.manager.orchestrator.breaches import how_to_enforce, placement_violations
-from pyswarm.manager.orchestrator.relocate import disruption_budget, drained_by, starts_first
-from pyswarm.manager.orchestrator.services import service_counts
+from pyswarm.manager.explain.volume_waits import awaited_volume_nodes, data_remedies, volume_node_groups
+from pyswarm.manager.operations.services import service_counts
+from pyswarm.manager.orchestrator.drain import disruption_budget, drained_by, starts_first
+from pyswarm.manager.orchestrator.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
-from pyswarm.manager.scheduler.company import affinity_filter_for
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_drained
-from pyswarm.proto.codec.cron import next_run_time
-from pyswarm.proto.codec.image_keeping import IMAGE_REMARK
-from pyswarm.proto.codec.task_waits import update_wait_reason, wait_reason
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
 from pyswarm.proto.model.states import TaskState, UpdateState
 

@@ -9,14 +9,14 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.manager.allocator.hosts import NETWORK_FULL_REMEDY, no_address_on
-from pyswarm.manager.allocator.users import networks_of, tasks_on
+from pyswarm.manager.allocator.network_usage import networks_of, tasks_on
 from pyswarm.manager.explain.verdicts import node_name
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.carrying import NetworkRequirement, stored_ids, why_unsupported
+from pyswarm.manager.tasks.network_support import NetworkRequirement, stored_ids, why_unsupported
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.codec.network_address import derive_ipv6
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import PublishMode, TaskState

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot

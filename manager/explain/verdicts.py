@@ -8,7 +8,9 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.manager.scheduler.company import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.common.specs.privileges import privileges_of, remedy_for
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
 from pyswarm.manager.scheduler.filters import (
     AFFINITY,
     ALL,
@@ -27,13 +29,11 @@ from pyswarm.manager.scheduler.filters import (
     privileges_refusal,
 )
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.writers import exclusive_mount_remedy
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.carrying import NO_ENCRYPTION, TOO_OLD
+from pyswarm.manager.tasks.network_support import NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.placement import is_lost, matches
-from pyswarm.proto.codec.constraint import parse_constraint
-from pyswarm.proto.codec.powers import privileges_of, remedy_for
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.states import Availability

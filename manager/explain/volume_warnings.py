@@ -8,8 +8,18 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from pyswarm.common.rules.mount_claims import (
+    EXCLUSIVE_MOUNTS,
+    Claim,
+    Scope,
+    claims_of,
+    has_exclusive_mount,
+    slot_values,
+)
+from pyswarm.common.template.placeholders import placeholder_names
 from pyswarm.manager.explain.verdicts import node_name
-from pyswarm.manager.scheduler.home import (
+from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, reattach_command
+from pyswarm.manager.scheduler.volume_placement import (
     Destination,
     destination_of,
     follows_other_services,
@@ -18,18 +28,8 @@ from pyswarm.manager.scheduler.home import (
     ran_last,
     volumes_of,
 )
-from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, reattach_command
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies
-from pyswarm.proto.codec.mount_claims import (
-    EXCLUSIVE_MOUNTS,
-    Claim,
-    Scope,
-    claims_of,
-    has_exclusive_mount,
-    slot_values,
-)
-from pyswarm.proto.codec.placeholders import placeholder_names
 from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, VolumePolicy
@@ -191,7 +191,8 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
         outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
         way_out = "" if _may_start_empty(spec) else ", or start without the data: --volume-policy empty"
         yield (
-            f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which {state}. "
+            f"{service}: the data of volume {volumes} is on node {volume_node.name or volume_node.node_id}, which "
+            f"{state}. "
             f"Its task will {outcome}. {remedy}{way_out}."
         )
 

@@ -1,17 +1,17 @@
-"""Remove nodes that stay down, while this manager leads. Which ones is decided in orchestrator/departures.py."""
+"""Remove nodes that stay down, while this manager leads. Which ones is decided in orchestrator/node_departures.py."""
 
 import asyncio
 from functools import partial
 
-from pyswarm.manager.orchestrator.departures import remove_if_dead
+from pyswarm.common.clock import Clock, JumpDetector
+from pyswarm.common.log import get_logger
+from pyswarm.manager.orchestrator.node_departures import remove_if_dead
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.clock import Clock, JumpDetector
 from pyswarm.proto.errors import NotLeader, Unavailable
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -6,7 +6,7 @@ The cost of a commit is proportional to its events and the tasks of the nodes in
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from pyswarm.manager.orchestrator.late import affects_decisions
+from pyswarm.manager.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
 from pyswarm.manager.tasks.conditions import blocking_types

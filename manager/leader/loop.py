@@ -13,15 +13,18 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.aside import Offload, run_inline
+from pyswarm.common.clock import RECHECK_SECONDS, Clock, JumpDetector
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
 from pyswarm.manager.leader.dirty import DirtySet
 from pyswarm.manager.leader.networks import tidy_networks
-from pyswarm.manager.leader.placing import SchedulerLoop
+from pyswarm.manager.leader.offload import Offload, run_inline
 from pyswarm.manager.leader.roles import RoleChanges
-from pyswarm.manager.orchestrator.late import Revalidator, by_slot, first_part
+from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.orchestrator.revalidate import Revalidator, by_slot, first_part
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.batch import parts
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
@@ -30,10 +33,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import RECHECK_SECONDS, Clock, JumpDetector
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Task
 
 log = get_logger(__name__)
@@ -64,7 +64,7 @@ REST_SECONDS_MIN = 0.01
 
 
 class LeaderLoop:
-    """Reconciles and reaps while this manager leads. Placing tasks is placing.py's, changing roles roles.py's."""
+    """Reconciles and reaps while this manager leads. Placing tasks is scheduler_loop.py's, changing roles roles.py's."""
 
     def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload) -> None:
         self._store = store

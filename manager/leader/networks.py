@@ -5,12 +5,12 @@ It watches networks and attachments, and only those tasks and nodes that a delet
 
 import asyncio
 
-from pyswarm.manager.orchestrator.network_ends import plan_cleanup
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.manager.operations.network_removal import plan_cleanup
 from pyswarm.manager.store.store import Overrun, Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.codec.own_ids import is_standalone_id
 from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Attachment
 
 log = get_logger(__name__)

@@ -13,6 +13,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -20,7 +21,6 @@ from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role
 

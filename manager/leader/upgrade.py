@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
@@ -13,7 +14,6 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import raft_pb2 as pb
 
 log = get_logger(__name__)

@@ -11,16 +11,16 @@ from typing import Any, TypeVar
 
 import grpc.aio
 
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.log import get_logger
 from pyswarm.manager.api.raft import PingServicer, member_of, message_of
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.member.certificate import request_certificates
+from pyswarm.manager.raft.conf_changes import LEARN_SECONDS
 from pyswarm.manager.raft.port import Member
-from pyswarm.manager.raft.roster import LEARN_SECONDS
 from pyswarm.manager.sealing.keys import Kek
-from pyswarm.proto.backoff import Backoff
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.rpc.server import Door, Gate, add_secure_port, build_server
 from pyswarm.proto.rpc.tls import Certificates, Source, server_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc, raft_pb2, raft_pb2_grpc

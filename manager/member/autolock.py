@@ -13,9 +13,9 @@ restarted pyswarmd that adopts a running manager has no keys, so they are sent a
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.sealing.keys import Kek, KeyFile
 from pyswarm.manager.store.store import Overrun, Store
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Cluster
 
 log = get_logger(__name__)

@@ -12,23 +12,23 @@ from typing import Any
 
 from cryptography import x509
 
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.daemon import one_shot
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.pki.join_token import root_digest
+from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES, format_unlock_key
+from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.ca.root import certificate_to_pem, key_to_pem, new_key, self_signed_root
 from pyswarm.manager.ca.tokens import first_tokens
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.initial_objects import initial_objects_file, write_initial_objects
 from pyswarm.manager.sealing.keys import Kek, create_key_file
 from pyswarm.manager.store.formats import FORMAT
-from pyswarm.proto import one_shot
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.codec.validate import validate_cluster_spec
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.join_token import root_digest
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus, Object, RootCA
 from pyswarm.proto.model.spec import ClusterSpec, NodeSpec
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.unlock_key import UNLOCK_KEY_BYTES, format_unlock_key
 
 MIN_CERT_EXPIRY_SECONDS = 3600.0
 

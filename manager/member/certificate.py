@@ -11,15 +11,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.csr import check_issued, make_csr
+from pyswarm.common.pki.identity import identity_of
+from pyswarm.common.pki.renewal import run_renewal
 from pyswarm.manager.sealing.keys import KeyFile
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.csr import check_issued, make_csr
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import MAKE_ROOM, MANAGER_ANEW, FailedPrecondition, ResourceExhausted
-from pyswarm.proto.identity import identity_of
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import run_renewal
 from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 

@@ -2,11 +2,11 @@
 
 from cryptography import x509
 
+from pyswarm.common.pki.certificate_files import write_certificates
+from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.manager.ca.issue import issue
 from pyswarm.manager.ca.root import certificate_to_pem
-from pyswarm.proto.certificate_files import write_certificates
-from pyswarm.proto.csr import make_csr
-from pyswarm.proto.identity import NodeIdentity
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths

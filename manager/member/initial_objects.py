@@ -10,9 +10,9 @@ from pathlib import Path
 
 import msgspec
 
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.pki.certificate_files import sync_directory
 from pyswarm.manager.sealing.keys import unwrap, wrap
-from pyswarm.proto.certificate_files import sync_directory
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.model.objects import Object
 from pyswarm.proto.paths import NodePaths
 

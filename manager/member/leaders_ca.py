@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 
 import grpc.aio
 
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.pki.identity import identity_of, is_valid_at, issued_at_of
 from pyswarm.proto.errors import NoLeader
-from pyswarm.proto.identity import identity_of, is_valid_at, issued_at_of
 from pyswarm.proto.rpc.expired import renew_expired
 from pyswarm.proto.rpc.forward import Leadership
 from pyswarm.proto.rpc.identity import Caller

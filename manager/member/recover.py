@@ -12,25 +12,25 @@ import shutil
 from pathlib import Path
 from typing import Any, Final
 
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.daemon import one_shot
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.pki.certificate_files import sync_directory
+from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.member.state_lock import hold_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
-from pyswarm.manager.orchestrator.nodes import keep_only_manager
+from pyswarm.manager.operations.nodes import keep_only_manager
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.apply import Applied, Entry, decode_outcome, encode_entry
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.store import Store
-from pyswarm.proto import one_shot
-from pyswarm.proto.certificate_files import sync_directory
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition, Internal
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Reachability
-from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import RAFT_PORT, NodePaths
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 REPLACED_DIRECTORY = "raft.replaced"
 """The directory to which the previous state is moved."""

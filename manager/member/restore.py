@@ -10,6 +10,11 @@ services, secrets, configs and worker nodes come from the backup. This machine b
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common.backup.backup_file import BackupReader, BackupUnreadable, parse_key
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.daemon import one_shot
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
 from pyswarm.manager.member.state_lock import hold_state
@@ -18,18 +23,13 @@ from pyswarm.manager.raft.disk.recovery import write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, create_key_file
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.pieces import SnapshotDamaged
+from pyswarm.manager.store.snapshot_codec import SnapshotDamaged
 from pyswarm.manager.store.store import Store
-from pyswarm.proto import one_shot
-from pyswarm.proto.backup_file import BackupReader, BackupUnreadable, parse_key
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import API_PORT, RAFT_PORT, NodePaths
-from pyswarm.proto.unlock_key import format_unlock_key
 
 FIRST_TERM = 1
 

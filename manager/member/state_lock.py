@@ -8,7 +8,7 @@ The lock file is stored with the state, because two machines or containers that 
 directories.
 """
 
-from pyswarm.proto import lock_file
+from pyswarm.common.node import lock_file
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import NodePaths
 

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from pyswarm.manager.scheduler.home import stays_with_its_data, volumes_of
+from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.scheduler.volume_locations import data_node, local_volumes, reattach_command
+from pyswarm.manager.scheduler.volume_placement import stays_with_its_data, volumes_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.placeholders import expand_placeholders
 from pyswarm.proto.model.objects import VolumeHome
 from pyswarm.proto.paths import NodePaths
 

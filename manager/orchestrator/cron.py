@@ -12,12 +12,12 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.values.cron import last_run_time, next_run_time
 from pyswarm.manager.orchestrator.jobs import plan_run
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import desire
-from pyswarm.proto.codec.cron import last_run_time, next_run_time
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState

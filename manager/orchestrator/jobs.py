@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.corrected import with_current_version
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
+from pyswarm.manager.orchestrator.pending_revision import with_current_version
 from pyswarm.manager.orchestrator.restart import after_death, after_loss
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
 from pyswarm.manager.store.changes import Change, Create, Plan, Update

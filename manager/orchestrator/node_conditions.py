@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import lowest_severity
-from pyswarm.manager.scheduler.home import keeps_data, stays_with_its_data
 from pyswarm.manager.scheduler.node_info import NodeInfo
+from pyswarm.manager.scheduler.volume_placement import keeps_data, stays_with_its_data
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import worst_condition

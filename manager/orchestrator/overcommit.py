@@ -9,9 +9,9 @@ before an agent began to reserve some for the system keep running.
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.generic import GenericResourcePool
-from pyswarm.manager.scheduler.home import stays_with_its_data
+from pyswarm.manager.scheduler.generic_resources import GenericResourcePool
 from pyswarm.manager.scheduler.node_info import holds_resources
+from pyswarm.manager.scheduler.volume_placement import stays_with_its_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Move, Node, Revision, Task

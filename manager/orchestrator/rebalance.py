@@ -2,7 +2,7 @@
 
 Each move is tried on the node table with the scheduler's own logic. A task is taken from the node that has the most of
 its service, and is moved only if its new node is better by more than one task: counting the service's tasks, or else
-all tasks. Every move thus makes the cluster more even, so the process terminates. relocate.py carries out the moves
+all tasks. Every move thus makes the cluster more even, so the process terminates. drain.py carries out the moves
 within the disruption budget. Services with volumes are skipped, because their data would stay behind.
 """
 
@@ -13,14 +13,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.slots import Slot, slots_of
-from pyswarm.manager.scheduler.company import affinity_filter_for
-from pyswarm.manager.scheduler.home import keeps_data
-from pyswarm.manager.scheduler.keepers import label_value
+from pyswarm.manager.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.node_info import NodeInfo
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
 from pyswarm.manager.scheduler.schedule import place_one
 from pyswarm.manager.scheduler.spread import Spreading
+from pyswarm.manager.scheduler.volume_placement import keeps_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import severity_of

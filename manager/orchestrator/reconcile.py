@@ -12,27 +12,27 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.corrected import with_current_version
+from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.manager.orchestrator.cron import reconcile_scheduled
-from pyswarm.manager.orchestrator.homes import record_volume_locations
+from pyswarm.manager.orchestrator.drain import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.jobs import reconcile_job
-from pyswarm.manager.orchestrator.moments import past_timestamp
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
+from pyswarm.manager.orchestrator.pending_revision import with_current_version
 from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, looks_uneven, rebalance
-from pyswarm.manager.orchestrator.relocate import decide_moves, reason_to_move
 from pyswarm.manager.orchestrator.restart import RestartDecision, after_death, after_loss, retry_after_node_fault
-from pyswarm.manager.orchestrator.room import StartFirstCapacity
+from pyswarm.manager.orchestrator.scale_down import slots_to_remove
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt
+from pyswarm.manager.orchestrator.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.orchestrator.start_order import apply_start_order
+from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.orchestrator.update import UpdateStep, decide_update, superseded, updates_start_first
-from pyswarm.manager.orchestrator.victims import slots_to_remove
-from pyswarm.manager.scheduler.home import stays_with_its_data
+from pyswarm.manager.orchestrator.volume_records import record_volume_locations
+from pyswarm.manager.scheduler.volume_placement import stays_with_its_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_eligible, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
-from pyswarm.proto.codec.mount_claims import has_writable_mount
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 

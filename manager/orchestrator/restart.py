@@ -8,8 +8,8 @@ from itertools import takewhile
 
 from msgspec import Struct
 
-from pyswarm.manager.orchestrator.moments import past_timestamp
 from pyswarm.manager.orchestrator.slots import Slot
+from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault, was_withdrawn
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import RestartPolicy

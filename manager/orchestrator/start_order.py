@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.orchestrator.restart import after_death
-from pyswarm.manager.orchestrator.services import service_counts
 from pyswarm.manager.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

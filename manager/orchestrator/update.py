@@ -12,19 +12,19 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.mount_claims import has_exclusive_mount
+from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.allocator.ports import allocate_ports
-from pyswarm.manager.allocator.users import networks_of
-from pyswarm.manager.allocator.virtual import allocate_virtual_ips
-from pyswarm.manager.orchestrator.breaches import how_to_enforce, placement_violations
-from pyswarm.manager.orchestrator.corrected import runs_the_same
-from pyswarm.manager.orchestrator.network_references import restore_removed_networks, with_networks
-from pyswarm.manager.orchestrator.secrets import with_references
+from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.operations.network_references import restore_removed_networks, with_networks
+from pyswarm.manager.operations.secrets import with_references
+from pyswarm.manager.orchestrator.pending_revision import runs_the_same
+from pyswarm.manager.orchestrator.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.update_progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
 from pyswarm.manager.store.changes import Change, Create, Expect
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
-from pyswarm.proto.codec.mount_claims import has_exclusive_mount
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Revision, Service, Task, UpdateStatus, revision_id
 from pyswarm.proto.model.spec import UpdateConfig
@@ -46,7 +46,7 @@ def decide_update(
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
-    `was_taken_up`: pending tasks have just adopted the current version in place (corrected.py).
+    `was_taken_up`: pending tasks have just adopted the current version in place (pending_revision.py).
     """
     state = service.update_status.state
     must_be_replaced = _Outdated(snapshot, service)

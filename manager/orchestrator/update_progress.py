@@ -14,10 +14,10 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.manager.orchestrator.moments import past_timestamp
+from pyswarm.common.rules.task_waits import progress_due_at
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.tasks.conditions import is_node_fault
-from pyswarm.proto.codec.task_waits import progress_due_at
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState

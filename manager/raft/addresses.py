@@ -9,11 +9,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.disk.state import Members
 from pyswarm.manager.raft.guard.core import FAIL_REASON, Callback
-from pyswarm.manager.raft.leadership import Watchable
 from pyswarm.manager.raft.port import Member
-from pyswarm.proto.log import get_logger
+from pyswarm.manager.raft.watchable import Watchable
 
 log = get_logger(__name__)
 

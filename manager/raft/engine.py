@@ -20,28 +20,29 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.addresses import AddressBook
+from pyswarm.manager.raft.conf_changes import ConfChanger
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotWriter
 from pyswarm.manager.raft.disk.state import DiskState, has_journal, has_state, open_state
 from pyswarm.manager.raft.disk.thread import DiskThread, disk_thread
+from pyswarm.manager.raft.group_view import GroupView
 from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, Core, RaftNode, core_configuration
 from pyswarm.manager.raft.guard.guard import Guard
-from pyswarm.manager.raft.office import LeaderOperations
-from pyswarm.manager.raft.outlook import GroupView
+from pyswarm.manager.raft.leader_operations import LeaderOperations
+from pyswarm.manager.raft.participation import Participation
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.manager.raft.records.codec import BadMessage, Message
 from pyswarm.manager.raft.records.rules import disabled_rules
 from pyswarm.manager.raft.records.settings import RaftSettings, TlsProvider
-from pyswarm.manager.raft.roster import ConfChanger
 from pyswarm.manager.raft.snapshotting import Snapshotting
-from pyswarm.manager.raft.standing import Participation
 from pyswarm.manager.raft.status import MemberReport
 from pyswarm.manager.raft.step import NO_LEADER, EngineStep
 from pyswarm.manager.raft.transport import CheckTime, ClockExchange, TlsTransport, check_system_time
 from pyswarm.manager.sealing.sealer import KeysUnchanged, Sealer
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import (
     MAKE_ROOM,
     Internal,
@@ -52,7 +53,6 @@ from pyswarm.proto.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.proto.log import get_logger
 
 __all__ = ["RaftEngine", "RaftSettings", "TlsProvider"]
 

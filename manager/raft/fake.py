@@ -1,14 +1,14 @@
 """An in-memory, single-node `Consensus`, for testing packages that need one without disk or network.
 
-Passes the same conformance suite as the engine (tests/lib/consensus_suite.py). Added members are assumed to be alive
-and to acknowledge at once. Tests control it with `lose_leadership`, `lead_again` and `lose_quorum`.
+Passes the same conformance suite as the engine (tests/lib/raft/consensus_suite.py). Added members are assumed to be
+alive and to acknowledge at once. Tests control it with `lose_leadership`, `lead_again` and `lose_quorum`.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
 
-from pyswarm.manager.raft.leadership import WatchableLeadership
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
+from pyswarm.manager.raft.watchable import WatchableLeadership
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, NotLeader, Unavailable
 
 FAKE_MEMBER = Member("raft-1", "node-1", "127.0.0.1:7946", "127.0.0.1:2377")

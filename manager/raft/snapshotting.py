@@ -8,20 +8,20 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.manager.memory import free
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotWriter
 from pyswarm.manager.raft.disk.state import DiskState
 from pyswarm.manager.raft.disk.thread import DiskThread
+from pyswarm.manager.raft.group_view import by_raft_id
 from pyswarm.manager.raft.guard.core import Core
 from pyswarm.manager.raft.guard.guard import Guard
 from pyswarm.manager.raft.guard.snapshot_job import SnapshotJob
-from pyswarm.manager.raft.outlook import by_raft_id
+from pyswarm.manager.raft.participation import Participation
 from pyswarm.manager.raft.port import StateMachine
 from pyswarm.manager.raft.records.settings import RaftSettings
-from pyswarm.manager.raft.standing import Participation
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import Internal
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -11,26 +11,26 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.addresses import AddressBook
 from pyswarm.manager.raft.disk.journal import Staged
 from pyswarm.manager.raft.disk.state import DiskState
 from pyswarm.manager.raft.disk.thread import DiskThread
+from pyswarm.manager.raft.group_view import GroupView
 from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, Core
 from pyswarm.manager.raft.guard.guard import Guard
 from pyswarm.manager.raft.guard.progress import COMMIT_UPDATE_SECONDS
-from pyswarm.manager.raft.leadership import WatchableLeadership
-from pyswarm.manager.raft.outlook import GroupView
+from pyswarm.manager.raft.participation import Participation
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.manager.raft.proposals import Proposal, Proposals
 from pyswarm.manager.raft.reads import Reads
 from pyswarm.manager.raft.records.commands import decode_batch
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.raft.snapshotting import Snapshotting
-from pyswarm.manager.raft.standing import Participation
 from pyswarm.manager.raft.transport import TlsTransport
-from pyswarm.proto.clock import Clock
+from pyswarm.manager.raft.watchable import WatchableLeadership
 from pyswarm.proto.errors import Internal, NotLeader, SwarmError
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -16,6 +16,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol, cast
 
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.identity import NodeIdentity, check_time, identity_of
+from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     BadMessage,
@@ -29,14 +35,8 @@ from pyswarm.manager.raft.records.codec import (
     encode_frame,
 )
 from pyswarm.manager.raft.records.settings import TlsProvider
-from pyswarm.proto.backoff import Backoff
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied, SwarmError, Unavailable
-from pyswarm.proto.identity import NodeIdentity, check_time, identity_of
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.roles import MANAGER_NAME
 
 log = get_logger(__name__)
 

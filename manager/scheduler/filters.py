@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
+from pyswarm.common.specs.privileges import denial_reason, denied_privileges, privileges_of
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
-from pyswarm.manager.tasks.carrying import need_of, why_unsupported
 from pyswarm.manager.tasks.conditions import severity_of, worst_condition
+from pyswarm.manager.tasks.network_support import need_of, why_unsupported
 from pyswarm.manager.tasks.placement import is_lost, normal_architecture, satisfies
-from pyswarm.proto.codec.powers import denial_reason, denied_privileges, privileges_of
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
@@ -23,7 +23,7 @@ Filter = Callable[[NodeInfo, Revision], bool]
 
 
 class AffinityFilter(Protocol):
-    """Implemented in affinity.py, which depends on the node table, which depends on this module."""
+    """Implemented in specs/affinity.py, which depends on the node table, which depends on this module."""
 
     def admits(self, info: NodeInfo, /) -> bool: ...
     def mount_refusal(self, info: NodeInfo, /) -> str: ...

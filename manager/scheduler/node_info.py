@@ -1,6 +1,6 @@
 """The scheduler's state of one node: free capacity, tasks by service, host ports, recent failures.
 
-Mutable, and changed only by nodes.py. It reads no clock: the caller passes the time.
+Mutable, and changed only by node_table.py. It reads no clock: the caller passes the time.
 """
 
 from collections import Counter
@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.generic import GenericResourcePool
+from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.manager.scheduler.generic_resources import GenericResourcePool
 from pyswarm.manager.scheduler.penalties import Penalties
-from pyswarm.proto.codec.affinity import parse_affinity
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.resources import NO_RESOURCES, GenericResource, Resources

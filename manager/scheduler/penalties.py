@@ -2,7 +2,7 @@
 
 A node that rejects every task stays the emptiest, and would get the next one too. This covers the seconds until its
 condition arrives, causes that no probe detects, and agents that report no conditions. A penalty only changes the order
-of nodes; it never leaves a task pending. Owned by nodes.py, which also counts repeated crashes.
+of nodes; it never leaves a task pending. Owned by node_table.py, which also counts repeated crashes.
 
 A failed start alone weighs as much as one more task of the service, so that a registry outage does not herd all
 replicas onto the one node that has not tried yet. The node is ranked last once it is shown to be at fault: it reports a

@@ -1,4 +1,4 @@
-"""A priority queue of the nodes that pass a predicate, least loaded first (mutable, owned by nodes.py).
+"""A priority queue of the nodes that pass a predicate, least loaded first (mutable, owned by node_table.py).
 
 The heap's entries are integers: a task count in the high bits, and the node's index among the sorted ids in the low
 bits. Each decision compares some twenty entries, and with (count, id) tuples that was a tenth of its cost.

@@ -7,9 +7,9 @@ checking thousands of nodes again.
 from collections import Counter
 from typing import Final
 
-from pyswarm.manager.scheduler.company import RevisionAffinityFilter
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.scheduler.filters import CONSTRAINTS, READY, RESOURCES, explain, is_ready, lacking, refusal
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 

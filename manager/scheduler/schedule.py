@@ -1,9 +1,10 @@
 """The scheduler's entry point: choose a node for every pending task (pure but for the `NodeTable` it books in).
 
-Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes (emptiest.py),
-spread over node labels (spread.py), or binpacked (pack.py). Tasks that have data on a node return there or wait for it
-(home.py). A rejection is computed once for all tasks with the same requirements (refusals.py). A task gets its
-addresses with its node, and gets no node while one of its networks is full (allocator/addresses.py).
+Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes
+(least_loaded.py), spread over node labels (spread.py), or binpacked (binpack.py). Tasks that have data on a node return
+there or wait for it (volume_placement.py). A rejection is computed once for all tasks with the same requirements
+(refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
+(allocator/addresses.py).
 """
 
 from collections import Counter, defaultdict
@@ -11,17 +12,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.company import RevisionAffinityFilter, affinity_filter_for
-from pyswarm.manager.scheduler.emptiest import Placed, place_fast_path, place_least_loaded
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
+from pyswarm.manager.scheduler.binpack import place_packed
 from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
-from pyswarm.manager.scheduler.home import place_by_mounts, scheduling_order
-from pyswarm.manager.scheduler.nodes import NodeTable
-from pyswarm.manager.scheduler.pack import place_packed
+from pyswarm.manager.scheduler.least_loaded import Placed, place_fast_path, place_least_loaded
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.scheduler.spread import place_spread
+from pyswarm.manager.scheduler.volume_placement import place_by_mounts, scheduling_order
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.carrying import stored_ids
+from pyswarm.manager.tasks.network_support import stored_ids
 from pyswarm.manager.tasks.transitions import Actor, may_change, observe
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.states import PlacementStrategy, TaskState

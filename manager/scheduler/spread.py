@@ -9,12 +9,12 @@ import heapq
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
-from pyswarm.manager.scheduler.company import RevisionAffinityFilter
-from pyswarm.manager.scheduler.emptiest import Placed, best_node, known_nodes
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
+from pyswarm.manager.scheduler.anti_affinity import label_value
 from pyswarm.manager.scheduler.filters import passes_fixed_filters
-from pyswarm.manager.scheduler.keepers import label_value
+from pyswarm.manager.scheduler.least_loaded import Placed, best_node, known_nodes
 from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
 from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.proto.model.objects import Revision, Task

@@ -1,17 +1,17 @@
 """Which nodes have data in a named volume, whichever service wrote it (pure but for its cache).
 
 The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store.
-Whether a task then goes to such a node, or waits for it, is decided in `home.py`.
+Whether a task then goes to such a node, or waits for it, is decided in `volume_placement.py`.
 """
 
 from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
+from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.mount_claims import slot_values
-from pyswarm.proto.codec.placeholders import expand_placeholders
-from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState

@@ -2,19 +2,13 @@
 
 A task is a writer from when it is booked on a node until that node reports its end. If the node is lost, it is unknown
 whether the task still writes: a task that needs the same shared storage exclusively then waits until the node is back
-or removed. The rule itself is in `proto/codec/mount_claims.py`.
+or removed. The rule itself is in `common/rules/mount_claims.py`.
 """
 
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 
-from pyswarm.manager.scheduler.node_info import NodeInfo
-from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
-from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.transition import Event
-from pyswarm.manager.tasks.conditions import cannot_have_started
-from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.codec.mount_claims import (
+from pyswarm.common.rules.mount_claims import (
     EXCLUSIVE_MOUNTS,
     Claim,
     Scope,
@@ -23,6 +17,12 @@ from pyswarm.proto.codec.mount_claims import (
     claims_of,
     slot_values,
 )
+from pyswarm.manager.scheduler.node_info import NodeInfo
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.tasks.conditions import cannot_have_started
+from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.states import TaskState
 

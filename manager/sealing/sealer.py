@@ -18,7 +18,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes, hmac
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from pyswarm.proto.entropy import Entropy
+from pyswarm.common.entropy import Entropy
 from pyswarm.proto.errors import Internal
 
 SALT_BYTES = 32

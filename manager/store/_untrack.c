@@ -1,4 +1,4 @@
-/* Take objects off the garbage collector's lists: one call for tens of thousands of them. Who uses it: collector.py. */
+/* Take objects off the garbage collector's lists: one call for tens of thousands of them. Who uses it: gc_tuning.py. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>

@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
-from pyswarm.manager.store.sharing import intern_spec, intern_template
-from pyswarm.proto.codec.mount_claims import claims_of, slot_values
-from pyswarm.proto.codec.placeholders import expand_placeholders
-from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
+from pyswarm.common.rules.mount_claims import claims_of, slot_values
+from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.store.interning import intern_spec, intern_template
 from pyswarm.proto.model.objects import (
     VERSION_OF_LABEL,
     Attachment,
@@ -111,7 +111,7 @@ class StoredKind(NamedTuple):
     ordered_by: Callable[[Any], object] | None = None
     """Returns the sort key within a group, as far as it can change while the object stays in that group."""
     sharing: Callable[[Any, Find], Any] | None = None
-    """Returns the object with its common parts deduplicated (sharing.py)."""
+    """Returns the object with its common parts deduplicated (interning.py)."""
     claims: Claims | None = None
     is_single: bool = False
     """There is one object of it at most."""

@@ -8,6 +8,8 @@ import threading
 from collections.abc import Collection, Generator, Iterable, Iterator
 from typing import Final
 
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.log import get_logger
 from pyswarm.manager.memory import free
 from pyswarm.manager.store.apply import (
     EMPTY,
@@ -20,18 +22,16 @@ from pyswarm.manager.store.apply import (
     state_objects,
 )
 from pyswarm.manager.store.checkpoints import Checkpoint, Checkpoints
-from pyswarm.manager.store.collector import collect_young, split_for_freeing
 from pyswarm.manager.store.digest import schema_hash, tally
 from pyswarm.manager.store.fanout import Fanout, Selector, select
+from pyswarm.manager.store.gc_tuning import collect_young, split_for_freeing
 from pyswarm.manager.store.history import HISTORY_EVENTS, History
 from pyswarm.manager.store.kinds import KINDS, Kind
-from pyswarm.manager.store.pieces import read_pieces, write_pieces
 from pyswarm.manager.store.running_tally import BEHIND_MAX, RunningTally
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.snapshot_codec import read_pieces, write_pieces
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.watch import QUEUE_LIMIT, Commit, Overrun, Restored, Subscription
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.log import get_logger
 
 __all__ = ["Commit", "Event", "Overrun", "Restored", "Selector", "Store", "Subscription"]
 
@@ -41,7 +41,7 @@ TALLY_BATCH_SIZE: Final = 300
 """Events fingerprinted per batch: a millisecond or two."""
 
 CHANGES_PER_COLLECTION: Final = 250
-"""Changes applied between young-generation garbage collections; collector.py explains why."""
+"""Changes applied between young-generation garbage collections; gc_tuning.py explains why."""
 
 
 class Store:

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
+from pyswarm.manager.store.interning import intern_strings
 from pyswarm.manager.store.kinds import KIND_NAMED, KIND_OF, Kind, name_key
-from pyswarm.manager.store.sharing import intern_strings
 from pyswarm.manager.store.tables import Draft, Tables, position_of
 from pyswarm.proto.model.objects import Object, Task
 

@@ -14,6 +14,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.apply import Applied, Forgotten, Outcome, Refused, decode_outcome, encode_entry_of
 from pyswarm.manager.store.batch import (
@@ -28,15 +32,11 @@ from pyswarm.manager.store.batch import (
 )
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.departures import GroupCommit
 from pyswarm.manager.store.formats import check_writable
+from pyswarm.manager.store.group_commit import GroupCommit
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.backoff import Backoff
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

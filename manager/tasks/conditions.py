@@ -5,7 +5,7 @@ The scheduler and the orchestrators both ask here, so that they never disagree.
 
 from collections.abc import Sequence
 
-from pyswarm.manager.tasks.carrying import NetworkRequirement, need_of
+from pyswarm.manager.tasks.network_support import NetworkRequirement, need_of
 from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task

@@ -7,9 +7,9 @@ disagree.
 import ipaddress
 from collections.abc import Iterable, Sequence
 
+from pyswarm.common.specs.constraint import Constraint, parse_constraint
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import cannot_have_started
-from pyswarm.proto.codec.constraint import Constraint, parse_constraint
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import Placement
 from pyswarm.proto.model.states import Availability, NodeState, TaskState

@@ -32,8 +32,8 @@ class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
 class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
     """A network's immutable settings. `mtu` 0 means as much as the nodes' links allow.
 
-    With `subnet6`, every IPv4 address has an IPv6 address at the same offset in that subnet (codec/network_address.py).
-    `is_local`: containers reach only those on their own node.
+    With `subnet6`, every IPv4 address has an IPv6 address at the same offset in that subnet
+    (values/network_address.py). `is_local`: containers reach only those on their own node.
     """
 
     name: str = ""

@@ -29,7 +29,7 @@ class Resources(Struct, frozen=True, omit_defaults=True, gc=False):
     pids: int = 0
     """A container with a limit of 0 has the runtime's own; see PIDS_MAX."""
     generic: tuple[GenericResource, ...] = ()
-    """Left out of the arithmetic: assigned units are tracked per task (scheduler/generic.py)."""
+    """Left out of the arithmetic: assigned units are tracked per task (scheduler/generic_resources.py)."""
     swap_bytes: int = 0
     """For limits only: swap in addition to memory; -1 for unlimited."""
 

@@ -29,7 +29,7 @@ from pyswarm.proto.model.strict import Struct
 class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """How to create a volume on a node that lacks it.
 
-    `options` select the file system, as in Docker (`codec/volume_options.py`); without any, it is a local directory.
+    `options` select the file system, as in Docker (`specs/volume_options.py`); without any, it is a local directory.
     """
 
     driver: str = ""
@@ -110,7 +110,8 @@ class ConfigReference(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A probe of a running container; a 0 is the image's value, or else Docker's default (worker/agent/health.py).
+    """A probe of a running container; a 0 is the image's value, or else Docker's default
+    (worker/agent/healthcheck/state.py).
 
     `test` is as in Docker: nothing (what the image says), ("NONE",), ("CMD", word, ...), ("CMD-SHELL", line); and
     besides ("HTTP", "port/path") and ("TCP", "port").
@@ -205,7 +206,7 @@ PRIORITY_MAX = 1000
 
 
 class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`affinities` name services to be near to or away from (proto/codec/affinity.py).
+    """`affinities` name services to be near to or away from (common/specs/affinity.py).
 
     Among tasks that are pending at the same time, those with the highest `priority` are placed first. No running task
     is preempted.
@@ -221,7 +222,7 @@ class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class LogDriver(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Where the output of tasks goes (proto/codec/log_settings.py); no name is json-file."""
+    """Where the output of tasks goes (common/specs/log_settings.py); no name is json-file."""
 
     name: str = ""
     options: Mapping[str, str] = {}
@@ -383,7 +384,7 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 class SecretSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """`data` never crosses the API; it goes to the nodes whose tasks use it, and stays in their memory.
 
-    With a template driver it is filled in for each task (proto/codec/payload_template.py).
+    With a template driver it is filled in for each task (common/template/payload_template.py).
     """
 
     name: str = ""
@@ -429,7 +430,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     hidden_from_workers: bool = False
     """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
-    """0 is never (manager/orchestrator/departures.py)."""
+    """0 is never (manager/orchestrator/node_departures.py)."""
     labels: Mapping[str, str] = {}
     without_effect: Mapping[str, str] = {}
     """Settings of Docker's that its clients read back, as JSON by their paths: "Raft.ElectionTick"."""

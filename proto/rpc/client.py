@@ -9,12 +9,12 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 
+from pyswarm.common.heartbeat_timing import CONNECT_SECONDS as FIRST_SECONDS
+from pyswarm.common.heartbeat_timing import connect_seconds, handshake_timeout_seconds
+from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.roles import MANAGER_NAME
 from pyswarm.proto.rpc.calls import SwarmChannel, UnderWay, Waiting
 from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
-from pyswarm.proto.silence import CONNECT_SECONDS as FIRST_SECONDS
-from pyswarm.proto.silence import connect_seconds, handshake_timeout_seconds
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ def open_unix_channel(path: str | Path, *more: tuple[str, Any]) -> grpc.aio.Chan
 class ManagerPool:
     """Holds one channel to one of the managers, and fails over to the next when it is unreachable.
 
-    The connect timeouts are defined in `proto/silence.py`.
+    The connect timeouts are defined in `common/heartbeat_timing.py`.
     """
 
     period: float | None = None

@@ -18,7 +18,7 @@ import threading
 import time
 from typing import TextIO
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 from pyswarm.proto.rpc.core_lines import TRACER, CoreLines, HandshakeFailure
 from pyswarm.proto.rpc.tls_reasons import HUNG_UP
 

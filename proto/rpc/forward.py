@@ -9,6 +9,7 @@ import grpc
 import grpc.aio
 import msgspec
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.codec.messages import check_understood
 from pyswarm.proto.errors import (
     NoLeader,
@@ -19,7 +20,6 @@ from pyswarm.proto.errors import (
     Unavailable,
     Unreachable,
 )
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.rpc.access import rule_of
 from pyswarm.proto.rpc.handlers import encode_response
 from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller

@@ -5,8 +5,8 @@ The stream is then requested again from shortly before the newest line, and dupl
 
 from collections.abc import AsyncIterator, Callable
 
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.told_lines import LogDeduplicator
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rules.log_deduplication import LogDeduplicator
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.rpc.patience import Patience
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions

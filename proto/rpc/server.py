@@ -20,9 +20,10 @@ import grpc
 import grpc.aio
 import msgspec
 
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.codec.errors import NODE_CONDITION_KEY, to_status
-from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import (
     MAKE_ROOM,
     FailedPrecondition,
@@ -32,7 +33,6 @@ from pyswarm.proto.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.access import rule_of
 from pyswarm.proto.rpc.handlers import wrap
@@ -147,7 +147,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if not certificates:
             raise PermissionDenied("the caller shows no certificate")
         # Not with the other imports: the runtime sees no certificate, and the library takes 3 MB.
-        from pyswarm.proto.identity import expiry_of, identity_of, issued_at_of
+        from pyswarm.common.pki.identity import expiry_of, identity_of, issued_at_of
 
         identity = identity_of(certificates[0])
         direct_caller = Caller(

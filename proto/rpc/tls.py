@@ -43,8 +43,9 @@ Source = Path | Callable[[], Certificates]
 def read_certificates(directory: Path) -> Certificates:
     """Return what is in a directory, all of one renewal. Raises FailedPrecondition when the node has none.
 
-    A renewal may exchange the directory meanwhile (certificate_files.py). The open directory stays the same one under
-    whatever name. While its successor is being put in its place it is called `.old`, and after that its files vanish:
+    A renewal may exchange the directory meanwhile (pki/certificate_files.py). The open directory stays the same one
+    under whatever name. While its successor is being put in its place it is called `.old`, and after that its files
+    vanish:
     then the successor is read.
     """
     missing: FileNotFoundError | None = None

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.busybox import make_rootfs
+from lib.images.busybox import make_rootfs
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel import numbers as n

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib import uml
+from lib.vm import uml
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(900)]
 

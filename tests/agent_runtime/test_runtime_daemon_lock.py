@@ -5,7 +5,7 @@ import fcntl
 import sys
 from pathlib import Path
 
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.paths import NodePaths
 

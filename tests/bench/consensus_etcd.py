@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from lib.certificates import CertificateMaker
+from lib.pki.certificates import CertificateMaker
 from lib.ports import free_port
 
 LOAD = Path(__file__).with_name("etcd_load.go")

@@ -16,7 +16,7 @@ from pathlib import Path
 from queue import Queue
 from typing import Any
 
-from lib.certificates import CertificateMaker
+from lib.pki.certificates import CertificateMaker
 from lib.ports import free_port
 
 MEMBER = Path(__file__).with_name("consensus_member.py")

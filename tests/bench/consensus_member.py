@@ -20,9 +20,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common import log as logging
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.main import run
-from pyswarm.manager.raft.disk.pace import Throttle
+from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
@@ -30,9 +33,6 @@ from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto import log as logging
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Config
 from pyswarm.proto.model.spec import ConfigSpec

@@ -21,8 +21,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, boot_dockerd, boot_ours, inside, lab_with_image
 
+from pyswarm.common.daemon.free_memory import CHECK_SECONDS
 from pyswarm.deploy.lab.machine import LabHost
-from pyswarm.proto.free_memory import CHECK_SECONDS
 from pyswarm.proto.paths import NodePaths
 
 AIMS = {"run_vs_docker": 0.35, "run16_vs_docker": 0.2, "ps500_vs_docker": 0.5, "logs_vs_docker": 0.5, "engine_mib": 25}

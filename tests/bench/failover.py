@@ -29,7 +29,7 @@ from typing import TypeVar
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.cluster import daemon_pid
-from lib.nemesis_host import NemesisHost
+from lib.nemesis.host import NemesisHost
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, running_lab

@@ -1,7 +1,7 @@
 """Measure algorithmic complexity: the growth exponent of every decider and parser across three input sizes.
 
-It counts steps, not seconds (tests/lib/growth.py), so machine load does not matter. 1 is linear and 2 quadratic. The
-limit is 1.11: thirteen times the steps for ten times the work.
+It counts steps, not seconds (tests/lib/complexity/growth.py), so machine load does not matter. 1 is linear and 2
+quadratic. The limit is 1.11: thirteen times the steps for ten times the work.
 
     python tests/bench/growth.py                     # all, and one line of JSON at the end
     python tests/bench/growth.py --only schedule     # those whose name contains it
@@ -16,8 +16,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.growth import TooManySteps, growth
-from lib.parser_shapes import PARSERS, growth_of
+from lib.complexity.growth import TooManySteps, growth
+from lib.complexity.parser_shapes import PARSERS, growth_of
 from lib.shapes import ALL
 
 STEPS_OF_AN_OBJECT_MAX = 3_000

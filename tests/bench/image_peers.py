@@ -23,14 +23,14 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from aiohttp import web
-from lib.certificates import CertificateMaker
-from lib.layer_nodes import assigned, layer_node
-from lib.oci_images import entry, layer_tar, make_image
+from lib.images.oci_images import entry, layer_tar, make_image
+from lib.images.peer_nodes import assigned, layer_node
+from lib.pki.certificates import CertificateMaker
 
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.dispatcher.image_sources import SourceTree
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import LAYERS_PORT, NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 REGISTRY = "10.99.0.1:5000"

@@ -30,9 +30,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.building import write_files
-from lib.image_makers import Makers, Tool, image_makers
-from lib.oci_images import make_image, oci_layout
+from lib.images.build_host import write_files
+from lib.images.oci_images import make_image, oci_layout
+from lib.images.third_party_tools import Makers, Tool, image_makers
 
 ROUNDS = 3
 ROUNDS_SECONDS = 270.0

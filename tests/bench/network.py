@@ -28,7 +28,7 @@ import network_joining
 import network_rules
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, ConnectivityProbe
+from lib.network.connectivity import PORT, ConnectivityProbe
 from network_peer import Peer
 
 from pyswarm.deploy.lab.lab import running_lab
@@ -212,7 +212,7 @@ class Bench:
     def daemons(self) -> None:
         host, cluster = self.ours.lab.host("w1"), self.ours.tasks.cluster
         time.sleep(REST_SECONDS)
-        self._report("n9_names_mib", _pss_mib(host, "worker.names.main"), "<= 12")
+        self._report("n9_names_mib", _pss_mib(host, "worker.dns.main"), "<= 12")
         for role, name in zip(("manager", "worker"), HOSTS, strict=True):
             self._report(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
         with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:

@@ -17,17 +17,17 @@ from unittest.mock import patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
-from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names import demand
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.dns import activation
+from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.views import NetworkUpdate
-from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 CONTAINERS = 50
 """Of each kind, in turn."""
@@ -38,7 +38,7 @@ NETWORK = NetworkSettings("bench", "10.0.0.0/20", "10.0.0.1")
 def joining_ms() -> tuple[float, float]:
     """Return the medians for a container on a network, and for one on none."""
     # There is no pyswarmd here to start the DNS server, which happens only once.
-    supervisor = patch.object(demand, "notify_supervisor", return_value={"ok": True})
+    supervisor = patch.object(activation, "notify_supervisor", return_value={"ok": True})
     with tempfile.TemporaryDirectory() as directory, supervisor:
         machine = Machine(Path(directory) / "machine")
         try:

@@ -29,15 +29,15 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.builders import a_cluster, a_revision, a_task
-from lib.network_news import a_peer_node, a_service_on, an_overlay
-from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
+from lib.network.expected_views import a_peer_node, a_service_on, an_overlay
+from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.dispatcher.serving.network_watch import FULL_STATE_CACHE_SECONDS
-from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.manager.store.formats import FORMAT
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.model.objects import Object, Task
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
@@ -161,7 +161,8 @@ async def measure(size: Size) -> dict[str, float]:
     update_costs = await measure_updates(size)
     print(f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})")
     print(
-        f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are {update_costs['messages_per_s']} "
+        f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are "
+        f"{update_costs['messages_per_s']} "
         f"messages a second and {update_costs['core']:.1%} of a core (aim: {AIM_CORE:.0%})"
     )
     sizes = {

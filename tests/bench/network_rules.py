@@ -18,11 +18,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.overlay_nodes import Node, Nodes, endpoint
+from lib.network.overlay_nodes import Node, Nodes, endpoint
 
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.views import NetworkUpdate, apply_updates
 
 SERVICES, BACKENDS = 1_000, 10

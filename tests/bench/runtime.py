@@ -26,12 +26,12 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib import oci_peers
-from lib.busybox import make_rootfs
-from lib.oci_bundle import CPUS, MEMORY_BYTES, PIDS
+from lib.images.busybox import make_rootfs
+from lib.runtime import oci_peers
+from lib.runtime.listing_benchmark import listings
+from lib.runtime.oci_bundle import CPUS, MEMORY_BYTES, PIDS
+from lib.runtime.stream_benchmark import executions, log_mb_per_s
 from lib.runtime_host import RuntimeHost, runtime_host
-from lib.runtime_listings import listings
-from lib.runtime_streams import executions, log_mb_per_s
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

@@ -28,16 +28,16 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.placing import SchedulerLoop
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create
-from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 

@@ -26,8 +26,8 @@ from pathlib import Path
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Update
-from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.manager.store.fanout import Selector
+from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.model.objects import ContainerStatus, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState

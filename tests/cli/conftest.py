@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from lib.fake_control import FakeControl, serving_control
+from lib.fakes.control import FakeControl, serving_control
 
 from pyswarm.cli.main import cli
 from pyswarm.proto.paths import NodePaths

@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.fake_control import FakeControl
-from lib.fake_supervisor import FakeSupervisor, serving_supervisor
+from lib.fakes.control import FakeControl
+from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.membership import unlock as unlock_commands
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.proto.model.spec import ClusterSpec
-from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import control_pb2 as pb
 
 KEY = format_unlock_key(b"k" * 32)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node
-from lib.live_manager import live_manager
+from lib.fakes.live_manager import live_manager
 
-from pyswarm.proto.backup_file import BackupReader, BackupWriter, parse_key
+from pyswarm.common.backup.backup_file import BackupReader, BackupWriter, parse_key
 
 
 def test_a_key_file_is_made_once_and_opens_every_backup(pyswarm: Any, tmp_path: Path) -> None:

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_service
-from lib.fake_control import serving
-from lib.patience import TIMEOUT_SECONDS
+from lib.fakes.control import serving
+from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.proto.clock import SystemClock
-from pyswarm.proto.codec.detach_keys import DetachKeys, parse_keys
-from pyswarm.proto.codec.docker.events import event_json, matches_filters
-from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.common.clock import SystemClock
+from pyswarm.common.docker_api.events import event_json, matches_filters
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc, types_pb2

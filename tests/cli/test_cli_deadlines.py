@@ -4,16 +4,16 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
-from lib.fake_control import FakeControl
+from lib.fakes.control import FakeControl
 from msgspec.structs import replace
 
-from pyswarm.cli.commands import moving
+from pyswarm.cli.commands import task_waits
 from pyswarm.cli.progress.bars import bars, change_lines
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict, evaluate
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.tasks import task_rows
-from pyswarm.proto.codec.validate import validate_service_spec
+from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -208,7 +208,7 @@ def test_service_create_fails_at_the_deadline_although_no_event_comes(pyswarm: A
 
 
 def test_a_drain_fails_when_the_node_does_not_stop_a_task(pyswarm: Any, control: Any, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(moving, "STOP_SLACK_SECONDS", 0.3)
+    monkeypatch.setattr(task_waits, "STOP_SLACK_SECONDS", 0.3)
     service = a_service("web", container=ContainerSpec(stop_grace_period_seconds=0.1))
     control.add(a_node("n1"), service, a_revision(service), task(RUNNING, desired=SHUTDOWN))
     result = pyswarm.run("node", "update", "--availability", "drain", "--drain-timeout", "100ms", "--wait", "n1")

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.fake_control import serving
+from lib.fakes.control import serving
 
-from pyswarm.proto.clock import SystemClock
+from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb

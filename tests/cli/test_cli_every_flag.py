@@ -5,8 +5,8 @@ from typing import Any
 import click
 import pytest
 
-from pyswarm.cli.commands.services.service_create import create
-from pyswarm.cli.commands.services.service_update import update
+from pyswarm.cli.commands.services.create import create
+from pyswarm.cli.commands.services.update import update
 from pyswarm.proto.model.spec import ServiceSpec
 
 # Docker CLI 28 (cli/command/service/opts.go); those of Windows and of cluster volumes are among them.

@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-from lib.fake_supervisor import FakeSupervisor, serving_supervisor
+from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.examples import EXAMPLES
 from pyswarm.cli.settings import Settings
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.unlock_key import format_unlock_key
 
 KEY = format_unlock_key(b"k" * 32)
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.fake_control import serving
+from lib.fakes.control import serving
 
 from pyswarm.cli.view.images import StoredImage, image_rows
-from pyswarm.proto.clock import SystemClock
+from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc

@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node
-from lib.fake_supervisor import FakeSupervisor, serving_supervisor
+from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.commands.membership import init as init_command
 from pyswarm.cli.commands.membership import join as join_command
-from pyswarm.proto.addresses import (
+from pyswarm.common.node.addresses import (
     InterfaceAddress,
     advertise_address,
     listen_address,

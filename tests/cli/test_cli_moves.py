@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node
-from lib.live_manager import LiveManager, live_manager
+from lib.fakes.live_manager import LiveManager, live_manager
 
 from pyswarm.proto.model.spec import MoveConfig
 from pyswarm.proto.model.states import UpdateOrder

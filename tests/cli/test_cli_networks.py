@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_service, a_task
-from lib.fake_control import FakeControl, serving
+from lib.fakes.control import FakeControl, serving
 from lib.source import ROOT
 from msgspec.structs import replace
 
 from pyswarm.cli.client import node_networks
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.networks import network_inspect
+from pyswarm.cli.commands.networks import inspect
 from pyswarm.cli.settings import Settings
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, Peer
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Network, Revision
@@ -158,10 +158,10 @@ def test_connect_waits_until_the_container_has_its_address(
 def test_a_container_is_on_the_networks_that_its_addresses_lie_in(
     pyswarm: Any, cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(network_inspect, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
+    monkeypatch.setattr(inspect, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
 
     def of(id: str) -> dict[str, tuple[str, int, str]]:
-        found = run(network_inspect.with_its_networks(Settings(pyswarm.paths), {"Id": id, "NetworkSettings": {}}))
+        found = run(inspect.with_its_networks(Settings(pyswarm.paths), {"Id": id, "NetworkSettings": {}}))
         networks = found["NetworkSettings"]["Networks"]
         return {name: (on["IPAddress"], on["IPPrefixLen"], on["GlobalIPv6Address"]) for name, on in networks.items()}
 

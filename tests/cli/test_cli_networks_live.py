@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 from lib.builders import a_network, a_node, with_overlay
-from lib.certificates import CertificateMaker
-from lib.fake_control import FakeControl, FakeNetworks, serving
-from lib.live_manager import LiveManager, live_manager
+from lib.fakes.control import FakeControl, FakeNetworks, serving
+from lib.fakes.live_manager import LiveManager, live_manager
+from lib.pki.certificates import CertificateMaker
 
+from pyswarm.common.node.node_record import ManagerAddress, NodeRecord, to_json
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.node_record import ManagerAddress, NodeRecord, to_json
 from pyswarm.proto.rpc import access, server
 from pyswarm.proto.rpc.tls import server_credentials
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, networks_pb2_grpc, runtime_pb2_grpc

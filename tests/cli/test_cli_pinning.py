@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.fake_control import FakeControl, serving
+from lib.fakes.control import FakeControl, serving
 
-from pyswarm.cli.commands.services import pinning
+from pyswarm.cli.commands.services import image_pinning
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
@@ -82,7 +82,7 @@ def test_a_registry_that_does_not_answer_changes_no_service(
 def test_a_slow_registry_is_named_in_the_warning(
     pyswarm: Any, control: FakeControl, registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pinning, "RESOLVE_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(image_pinning, "RESOLVE_TIMEOUT_SECONDS", 0.05)
     registry.silent.add("far.example/web:1")
     result = pyswarm.run("service", "create", "-d", "--name", "web", "far.example/web:1")
     assert (result.status, image_of(control)) == (0, "far.example/web:1")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_task
-from lib.fake_control import FakeControl, Step
+from lib.fakes.control import FakeControl, Step
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import UpdateStatus

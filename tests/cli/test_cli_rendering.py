@@ -11,7 +11,7 @@ from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.view.images import split_reference
 from pyswarm.cli.view.table import column, render_list, render_table
 from pyswarm.cli.view.tasks import natural
-from pyswarm.proto.codec.human import ago, length, size
+from pyswarm.common.values.human import ago, length, size
 from pyswarm.proto.model.states import TaskState
 
 MINUTE, HOUR, DAY = 60, 3600, 86400

@@ -8,7 +8,7 @@ import pytest
 from lib.builders import a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.proto.clock import SystemClock
+from pyswarm.common.clock import SystemClock
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import ContainerStatus, UpdateStatus
 from pyswarm.proto.model.spec import (

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 from lib.builders import a_network, a_node, a_service, with_overlay
-from lib.fake_control import FakeControl
+from lib.fakes.control import FakeControl
 
-from pyswarm.cli.commands.stacks import stack_networks
+from pyswarm.cli.commands.stacks import networks as stack_networks
 from pyswarm.proto.model.objects import STACK_LABEL, Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import control_pb2 as pb

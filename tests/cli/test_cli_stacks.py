@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node, a_service, a_task, with_overlay
-from lib.live_manager import live_manager
+from lib.fakes.live_manager import live_manager
 
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.states import TaskState

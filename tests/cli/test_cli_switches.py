@@ -7,8 +7,8 @@ from typing import Any
 import click
 import pytest
 
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.main import cli
-from pyswarm.cli.noun import Command
 from pyswarm.proto.v1 import control_pb2 as pb
 
 

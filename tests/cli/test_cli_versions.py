@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from lib.builders import a_node
-from lib.live_manager import LiveManager, live_manager
+from lib.fakes.live_manager import LiveManager, live_manager
 
 
 @pytest.fixture

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.fake_control import serving
+from lib.fakes.control import serving
 
 from pyswarm.cli.flags.values import parse_mount
+from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.kept_volumes import write_kept_volumes
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb

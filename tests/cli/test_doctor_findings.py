@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.cli.client.joining import is_unknown_call
+from pyswarm.cli.client.join import is_unknown_call
+from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import (
     Chain,
     Disk,
@@ -18,8 +19,7 @@ from pyswarm.cli.doctor.facts import (
     Reply,
     StoredNodeStatus,
 )
-from pyswarm.cli.doctor.of_cluster import connectivity_findings, node_findings
-from pyswarm.cli.doctor.of_machine import FEATURES, machine_findings
+from pyswarm.cli.doctor.machine_findings import FEATURES, machine_findings
 from pyswarm.proto.errors import PermissionDenied
 
 DISK = Disk("/var/lib/pyswarm", "ext4", free_bytes=10 * 1024**3)

@@ -17,14 +17,14 @@ from msgspec.structs import replace
 from pyswarm.cli.commands.shared import echo_event, echo_list, echo_objects, echo_template, echo_warnings
 from pyswarm.cli.main import cli
 from pyswarm.cli.output import echo_document, escaped_streams
-from pyswarm.cli.view.facts import render_fields
 from pyswarm.cli.view.logs import LogStyle, log_lines
+from pyswarm.cli.view.pretty import render_fields
 from pyswarm.cli.view.table import column
 from pyswarm.cli.view.why import explanation_text
-from pyswarm.engine.http.failures import message_of
-from pyswarm.proto import log
-from pyswarm.proto.codec.docker.cluster.answers import TaskResponses, node_response
-from pyswarm.proto.codec.docker.top import top_json
+from pyswarm.common import log
+from pyswarm.common.docker_api.cluster.responses import TaskResponses, node_response
+from pyswarm.common.docker_api.top import top_json
+from pyswarm.engine.http.errors import message_of
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
@@ -146,12 +146,12 @@ def test_daemon_logs_are_escaped(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 RAW_WRITERS = {
-    "cli/commands/containers/container_copy.py",  # an archive
-    "cli/commands/containers/container_usage.py",  # clears the screen
-    "cli/commands/containers/conversation.py",  # attach and exec
-    "cli/commands/images/building.py",  # an archive, and the redrawn progress
-    "cli/commands/images/image_sharing.py",  # an archive
-    "cli/commands/images/image_taking.py",  # an archive
+    "cli/commands/containers/cp.py",  # an archive
+    "cli/commands/containers/stats.py",  # clears the screen
+    "cli/commands/containers/stdio_stream.py",  # attach and exec
+    "cli/commands/images/run_build.py",  # an archive, and the redrawn progress
+    "cli/commands/images/transfer.py",  # an archive
+    "cli/commands/images/commit_export.py",  # an archive
     "cli/commands/shared.py",  # templates
     "cli/output.py",
     "cli/progress/reporter.py",  # the redrawn progress

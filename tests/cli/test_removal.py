@@ -6,7 +6,7 @@ import pytest
 from lib.builders import a_service_spec
 from msgspec.structs import replace
 
-from pyswarm.cli.commands.services.service_update import update
+from pyswarm.cli.commands.services.update import update
 from pyswarm.cli.flags.service_spec import changed_spec
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.spec import (

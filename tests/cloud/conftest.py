@@ -4,8 +4,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib import cloud_image
-from lib.packages import BuiltPackages, built
+from lib.cloud import cloud_image
+from lib.installation.packages import BuiltPackages, built
 
 
 @pytest.fixture(scope="session")

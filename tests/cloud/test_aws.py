@@ -5,12 +5,12 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from lib.aws_mock import OWN_ADDRESS, AwsMock
-from lib.aws_template import REGION
-from lib.cloud_ec2 import aws_with_machines
-from lib.cloud_fleet import Administrator, report_progress, until
-from lib.cloud_stack import PORT, answer, deploy_web, later_deb
-from lib.packages import BuiltPackages
+from lib.aws.mock import OWN_ADDRESS, AwsMock
+from lib.aws.template import REGION
+from lib.cloud.ec2_machines import aws_with_machines
+from lib.cloud.fleet import Administrator, report_progress, until
+from lib.cloud.workload import PORT, answer, deploy_web, later_deb
+from lib.installation.packages import BuiltPackages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(7200)]
 

@@ -3,13 +3,13 @@
 from pathlib import Path
 
 import pytest
-from lib.cloud_azure import azure_with_machines
-from lib.cloud_fleet import Administrator, report_progress, until
-from lib.cloud_network import METADATA
-from lib.cloud_stack import PORT, answer, deploy_web
+from lib.cloud.azure_machines import azure_with_machines
+from lib.cloud.cloud_network import METADATA
+from lib.cloud.fleet import Administrator, report_progress, until
+from lib.cloud.workload import PORT, answer, deploy_web
 from lib.fake_azure.world import SUBSCRIPTION
+from lib.installation.packages import BuiltPackages
 from lib.own_node import IMAGE
-from lib.packages import BuiltPackages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(5400)]
 

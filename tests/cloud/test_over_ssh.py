@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.installation.packages import BuiltPackages, built, files_of_ours, processes
 from lib.own_node import IMAGE
-from lib.packages import BuiltPackages, built, files_of_ours, processes
 from lib.ssh_machines import CONFIG, PYTHON, SshMachines, as_version, ssh_machines
 from lib.vm_node import until
 

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.machine_copy import on_copy
+from lib.installation.machine_copy import on_copy
 
 pytestmark = pytest.mark.kernel
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.machine_copy import on_copy
+from lib.installation.machine_copy import on_copy
 
 pytestmark = pytest.mark.kernel
 

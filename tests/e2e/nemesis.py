@@ -29,7 +29,7 @@ import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is impo
 
 # isort: split
 from lib.gray.run import run_gray_nemesis
-from lib.nemesis_run import NemesisOptions, NemesisReport, run_nemesis
+from lib.nemesis.run import NemesisOptions, NemesisReport, run_nemesis
 
 
 def main() -> int:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.cluster import Cluster, by_host
-from lib.oci_images import entry, folder, layer_tar, make_image, oci_layout
+from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, boot_dockerd, boot_ours, inside, lab_with_image
-from lib.firewall_probes import answers_ping, is_closed, is_open, open_protocols, run_in
-from lib.patience import TIMEOUT_SECONDS
+from lib.network.firewall_probes import answers_ping, is_closed, is_open, open_protocols, run_in
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.switch import BRIDGE as SWITCH_BRIDGE
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.machine.ipam import SUBNET6, address6_of
+from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.cluster import Cluster
-from lib.nemesis_host import FAKETIME_LIBRARY
+from lib.nemesis.host import FAKETIME_LIBRARY
 
 from pyswarm.deploy.lab.lab import running_lab
 

@@ -10,9 +10,9 @@ import time
 from datetime import datetime
 
 import pytest
-from lib.nemesis_host import NemesisHost
-from lib.nemesis_run import NemesisOptions, nemesis_lab, run_nemesis
-from lib.patience import TIMEOUT_SECONDS
+from lib.nemesis.host import NemesisHost
+from lib.nemesis.run import NemesisOptions, nemesis_lab, run_nemesis
+from lib.timeouts import TIMEOUT_SECONDS
 
 SECONDS = 18.0
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, ConnectivityProbe
+from lib.network.connectivity import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
@@ -195,7 +195,7 @@ def test_a_node_that_leaves_removes_all_network_state(app: ConnectivityProbe, wo
         "lo",
         "eth0",
     ]
-    for command in ("ss -Hltun", "pgrep -f pyswarm.worker.names", "findmnt -n -t nsfs"):
+    for command in ("ss -Hltun", "pgrep -f pyswarm.worker.dns", "findmnt -n -t nsfs"):
         assert w1.run(*command.split(), check=False).stdout == "", command
     assert not re.search("pyswarm|psw", w1.run("nft", "list", "ruleset").stdout)
     assert len(w1.run("ip", "rule").stdout.splitlines()) == 3

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from lib import talker
 from lib.cluster import Cluster, daemon_pid
-from lib.talking import PORT, ConnectivityProbe
+from lib.network.connectivity import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

@@ -3,7 +3,7 @@
 import json
 
 from lib.cluster import REGISTRY, SERVICE, Cluster
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH

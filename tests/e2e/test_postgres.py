@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from lib.cluster import Cluster
-from lib.debian_image import USER_ID, debian_image, push_to_lab
+from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.postgres import DATA, PORT, POSTGRES, RowWriter
 
 from pyswarm.deploy.lab.lab import running_lab

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 from lib.own_node import IMAGE, busybox_image
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab, running_lab

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from lib.cluster import Cluster
-from lib.nemesis_host import FAKETIME_LIBRARY
+from lib.nemesis.host import FAKETIME_LIBRARY
 from lib.own_node import busybox_image
 from lib.source import ROOT
 

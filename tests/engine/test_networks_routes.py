@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib import own_node as nodes
-from lib.engine import EngineClient
+from lib.docker_api.client import EngineClient
 from lib.own_node import IMAGE, StandaloneNode
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from lib.own_node import IMAGE, StandaloneNode, busybox_image, own_node
 
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.deploy.lab import images
-from pyswarm.proto.clock import SYSTEM_CLOCK
 
 pytestmark = [
     pytest.mark.kernel,

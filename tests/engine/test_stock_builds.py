@@ -9,9 +9,9 @@ from pathlib import Path
 
 import docker
 import pytest
-from lib.building import tar_of, write_files
+from lib.images.build_host import tar_of, write_files
 from lib.own_node import IMAGE, StandaloneNode
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

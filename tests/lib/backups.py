@@ -5,16 +5,16 @@ from typing import Any
 
 from lib.builders import FakeClock
 
+from pyswarm.common.backup.backup_file import BackupMetadata, BackupWriter, new_key, parse_key
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.backup_file import BackupMetadata, BackupWriter, new_key, parse_key
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 CLOCK = FakeClock(1_700_000_000.0)
 

@@ -10,15 +10,15 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.deploy.boot import life, upkeep
+from pyswarm.common import log
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.deploy.boot import lifecycle, upkeep
 from pyswarm.deploy.boot.files import BootFiles
+from pyswarm.deploy.boot.interface import Identity, TerminationNotice
 from pyswarm.deploy.boot.machine import Machine
 from pyswarm.deploy.boot.node import LocalNode
-from pyswarm.deploy.boot.port import Identity, TerminationNotice
-from pyswarm.proto import log
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
 
 
 class Folder:
@@ -62,7 +62,7 @@ class Folder:
 
 
 def main(folder: str, name: str, role: str, address: str) -> None:
-    life.TRY_SECONDS = life.STAY_SECONDS = life.NOTICE_SECONDS = life.STEP_DOWN_PAUSE_SECONDS = 0.3
+    lifecycle.TRY_SECONDS = lifecycle.STAY_SECONDS = lifecycle.NOTICE_SECONDS = lifecycle.STEP_DOWN_PAUSE_SECONDS = 0.3
     upkeep.DEAD_SECONDS = 0.0
     own = Path(folder, name)
     own.mkdir(exist_ok=True)
@@ -73,7 +73,7 @@ def main(folder: str, name: str, role: str, address: str) -> None:
     node = LocalNode(NodePaths.from_environment(), init_flags=())
     identity = Identity(f"i-{name}", address, "a", "small", is_spot=role == "worker")
     machine = Machine(role, identity, cloud=cloud, node=node, disk=files, clock=SYSTEM_CLOCK)
-    asyncio.run(life.Lifecycle(machine, cloud, files, 600).run())
+    asyncio.run(lifecycle.Lifecycle(machine, cloud, files, 600).run())
 
 
 if __name__ == "__main__":

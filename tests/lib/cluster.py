@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, records
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.topology import REGISTRY
-from pyswarm.proto.codec.image_reference import without_digest
 
 SERVICE = "web_web"
 

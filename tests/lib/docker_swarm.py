@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from lib import oci_peers
+from lib.runtime import oci_peers
 
 from pyswarm.deploy.lab.process import only_child
 from pyswarm.deploy.lab.switch import Switch

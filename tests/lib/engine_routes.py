@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from pyswarm.engine.http.answers import (
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import (
     RAW_STREAM,
     Buffered,
     Hijacked,
@@ -15,7 +16,6 @@ from pyswarm.engine.http.answers import (
     json_response,
     progress,
 )
-from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Router, Routes
 from pyswarm.engine.http.wire import Wire
 from pyswarm.proto import errors

@@ -12,7 +12,7 @@ import sys
 import threading
 from pathlib import Path
 
-from pyswarm.proto import loop_heartbeat
+from pyswarm.common.daemon import loop_heartbeat
 from pyswarm.proto.paths import NodePaths
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.raft_lab import Ledger
+from lib.raft.raft_lab import Ledger
 
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member

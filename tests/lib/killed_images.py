@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent_runtime.image.clearing import ImageCollector
-from pyswarm.agent_runtime.image.leaving import DiskUsage
+from pyswarm.agent_runtime.image.gc.collector import ImageCollector
+from pyswarm.agent_runtime.image.gc.policy import DiskUsage
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.proto.clock import SystemClock
+from pyswarm.common.clock import SystemClock
 
 _WRITES = os.O_WRONLY | os.O_RDWR
 _CHANGES = {

@@ -11,8 +11,8 @@ import socket
 import sys
 from pathlib import Path
 
+from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.unlock_key import LOCKED_EXIT_STATUS
 
 
 def main() -> None:

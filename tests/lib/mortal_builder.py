@@ -16,7 +16,7 @@ if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
     from lib import kill_at_step
 
-    import pyswarm.agent_runtime.builder.serving  # noqa: F401 - else its files would be steps
+    import pyswarm.agent_runtime.builder.handlers  # noqa: F401 - else its files would be steps
     from pyswarm.agent_runtime.main import main
 
     for line in sys.stdin:
@@ -35,8 +35,8 @@ if __name__ == "__main__":
 
 import asyncio
 
-from lib.building import BuildHost
-from lib.patience import TIMEOUT_SECONDS
+from lib.images.build_host import BuildHost
+from lib.timeouts import TIMEOUT_SECONDS
 
 
 class KillableDaemons:

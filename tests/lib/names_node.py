@@ -20,12 +20,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pyswarm.proto import log as logging
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.common import log as logging
+from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.names.names import DnsController
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.dns.controller import DnsController
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.processes import Process
 from pyswarm.worker.supervisor.server import SupervisorServer
@@ -94,7 +94,7 @@ class NamesNode:
         return answer
 
     def server(self) -> Process | None:
-        return Process.with_arguments(["-m", "pyswarm.worker.names.main", "--root", str(self.paths.root)])
+        return Process.with_arguments(["-m", "pyswarm.worker.dns.main", "--root", str(self.paths.root)])
 
     def kill_server(self) -> None:
         server = self.server()

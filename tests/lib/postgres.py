@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from itertools import count
 
 from lib.cluster import Cluster
-from lib.debian_image import ImageRecipe
+from lib.images.debian_image import ImageRecipe
 
 BIN = "/usr/lib/postgresql/15/bin"
 DATA = "/data"

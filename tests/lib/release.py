@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.deploy.lab.machine import LabHost
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-_PACKAGES = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+_PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""
 

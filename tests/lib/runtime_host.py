@@ -17,10 +17,10 @@ from typing import Any
 
 import grpc.aio
 from lib import runtime_process
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.agent_runtime.kernel import cgroup_layout
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups import layout
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.process import start_ticks
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import open_unix_channel
@@ -53,7 +53,7 @@ class RuntimeHost:
         self.prefix = prefix
         self.python = python or Path(sys.executable)
         self.cgroup_parent = f"pyswarm-test-{os.path.basename(self.root)}"
-        self.cgroups = Cgroups(cgroup_layout.detect(), self.cgroup_parent)
+        self.cgroups = Cgroups(layout.detect(), self.cgroup_parent)
         self.paths.config_file.parent.mkdir(parents=True)
         self.paths.config_file.write_text(f'cgroup-parent = "{self.cgroup_parent}"\n{settings}')
         self.environment: dict[str, str] = {}

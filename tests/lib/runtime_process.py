@@ -13,9 +13,9 @@ from lib import kill_at_step
 
 from pyswarm.agent_runtime.kernel import process
 from pyswarm.agent_runtime.main import run, serve
+from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import load_startup_settings
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 OLD_KERNEL = "OLD_KERNEL"

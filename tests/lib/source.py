@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ROOMS = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+ROOMS = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 
 
 @cache

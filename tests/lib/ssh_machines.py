@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lib.bare_machine import BareMachine, bare_machine
+from lib.installation.bare_machine import BareMachine, bare_machine
 from lib.source import ROOT
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store

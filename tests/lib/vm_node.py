@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from lib.vm_machine import Machine
+from lib.vm.machine import Machine
 
 TOOL = "registry.test/tool:1"
 """An image with busybox. It is loaded: no registry is there."""

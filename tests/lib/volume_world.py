@@ -10,14 +10,14 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.leader.waiting import PendingTasks
-from pyswarm.manager.orchestrator.nodes import remove_node
-from pyswarm.manager.orchestrator.services import remove_service
+from pyswarm.manager.leader.pending_tasks import PendingTasks
+from pyswarm.manager.operations.nodes import remove_node
+from pyswarm.manager.operations.services import remove_service
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.watch import Commit
-from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec

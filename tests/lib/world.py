@@ -15,9 +15,9 @@ from typing import Any
 from lib.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator import services
-from pyswarm.manager.orchestrator.network_ends import plan_cleanup
-from pyswarm.manager.orchestrator.networks import create_network
+from pyswarm.manager.operations import services
+from pyswarm.manager.operations.network_removal import plan_cleanup
+from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.scheduler.schedule import schedule

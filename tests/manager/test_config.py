@@ -3,9 +3,9 @@
 import json
 from pathlib import Path
 
+from pyswarm.common.node_config.parse import settings_of
 from pyswarm.manager.config import load_config
 from pyswarm.manager.raft.records.settings import RaftSettings
-from pyswarm.proto.codec.node_settings.read import settings_of
 from pyswarm.proto.paths import NodePaths
 
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.manager.config import load_config
 from pyswarm.manager.daemon import ManagerDaemon
 from pyswarm.manager.member.recover import REPLACED_DIRECTORY, STAGING_DIRECTORY
-from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.paths import NodePaths
 

@@ -9,7 +9,7 @@ from types import CodeType, FrameType
 from typing import Any
 
 import pytest
-from lib.growth import GROWTH_MAX, growth
+from lib.complexity.growth import GROWTH_MAX, growth
 from lib.shapes import ALL, Shape
 
 from pyswarm import manager

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.packages import BuiltPackages, built
+from lib.installation.packages import BuiltPackages, built
 
 TEST_SECONDS = 1800
 """The first test builds the packages and a Debian system."""

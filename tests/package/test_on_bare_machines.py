@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.bare_machine import BareMachine, bare_machine, debian
+from lib.installation.bare_machine import BareMachine, bare_machine, debian
+from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, files_of_ours, listening, processes
 from lib.own_node import IMAGE
-from lib.packages import VOLUMES, WAITS, BuiltPackages, files_of_ours, listening, processes
 from lib.vm_image import ADDRESS
 from lib.vm_node import records, until
 

@@ -7,7 +7,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from lib.packages import BuiltPackages
+from lib.installation.packages import BuiltPackages
 from lib.source import ROOT
 
 pytestmark = pytest.mark.e2e

@@ -22,7 +22,7 @@ from typing import NoReturn
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.oci_command import PROGRAM
+from lib.runtime.oci_command import PROGRAM
 from outcomes import summarize
 from source_package import ROOT, source
 

@@ -21,10 +21,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib import oci_peers
-from lib.busybox import make_rootfs
-from lib.oci_command import PROGRAM
-from lib.patience import TIMEOUT_SECONDS
+from lib.images.busybox import make_rootfs
+from lib.runtime import oci_peers
+from lib.runtime.oci_command import PROGRAM
+from lib.timeouts import TIMEOUT_SECONDS
 from peers.source_package import PEERS
 
 _CGROUP_PARENT = f"pyswarm-docker-{os.getpid()}"

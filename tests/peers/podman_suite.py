@@ -25,10 +25,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.busybox import GROUP, PASSWD, make_rootfs
-from lib.oci_command import PROGRAM
-from lib.oci_peers import remove_cgroups
-from lib.patience import TIMEOUT_SECONDS
+from lib.images.busybox import GROUP, PASSWD, make_rootfs
+from lib.runtime.oci_command import PROGRAM
+from lib.runtime.oci_peers import remove_cgroups
+from lib.timeouts import TIMEOUT_SECONDS
 from peers.outcomes import summarize
 from peers.source_package import PEERS, ROOT, source
 

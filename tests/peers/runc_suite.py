@@ -23,9 +23,9 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.busybox import make_rootfs
-from lib.oci_command import PROGRAM
-from lib.oci_peers import remove_cgroups
+from lib.images.busybox import make_rootfs
+from lib.runtime.oci_command import PROGRAM
+from lib.runtime.oci_peers import remove_cgroups
 from peers.outcomes import summarize
 from peers.source_package import PEERS, ROOT, source
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from lib.private_mounts import private_mounts
 
-from pyswarm.proto.engine_sockets import is_mounted
+from pyswarm.common.daemon.engine_sockets import is_mounted
 
 
 @pytest.mark.kernel

@@ -2,7 +2,7 @@
 
 import random
 
-from lib.linearizability import CompareAndSet, Operation, Read, Write, find_violation
+from lib.nemesis.linearizability import CompareAndSet, Operation, Read, Write, find_violation
 
 
 def write(value, start, end, client=1, key="k"):

@@ -10,7 +10,7 @@ import pytest
 from lib.cluster_sim.lone_manager import REPLICAS, LoneManager
 from lib.sim.virtual_time import VirtualLoop
 
-from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS, grace_seconds
+from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, grace_seconds
 
 
 @pytest.fixture(autouse=True)

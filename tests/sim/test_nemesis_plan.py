@@ -4,9 +4,9 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
-from lib.linearizability import CompareAndSet, Read, Write
-from lib.nemesis_faults import LEADER, LONGEST_SECONDS, SHORTEST_SECONDS, Cut, name_of, parted, plan
-from lib.nemesis_history import End, History, end_of, load_operations
+from lib.nemesis.faults import LEADER, LONGEST_SECONDS, SHORTEST_SECONDS, Cut, name_of, parted, plan
+from lib.nemesis.history import End, History, end_of, load_operations
+from lib.nemesis.linearizability import CompareAndSet, Read, Write
 
 from pyswarm.proto.errors import (
     AlreadyExists,

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.stock_pysyncobj import Clock, StockMember, command, entries, stock
+from lib.raft.stock_pysyncobj import Clock, StockMember, command, entries, stock
 
 RAFT_TESTS = Path(__file__).parents[1] / "manager" / "raft"
 
@@ -27,7 +27,7 @@ COUNTERPARTS = {
     "S2": ("test_guard_rules.py", "test_a_late_append_cuts_nothing_that_was_acknowledged"),
     "S3": ("test_guard_rules.py", "test_a_vote_counts_once_however_often_it_arrives"),
     "S4": ("test_guard_rules.py", "test_an_acknowledgement_of_an_earlier_leadership_does_not_count"),
-    "S5": ("test_roster.py", "test_a_change_is_refused_while_another_one_is_not_committed"),
+    "S5": ("test_conf_changes.py", "test_a_change_is_refused_while_another_one_is_not_committed"),
     "S6": ("test_journal.py", "test_a_snapshot_behind_the_log_keeps_what_follows_it"),
     "S7": ("test_outcomes.py", "test_no_entry_is_larger_than_a_batch_of_the_core"),
     "S8": ("test_outcomes.py", "test_what_raises_while_it_is_applied_stops_the_member_and_is_not_applied_again"),

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 from lib import vm_image
-from lib.oci_images import entry, layer_tar, make_image, oci_layout, symlink
+from lib.images.oci_images import entry, layer_tar, make_image, oci_layout, symlink
 from lib.uml_kernel import library
-from lib.vm_machine import Machine
+from lib.vm.machine import Machine
+from lib.vm.pair import CabledMachine, two_machines
 from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
-from lib.vm_pair import CabledMachine, two_machines
 
 TEST_SECONDS = 1200
 """System calls are slow there, more so on a busy machine: use it to test correctness, never speed."""
@@ -64,7 +64,7 @@ def machine(given: Path) -> Iterator[Machine]:
 @pytest.fixture(scope="module")
 def pair(given: Path) -> Iterator[tuple[CabledMachine, CabledMachine]]:
     """Two machines with Debian's own kernel, which are in no cluster."""
-    for package in ("proto", "cli", "manager", "worker", "agent_runtime"):
+    for package in ("proto", "common", "cli", "manager", "worker", "agent_runtime"):
         compileall.compile_dir(TREE / package, quiet=1)  # the machines cannot store the bytecode that they compile
     with (
         tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder,

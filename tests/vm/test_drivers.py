@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
-from lib.vm_machine import CommandFailed, Machine
+from lib.vm.machine import CommandFailed, Machine
 from lib.vm_node import ROOTFS
 
 PROGRAM = "/usr/local/bin/pyswarm-oci"

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib import uml
+from lib.vm import uml
 
 ROOT = Path(__file__).parents[2]
 INSIDE = Path(__file__).with_name("network_volumes")

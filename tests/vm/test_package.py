@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 from lib import release, vm_image
+from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, built, files_of_ours, listening, processes
 from lib.own_node import IMAGE
-from lib.packages import VOLUMES, WAITS, BuiltPackages, built, files_of_ours, listening, processes
 from lib.uml_kernel import library
-from lib.vm_machine import Machine
+from lib.vm.machine import Machine
 from lib.vm_node import TREE, records, until
 
 RELEASE = "7de8cba"

@@ -2,7 +2,7 @@
 as the ones before left it."""
 
 import pytest
-from lib.vm_machine import Machine
+from lib.vm.machine import Machine
 from lib.vm_node import CGROUPS, TOOL, container_of, first_process, in_cgroup, records, until
 
 from pyswarm.proto.paths import PORTS

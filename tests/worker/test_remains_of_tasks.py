@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from lib.agent_on_fakes import Network
-from lib.fake_runtime import FakeRuntime
+from lib.fakes.agent_on_fakes import Network
+from lib.fakes.runtime import FakeRuntime
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.remains import remove_remains

@@ -1,30 +1,30 @@
 """The agent's task set: applies assignments, runs a controller for each task, and collects statuses to report.
 
-It knows nothing of sessions (`session.py`): assignments come in, statuses go out through `Reporter`. Tasks therefore
-keep running whether or not a manager is reachable.
+It knows nothing of sessions (`dispatcher/session.py`): assignments come in, statuses go out through `Reporter`. Tasks
+therefore keep running whether or not a manager is reachable.
 """
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Protocol
 
-from pyswarm.proto.clock import Clock
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.assignments import AssignmentUpdate
-from pyswarm.worker.agent.controller import TaskController
-from pyswarm.worker.agent.holdings import TaskResources, resource_kinds
-from pyswarm.worker.agent.images import Images
-from pyswarm.worker.agent.journal import Accepted, Journal
-from pyswarm.worker.agent.network_wish import network_request_of, published_ports
-from pyswarm.worker.agent.record import lets_connections_in
-from pyswarm.worker.agent.reporter import Reporter
-from pyswarm.worker.agent.workplace import TaskContext
-from pyswarm.worker.agent.writer_guard import WriterGuard
-from pyswarm.worker.layers.part import ImageDistribution
+from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.controller import TaskController
+from pyswarm.worker.agent.tasks.images import Images
+from pyswarm.worker.agent.tasks.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks.network_request import network_request_of, published_ports
+from pyswarm.worker.agent.tasks.record import lets_connections_in
+from pyswarm.worker.agent.tasks.resources import TaskResources, resource_kinds
+from pyswarm.worker.agent.tasks.writer_guard import WriterGuard
+from pyswarm.worker.image_peers.distribution import ImageDistribution
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles

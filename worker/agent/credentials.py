@@ -9,20 +9,20 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from pyswarm.proto.certificate_files import recover, replace_certificates, write_certificates
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.csr import check_issued, make_csr
-from pyswarm.proto.entropy import Entropy
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.instance import DUPLICATE_REMEDY
+from pyswarm.common.pki.certificate_files import recover, replace_certificates, write_certificates
+from pyswarm.common.pki.csr import check_issued, make_csr
+from pyswarm.common.pki.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
+from pyswarm.common.pki.renewal import run_renewal
 from pyswarm.proto.errors import CLOCKS, MAKE_ROOM, ResourceExhausted, SwarmError, Unavailable, Unreachable
-from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
-from pyswarm.proto.instance import DUPLICATE_REMEDY
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.renewal import run_renewal
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.expired import renew_expired
 from pyswarm.proto.rpc.tls import Certificates, read_certificates
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
-from pyswarm.worker.agent.contact import Contact
+from pyswarm.worker.agent.dispatcher.contact import Contact
 
 log = get_logger(__name__)
 

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.proto.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
-from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
-from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
-from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.proto.model.confinement import GPU, Allowance
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
@@ -40,8 +40,8 @@ def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNod
     """If the settings list no GPU, use the GPUs detected under `root`."""
     generic, policy = settings.node_generic_resources, node_policy_in(settings)
     if root is not None and all(resource.kind != GPU for resource in generic) and _may_have_gpus(root):
-        from pyswarm.proto.codec.cdi import distinct_gpus
-        from pyswarm.proto.device_files import offered_devices
+        from pyswarm.common.node.device_files import offered_devices
+        from pyswarm.common.specs.cdi import distinct_gpus
 
         generic += tuple(GenericResource(GPU, name=name) for name in sorted(distinct_gpus(offered_devices(root))))
     return DeclaredNode(dict(settings.labels), generic, policy, settings)

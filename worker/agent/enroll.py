@@ -15,13 +15,16 @@ from typing import Any, Final, TypeVar
 
 from cryptography import x509
 
-from pyswarm.proto import one_shot
-from pyswarm.proto.backoff import Backoff
-from pyswarm.proto.certificate_files import write_certificates
-from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.codec.units import whole_number
-from pyswarm.proto.csr import check_issued, make_csr
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.daemon import one_shot
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.pki.certificate_files import write_certificates
+from pyswarm.common.pki.csr import check_issued, make_csr
+from pyswarm.common.pki.join_token import JoinToken, parse_join_token, root_digest, same_token
+from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -31,13 +34,10 @@ from pyswarm.proto.errors import (
     Unavailable,
     Unreachable,
 )
-from pyswarm.proto.join_token import JoinToken, parse_join_token, root_digest, same_token
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import API_PORT, NodePaths
-from pyswarm.proto.roles import MANAGER_NAME
 from pyswarm.proto.rpc.client import open_channel
 from pyswarm.proto.rpc.tls import pinned_root_credentials
-from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
 
 T = TypeVar("T")

@@ -1,6 +1,6 @@
 """Publish the logs of this node's tasks to the managers that subscribe to them.
 
-Path queries arrive on the same stream and are passed to `path_answers.py`.
+Path queries arrive on the same stream and are passed to `path_queries.py`.
 """
 
 import asyncio
@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator
 from functools import partial
 from itertools import islice
 
-from pyswarm.proto.codec.told_lines import split_into_lines
+from pyswarm.common.dedicated_task import run_in_dedicated_task
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.log_deduplication import split_into_lines
 from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.own_task import run_in_dedicated_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
 from pyswarm.worker.agent.log_reading import ContainerWaiter, read_log
-from pyswarm.worker.agent.path_answers import PathQueryHandler
+from pyswarm.worker.agent.path_queries import PathQueryHandler
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)

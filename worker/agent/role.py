@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from pyswarm.proto.backoff import Backoff
-from pyswarm.proto.entropy import Entropy
-from pyswarm.proto.log import get_logger
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.log import get_logger
 from pyswarm.proto.model.states import Role
 
 log = get_logger(__name__)

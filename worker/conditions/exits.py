@@ -13,13 +13,13 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.log import get_logger
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import RestartCondition, TaskState
-from pyswarm.proto.own_thread import run_in_dedicated_thread
-from pyswarm.worker.agent.journal import Accepted, Journal
-from pyswarm.worker.agent.reporter import Reporter
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.tasks.journal import Accepted, Journal
 from pyswarm.worker.conditions.monitor import INTERVAL_SECONDS
 
 log = get_logger(__name__)

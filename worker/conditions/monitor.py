@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.worker.conditions.debounce import Tracked, active_conditions, debounce
 

@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from pyswarm.common.daemon.supervisor_client import request_supervisor
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.node.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
+from pyswarm.common.node.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import PID_PRESSURE, NodeCondition
-from pyswarm.proto.own_thread import run_in_dedicated_thread
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
-from pyswarm.proto.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
-from pyswarm.proto.supervisor_client import request_supervisor
 from pyswarm.worker.conditions.daemons import runtime_condition, supervisor_conditions
 from pyswarm.worker.conditions.monitor import Findings, Probe
 

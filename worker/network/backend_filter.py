@@ -2,7 +2,7 @@
 
 A hidden backend is passed on as an endpoint that is not serving. It keeps its route, its own name and its established
 TCP connections, but the virtual IP and the service's DNS names leave it out. The routing mesh has the same rule in
-mesh/picture.py.
+mesh/state.py.
 """
 
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ from immutables import Map
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint
-from pyswarm.worker.network.path.rounds import PeerPath, tunnel_of
+from pyswarm.worker.network.datapath.rounds import PeerPath, tunnel_of
 from pyswarm.worker.network.views import Changes, Delta, View, ViewChange, Views
 
 

@@ -10,15 +10,15 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS, RESOLVER_FILES, parse_nameservers
-from pyswarm.proto.codec.own_ids import is_standalone_id
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, RESOLVER_FILES, parse_nameservers
+from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.model.network_views import Endpoint
-from pyswarm.worker.names.names import DnsController
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.dns.controller import DnsController
+from pyswarm.worker.network.container_links import NetworkRequest, free_link, link_name
+from pyswarm.worker.network.host_network import NodeNetwork
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.views import Changes, Views
-from pyswarm.worker.network.wiring import NetworkRequest, free_link, link_name
 
 
 class ManualConnections:

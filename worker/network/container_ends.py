@@ -12,10 +12,10 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import namespaces
+from pyswarm.common.log import get_logger
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.link_state import LinkState, Repairs, apply_repairs, find_repairs
-from pyswarm.worker.network.looking import log_restored
+from pyswarm.worker.network.periodic_repair import log_restored
 from pyswarm.worker.network.rtnetlink import PeerWatch, RtnetlinkSocket
 
 log = get_logger(__name__)

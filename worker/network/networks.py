@@ -10,29 +10,35 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import HOST, DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.names import DnsController
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.dns.controller import DnsController
 from pyswarm.worker.network.connected import ManualConnections
+from pyswarm.worker.network.container_links import (
+    NetworkAddress,
+    NetworkRequest,
+    gateway_link,
+    is_internal_only,
+    link_name,
+)
+from pyswarm.worker.network.datapath.guard import Guard
+from pyswarm.worker.network.datapath.prober import DataPathProber
+from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
-from pyswarm.worker.network.following import ViewSync
 from pyswarm.worker.network.health import network_conditions
-from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
+from pyswarm.worker.network.host_network import Joining, NodeNetwork, Ports
+from pyswarm.worker.network.hostname_ports import redirect_ports_to
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.overlay.overlay import Overlay
-from pyswarm.worker.network.own.containers import StandaloneSandboxes
-from pyswarm.worker.network.own.presence import join_update, shadowing
-from pyswarm.worker.network.own_name import redirect_ports_to
-from pyswarm.worker.network.path.guard import Guard
-from pyswarm.worker.network.path.lookout import DataPathProber
-from pyswarm.worker.network.path.rounds import PeerPath, Tunnel
+from pyswarm.worker.network.standalone.containers import StandaloneSandboxes
+from pyswarm.worker.network.standalone.sandbox import join_update, shadowing
 from pyswarm.worker.network.view_file import ViewFile
+from pyswarm.worker.network.view_sync import ViewSync
 from pyswarm.worker.network.views import NetworkUpdate, Views
-from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest, gateway_link, is_internal_only, link_name
 
 LOOPBACK = "127.0.0.1"
 

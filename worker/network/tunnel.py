@@ -15,8 +15,8 @@ from typing import NamedTuple
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.rtnetlink import GONE, FdbEntry, Link, Neighbour, Request, RtnetlinkSocket, Vxlan
+from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.views import Delta
 
 _TUNNEL_ADDRESS6_BASE = int(IPv6Address("fe80::f000:0"))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from msgspec import json
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates, as_update
 
 log = get_logger(__name__)

@@ -16,7 +16,7 @@ from immutables import Map
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.own_ids import is_standalone_id
+from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.model.network_views import (
     Endpoint,
     MeshNews,

@@ -23,9 +23,9 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.proto.codec.payload_template import render_payload
+from pyswarm.common.log import get_logger
+from pyswarm.common.template.payload_template import render_payload
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, Mount, SecretReference, payload_id, replaced_files
 from pyswarm.proto.model.states import MountType
 

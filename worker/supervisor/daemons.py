@@ -16,9 +16,9 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from select import PIPE_BUF
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.worker.supervisor.process_samples import thaw
 from pyswarm.worker.supervisor.processes import Process
 
@@ -46,7 +46,7 @@ MODULES = {
     "pyswarm-runtime": "pyswarm.agent_runtime.main",
     "pyswarm-worker": "pyswarm.worker.main",
     "pyswarm-manager": "pyswarm.manager.main",
-    "pyswarm-names": "pyswarm.worker.names.main",
+    "pyswarm-names": "pyswarm.worker.dns.main",
     "pyswarm-engine": "pyswarm.engine.main",
 }
 

@@ -16,10 +16,10 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from pyswarm.proto import engine_sockets
-from pyswarm.proto.engine_sockets import HANDOVER, TCP, UNIX, EngineSettings
+from pyswarm.common.daemon import engine_sockets
+from pyswarm.common.daemon.engine_sockets import HANDOVER, TCP, UNIX, EngineSettings
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import engine_listeners as listeners
 from pyswarm.worker.supervisor.daemons import Daemon, daemon_environment

@@ -3,10 +3,10 @@
 from dataclasses import fields
 from typing import Any
 
-from pyswarm.proto import one_shot
-from pyswarm.proto.engine_sockets import EngineSettings
+from pyswarm.common.daemon import one_shot
+from pyswarm.common.daemon.engine_sockets import EngineSettings
+from pyswarm.common.node.settings_file import peek_startup_settings
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.settings_file import peek_startup_settings
 
 
 def read_engine_settings(paths: NodePaths, _: dict[str, Any]) -> dict[str, Any]:

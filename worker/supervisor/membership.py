@@ -11,14 +11,14 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.node_record import NodeRecord, managers_from_json, read_node_record, to_json
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.node_record import NodeRecord, managers_from_json, read_node_record, to_json
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import node_file, requests, transitions
+from pyswarm.worker.supervisor.advertise_check import check_reachable
 from pyswarm.worker.supervisor.node_daemons import NodeDaemons, ReportProgress
 from pyswarm.worker.supervisor.one_shots import OneShots, one_shots_of
-from pyswarm.worker.supervisor.own_address import check_reachable
 from pyswarm.worker.supervisor.transitions import NewNodeIdentity
 
 log = get_logger(__name__)
@@ -359,7 +359,7 @@ class Membership:
             shutil.rmtree(folder, ignore_errors=True)
 
     def _recover_certificates(self) -> None:
-        """Undo a certificate replacement that a crash interrupted (proto/certificate_files.py)."""
+        """Undo a certificate replacement that a crash interrupted (common/pki/certificate_files.py)."""
         old = self._paths.certificates.with_name("certificates.old")
         if old.exists() and not self._paths.certificates.exists():
             old.rename(self._paths.certificates)

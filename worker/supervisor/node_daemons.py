@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
+from pyswarm.common.node.full_disk import full_disk
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, Locked, Unavailable
-from pyswarm.proto.full_disk import full_disk
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.daemons import Daemon
+from pyswarm.worker.supervisor.dns_daemon import DnsDaemon
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
-from pyswarm.worker.supervisor.names_daemon import DnsDaemon
-from pyswarm.worker.supervisor.patience import LOOK_SECONDS, until_idle_timeout
+from pyswarm.worker.supervisor.startup_wait import LOOK_SECONDS, until_idle_timeout
 from pyswarm.worker.supervisor.watchdog import Watchdog
 
 ReportProgress = Callable[[str], Awaitable[None]]

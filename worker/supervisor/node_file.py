@@ -4,7 +4,7 @@ import json
 import os
 from pathlib import Path
 
-from pyswarm.proto.node_record import NodeRecord, to_json
+from pyswarm.common.node.node_record import NodeRecord, to_json
 
 
 def write(path: Path, record: NodeRecord) -> None:

@@ -1,4 +1,4 @@
-"""Run one-shot subprocesses (proto/one_shot.py) for work whose imports would make pyswarmd large."""
+"""Run one-shot subprocesses (common/daemon/one_shot.py) for work whose imports would make pyswarmd large."""
 
 import asyncio
 import json

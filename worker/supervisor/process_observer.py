@@ -4,7 +4,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.proto.loop_heartbeat import find_heartbeat, read_heartbeat
+from pyswarm.common.daemon.loop_heartbeat import find_heartbeat, read_heartbeat
 from pyswarm.worker.supervisor import hang_detection
 from pyswarm.worker.supervisor.hang_detection import Evidence, Probe, RunState, Sample, SocketState
 from pyswarm.worker.supervisor.process_samples import is_polling, sample_process

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any, cast
 
+from pyswarm.common.node.node_record import ROLES, ManagerAddress, Role, labels_from_json, managers_from_json
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.node_record import ROLES, ManagerAddress, Role, labels_from_json, managers_from_json
 from pyswarm.proto.paths import API_PORT, RAFT_PORT
 
 RawRequest = Mapping[str, Any]

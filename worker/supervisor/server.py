@@ -7,12 +7,12 @@ import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal, InvalidArgument, SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.worker.supervisor import requests
 from pyswarm.worker.supervisor.membership import Membership, Response
 from pyswarm.worker.supervisor.node_daemons import ReportProgress
-from pyswarm.worker.supervisor.patience import Progress
+from pyswarm.worker.supervisor.startup_wait import Progress
 
 log = get_logger(__name__)
 

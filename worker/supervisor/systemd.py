@@ -4,7 +4,7 @@ import asyncio
 import os
 import socket
 
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pyswarm.proto.node_record import Bootstrap, ManagerAddress, NodeRecord, Role
+from pyswarm.common.node.node_record import Bootstrap, ManagerAddress, NodeRecord, Role
 from pyswarm.proto.paths import API_PORT
 
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.proto.log import get_logger
-from pyswarm.proto.loop_heartbeat import DUMP_STACKS_SIGNAL
-from pyswarm.proto.own_thread import run_in_dedicated_thread
+from pyswarm.common.daemon.loop_heartbeat import DUMP_STACKS_SIGNAL
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.log import get_logger
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import hang_detection
 from pyswarm.worker.supervisor.daemons import STEADY_SECONDS, Daemon

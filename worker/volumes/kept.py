@@ -1,13 +1,13 @@
 """Record which of this node's volumes hold services' data, as sent by the managers, so that pruning spares them.
 
-`pyswarm volume prune` reads the file (`proto/kept_volumes.py`), even while neither agent nor managers run.
+`pyswarm volume prune` reads the file (`common/node/kept_volumes.py`), even while neither agent nor managers run.
 """
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from pyswarm.proto.kept_volumes import read_kept_volumes, write_kept_volumes
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
 
 log = get_logger(__name__)
 

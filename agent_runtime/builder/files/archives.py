@@ -10,9 +10,9 @@ from pathlib import Path
 
 from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, chown_to_root, closing_descriptor
-from pyswarm.agent_runtime.image.beneath import BadLayer
-from pyswarm.agent_runtime.image.extract import extract
-from pyswarm.agent_runtime.image.layers import decompressed
+from pyswarm.agent_runtime.image.layers.extract import extract
+from pyswarm.agent_runtime.image.layers.layer_store import decompressed
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.kernel.process import machine_identity
 from pyswarm.proto.errors import InvalidArgument
 

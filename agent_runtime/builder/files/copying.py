@@ -10,16 +10,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import IO
 
-from pyswarm.agent_runtime.builder.files.choosing import Item, Selection
+from pyswarm.agent_runtime.builder.files.selection import Item, Selection
 from pyswarm.agent_runtime.builder.files.trees import IN_ROOT, closing_descriptor
 from pyswarm.agent_runtime.bundle import users
-from pyswarm.agent_runtime.image.beneath import BadLayer, DirectoryCursor, EntryLocation, parts_of
-from pyswarm.agent_runtime.image.in_directory import change_mode, clear, exists, is_directory, make_directory
-from pyswarm.agent_runtime.image.layers import decompressed
-from pyswarm.agent_runtime.image.packing import is_kept_attribute
+from pyswarm.agent_runtime.image.layers.file_ops import change_mode, clear, exists, is_directory, make_directory
+from pyswarm.agent_runtime.image.layers.layer_store import decompressed
+from pyswarm.agent_runtime.image.layers.pack_layer import is_kept_attribute
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer, DirectoryCursor, EntryLocation, parts_of
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.kernel.syscalls import openat2
-from pyswarm.proto.codec.dockerfile.flags import changed_mode
+from pyswarm.common.dockerfile.flags import changed_mode
 from pyswarm.proto.errors import FailedPrecondition
 
 _CHUNK_BYTES = 1 << 26

@@ -13,10 +13,10 @@ from pathlib import Path
 import aiohttp
 from yarl import URL
 
-from pyswarm.agent_runtime.image.entries import STREAM_BYTES_MAX
-from pyswarm.agent_runtime.image.web import STALL_SECONDS, HttpTransport
+from pyswarm.agent_runtime.image.layers.tar_reader import STREAM_BYTES_MAX
+from pyswarm.agent_runtime.image.registry.transport import STALL_SECONDS, HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.dockerfile.addresses import without_login
+from pyswarm.common.dockerfile.urls import without_login
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 
 _CHUNK_BYTES = 1 << 20

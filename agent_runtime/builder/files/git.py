@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import mount
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.dockerfile.addresses import Repository
+from pyswarm.common.dockerfile.urls import Repository
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 
 NOBODY = 65534

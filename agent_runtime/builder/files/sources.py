@@ -9,8 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.builder.agent import forwarded_agent
-from pyswarm.agent_runtime.builder.conversation import BuildSession, ClientRequest
+from pyswarm.agent_runtime.builder.directories import BuildDirectories, fill
 from pyswarm.agent_runtime.builder.files.archives import sha256_of, unpack, unpack_once
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.git import AGENT, NOBODY, Git
@@ -22,17 +21,18 @@ from pyswarm.agent_runtime.builder.files.trees import (
     closing_descriptor,
     link_tree,
 )
-from pyswarm.agent_runtime.builder.folders import BuildDirectories, fill
 from pyswarm.agent_runtime.builder.plan import git_login
-from pyswarm.agent_runtime.image.pull import KeyedLocks
-from pyswarm.agent_runtime.image.web import HttpTransport
+from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
+from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent
+from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.codec.dockerfile.addresses import file_name_of, is_web_address, repository_of, without_login
-from pyswarm.proto.codec.dockerfile.lines import BYTES_MAX
-from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns
-from pyswarm.proto.codec.human import size
+from pyswarm.common.dockerfile.lines import BYTES_MAX
+from pyswarm.common.dockerfile.patterns import ignore_patterns
+from pyswarm.common.dockerfile.urls import file_name_of, is_web_address, repository_of, without_login
+from pyswarm.common.values.human import size
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import build_pb2 as pb
 

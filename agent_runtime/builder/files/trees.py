@@ -10,12 +10,12 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple, TypeVar
 
-from pyswarm.agent_runtime.image.in_directory import opened_directory
+from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
 from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
-from pyswarm.proto.codec.dockerfile.patterns import walk
+from pyswarm.common.dockerfile.patterns import walk
 
 T = TypeVar("T")
 

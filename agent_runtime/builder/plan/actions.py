@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Mounted, Options, Origin, Run, Source
-from pyswarm.proto.codec.dockerfile.addresses import is_web_address, repository_of
-from pyswarm.proto.codec.dockerfile.flags import Platform, RunMount, changed_mode, run_mount
-from pyswarm.proto.codec.dockerfile.instructions import flags_of
-from pyswarm.proto.codec.dockerfile.lines import Instruction, heredoc_name
-from pyswarm.proto.codec.dockerfile.settings import Settings, clean_path
-from pyswarm.proto.codec.mount_target import is_reserved_target
+from pyswarm.common.dockerfile.flags import Platform, RunMount, changed_mode, run_mount
+from pyswarm.common.dockerfile.image_config import Settings, clean_path
+from pyswarm.common.dockerfile.instructions import flags_of
+from pyswarm.common.dockerfile.lines import Instruction, heredoc_name
+from pyswarm.common.dockerfile.urls import is_web_address, repository_of
+from pyswarm.common.specs.mount_target import is_reserved_target
 
 _HOSTNAME = "buildkitsandbox"
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")

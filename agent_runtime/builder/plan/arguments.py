@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Mapping
 
 from pyswarm.agent_runtime.builder.plan.steps import Options
-from pyswarm.proto.codec.dockerfile.budget import Budget
-from pyswarm.proto.codec.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_our_frontend
-from pyswarm.proto.codec.dockerfile.lines import Instruction
-from pyswarm.proto.codec.dockerfile.settings import Settings
-from pyswarm.proto.codec.dockerfile.words import expand
-from pyswarm.proto.codec.units import whole_number
+from pyswarm.common.dockerfile.budget import Budget
+from pyswarm.common.dockerfile.image_config import Settings
+from pyswarm.common.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_our_frontend
+from pyswarm.common.dockerfile.lines import Instruction
+from pyswarm.common.dockerfile.words import expand
+from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 
 _PROXIES = ("http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy")

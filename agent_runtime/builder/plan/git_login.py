@@ -4,7 +4,7 @@ message.
 
 from urllib.parse import unquote
 
-from pyswarm.proto.codec.dockerfile.addresses import is_web_address
+from pyswarm.common.dockerfile.urls import is_web_address
 from pyswarm.proto.errors import InvalidArgument
 
 _HEADER, _TOKEN = "GIT_AUTH_HEADER", "GIT_AUTH_TOKEN"

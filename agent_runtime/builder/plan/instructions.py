@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from pyswarm.agent_runtime.builder.plan import arguments
 from pyswarm.agent_runtime.builder.plan.actions import Scope, copy_of, run_of
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Step
-from pyswarm.proto.codec.dockerfile.addresses import without_login
-from pyswarm.proto.codec.dockerfile.lines import Instruction
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
+from pyswarm.common.dockerfile.lines import Instruction
+from pyswarm.common.dockerfile.location import InvalidDockerfile
+from pyswarm.common.dockerfile.urls import without_login
 from pyswarm.proto.errors import InvalidArgument
 
 _STEPS_PER_INSTRUCTION = 100

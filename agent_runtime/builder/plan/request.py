@@ -1,8 +1,8 @@
 """Validate a build request and convert it to the planner's options."""
 
 from pyswarm.agent_runtime.builder.plan.steps import Options
-from pyswarm.proto.codec.dockerfile.addresses import IMAGE, is_web_address, repository_of, without_login
-from pyswarm.proto.codec.dockerfile.flags import Platform, parse_platform
+from pyswarm.common.dockerfile.flags import Platform, parse_platform
+from pyswarm.common.dockerfile.urls import IMAGE, is_web_address, repository_of, without_login
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 

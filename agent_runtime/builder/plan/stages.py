@@ -27,16 +27,16 @@ from pyswarm.agent_runtime.builder.plan.steps import (
     reads_of,
 )
 from pyswarm.agent_runtime.bundle.defaults import PATH
-from pyswarm.proto.codec.dockerfile.addresses import IMAGE
-from pyswarm.proto.codec.dockerfile.budget import Budget, BudgetExceeded
-from pyswarm.proto.codec.dockerfile.flags import Platform, parse_platform
-from pyswarm.proto.codec.dockerfile.instructions import Dockerfile, flags_of, parse_instructions
-from pyswarm.proto.codec.dockerfile.lines import Instruction
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
-from pyswarm.proto.codec.dockerfile.settings import Settings
-from pyswarm.proto.codec.dockerfile.words import expand
-from pyswarm.proto.codec.image_reference import parse_reference
-from pyswarm.proto.codec.units import whole_number
+from pyswarm.common.dockerfile.budget import Budget, BudgetExceeded
+from pyswarm.common.dockerfile.flags import Platform, parse_platform
+from pyswarm.common.dockerfile.image_config import Settings
+from pyswarm.common.dockerfile.instructions import Dockerfile, flags_of, parse_instructions
+from pyswarm.common.dockerfile.lines import Instruction
+from pyswarm.common.dockerfile.location import InvalidDockerfile
+from pyswarm.common.dockerfile.urls import IMAGE
+from pyswarm.common.dockerfile.words import expand
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 
 LAYERS_MAX = 125

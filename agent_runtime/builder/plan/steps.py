@@ -5,8 +5,8 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.dockerfile.flags import Platform, RunMount
-from pyswarm.proto.codec.dockerfile.place import SourceLocation
+from pyswarm.common.dockerfile.flags import Platform, RunMount
+from pyswarm.common.dockerfile.location import SourceLocation
 
 Origin = int | str
 """Where files come from: a stage by its number, or a context by its name; "" is the main one."""

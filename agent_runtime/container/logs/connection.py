@@ -6,7 +6,7 @@ import os
 import socket
 from typing import Any
 
-from pyswarm.proto.codec.log_address import LogAddress
+from pyswarm.common.values.log_address import LogAddress
 
 
 async def connect(address: LogAddress, collector: str) -> socket.socket:

@@ -16,8 +16,8 @@ from pyswarm.agent_runtime.container.logs.relay import Relay, Sink
 from pyswarm.agent_runtime.container.logs.syslog import SyslogSink
 from pyswarm.agent_runtime.container.logs.taps import Taps
 from pyswarm.agent_runtime.container.record import ContainerRecord
-from pyswarm.proto.codec.container_name import container_name
-from pyswarm.proto.codec.log_settings import FLUENTD, GELF, JOURNALD, SYSLOG, LogSettings, log_settings, tag_of
+from pyswarm.common.specs.log_settings import FLUENTD, GELF, JOURNALD, SYSLOG, LogSettings, log_settings, tag_of
+from pyswarm.common.values.container_name import container_name
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

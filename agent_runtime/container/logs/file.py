@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from pyswarm.agent_runtime.container.logs.compression import SUFFIX, UNFINISHED, LogCompressor
 from pyswarm.agent_runtime.container.logs.format import ENTRY, STREAMS, LogChunk, decode
-from pyswarm.agent_runtime.container.logs.packed import SUFFIX, UNFINISHED, LogCompressor
 
 MAX_CHUNK_BYTES = 1024 * 1024
 

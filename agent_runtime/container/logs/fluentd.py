@@ -13,7 +13,7 @@ import msgspec
 
 from pyswarm.agent_runtime.container.logs.connection import connect
 from pyswarm.agent_runtime.container.logs.format import Line
-from pyswarm.proto.codec.log_settings import LogSettings
+from pyswarm.common.specs.log_settings import LogSettings
 
 _EVENT_TIME = 0
 """The extension type of a time with nanoseconds."""

@@ -4,7 +4,7 @@
     000001.stderr
     000001.index     one entry per chunk, in the order they were read: timestamp, stream, length
 
-Full stream files may be compressed (`packed.py`): `000001.stdout.gz`.
+Full stream files may be compressed (`compression.py`): `000001.stdout.gz`.
 
 Output is not parsed when it is written: the kernel splices it from the container's pipe into the file, and a 16-byte
 entry follows. Readers split it into lines. Bytes have no entry if the daemon was killed between the two steps.

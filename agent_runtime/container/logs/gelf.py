@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pyswarm.agent_runtime.container.logs.connection import connect
 from pyswarm.agent_runtime.container.logs.format import Line
-from pyswarm.proto.codec.log_settings import LogSettings
+from pyswarm.common.specs.log_settings import LogSettings
 
 _LEVEL = {"stdout": 6, "stderr": 3}  # as in a syslog: informational, error
 _MAGIC = b"\x1e\x0f"

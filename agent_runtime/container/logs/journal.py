@@ -8,7 +8,7 @@ import socket
 from collections.abc import Mapping, Sequence
 
 from pyswarm.agent_runtime.container.logs.format import Line
-from pyswarm.proto.codec.log_address import JOURNAL_SOCKET
+from pyswarm.common.values.log_address import JOURNAL_SOCKET
 
 _ALL_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 _PRIORITY = {"stdout": "6", "stderr": "3"}

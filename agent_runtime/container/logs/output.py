@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Protocol
 
 from pyswarm.agent_runtime.container.logs.format import STREAMS
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.log import get_logger
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

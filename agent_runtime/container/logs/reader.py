@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from math import inf
 
+from pyswarm.agent_runtime.container.logs.compression import PlainFile, open_stream_file
 from pyswarm.agent_runtime.container.logs.file import ContainerLog, numbers, path_of
 from pyswarm.agent_runtime.container.logs.format import (
     ENTRY,
@@ -23,7 +24,6 @@ from pyswarm.agent_runtime.container.logs.format import (
     lengths,
     newlines,
 )
-from pyswarm.agent_runtime.container.logs.packed import PlainFile, open_stream_file
 
 _READ_BYTES = 64 * 1024
 _ENTRIES_BYTES = 4096 * ENTRY.size

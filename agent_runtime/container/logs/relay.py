@@ -14,8 +14,8 @@ from typing import Protocol
 
 from pyswarm.agent_runtime.container.logs.format import Line, LineSplitter, LogChunk
 from pyswarm.agent_runtime.container.logs.taps import Taps
-from pyswarm.proto.codec.log_settings import LogSettings
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
+from pyswarm.common.specs.log_settings import LogSettings
 
 log = get_logger(__name__)
 

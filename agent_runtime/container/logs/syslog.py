@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 
 from pyswarm.agent_runtime.container.logs.connection import connect
 from pyswarm.agent_runtime.container.logs.format import Line
-from pyswarm.proto.codec.log_address import SYSLOG_SOCKETS, LogAddress
-from pyswarm.proto.codec.log_settings import LogSettings
+from pyswarm.common.specs.log_settings import LogSettings
+from pyswarm.common.values.log_address import SYSLOG_SOCKETS, LogAddress
 
 CHUNK_BYTES = 16 * 1024
 """A line too long for one datagram (64 KiB over UDP) is split into chunks of this size, the same as Docker's."""

@@ -12,8 +12,8 @@ import struct
 import termios
 
 from pyswarm.agent_runtime.container.logs.output import Target
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.log import get_logger
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

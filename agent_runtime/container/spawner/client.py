@@ -26,8 +26,8 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.program import FAILURE
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

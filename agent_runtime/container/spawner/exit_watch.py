@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from pyswarm.agent_runtime.kernel.exit_events import ExitEvents
 from pyswarm.agent_runtime.kernel.process import exit_status_of, pid_of, supports_pidfd_exit_status
-from pyswarm.proto.log import get_logger
+from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 

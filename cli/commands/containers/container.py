@@ -8,15 +8,16 @@ import click
 
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.containers.container_attach import attach
-from pyswarm.cli.commands.containers.container_awaited import find_when_started
-from pyswarm.cli.commands.containers.container_copy import copy
-from pyswarm.cli.commands.containers.container_events import events
-from pyswarm.cli.commands.containers.container_exec import execute
-from pyswarm.cli.commands.containers.container_own import port, rename, restart, update
-from pyswarm.cli.commands.containers.container_run import create, run_container, start
-from pyswarm.cli.commands.containers.container_usage import stats, top
-from pyswarm.cli.commands.images.image_taking import commit, diff, export
+from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.containers.attach import attach
+from pyswarm.cli.commands.containers.cp import copy
+from pyswarm.cli.commands.containers.events import events
+from pyswarm.cli.commands.containers.exec import execute
+from pyswarm.cli.commands.containers.pending import find_when_started
+from pyswarm.cli.commands.containers.run import create, run_container, start
+from pyswarm.cli.commands.containers.standalone import port, rename, restart, update
+from pyswarm.cli.commands.containers.stats import stats, top
+from pyswarm.cli.commands.images.commit_export import commit, diff, export
 from pyswarm.cli.commands.prune import prune_containers
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -33,7 +34,6 @@ from pyswarm.cli.commands.shared import (
     stop_options,
 )
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers import (
     CONTAINER_COLUMNS,
@@ -42,8 +42,8 @@ from pyswarm.cli.view.containers import (
     container_rows,
 )
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker import container_list
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api import container_list
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1.types_pb2 import LogPiece
 
@@ -110,7 +110,7 @@ container.add_command(list_containers, "ps")
 @pass_settings
 def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     # Imported late: it loads the managers' client, which would slow down `exec` and the other commands.
-    from pyswarm.cli.commands.networks.network_inspect import with_its_networks
+    from pyswarm.cli.commands.networks.inspect import with_its_networks
 
     objects = []
 

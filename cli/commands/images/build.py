@@ -1,4 +1,4 @@
-"""Options of `pyswarm build`. `building.py` runs the build; it is imported lazily, so that other commands
+"""Options of `pyswarm build`. `run_build.py` runs the build; it is imported lazily, so that other commands
 start fast.
 """
 
@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.flags.unsupported import Decorator, refused_option
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 
 _ATTESTATIONS = "Images are made without attestations here."
@@ -104,6 +104,6 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
 @click.argument("context", metavar="PATH|URL|-")
 @pass_settings
 def build(settings: Settings, /, **given: Any) -> None:
-    from pyswarm.cli.commands.images.building import BuildOptions, run_build
+    from pyswarm.cli.commands.images.run_build import BuildOptions, run_build
 
     run_build(settings, BuildOptions(**given))

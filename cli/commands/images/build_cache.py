@@ -7,18 +7,18 @@ import click
 from pyswarm.cli.client.build import builder_of
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import OlderRuntime, runtime_channel
+from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.images.build import build
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows, unshared_bytes
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.prune import (
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.prune import (
     BUILD_CACHE_FILTERS,
     build_cache_request,
 )
-from pyswarm.proto.codec.human import size
-from pyswarm.proto.codec.units import parse_bytes
+from pyswarm.common.values.human import size
+from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.v1 import build_pb2 as pb
 
 _KINDS = ("regular", "source.local", "source.http", "source.git.checkout", "exec.cachemount")

@@ -8,10 +8,11 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
+from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.images.build import build
-from pyswarm.cli.commands.images.image_prune import prune
-from pyswarm.cli.commands.images.image_sharing import load, push, save
-from pyswarm.cli.commands.images.image_taking import import_image
+from pyswarm.cli.commands.images.commit_export import import_image
+from pyswarm.cli.commands.images.prune import prune
+from pyswarm.cli.commands.images.transfer import load, push, save
 from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_each_failure,
@@ -25,7 +26,6 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.history import COLUMNS as HISTORY_COLUMNS
@@ -39,9 +39,9 @@ from pyswarm.cli.view.images import (
     image_json,
     image_rows,
 )
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker import image_list
-from pyswarm.proto.codec.image_reference import parse_reference
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api import image_list
+from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 
 
@@ -77,7 +77,7 @@ def list_images(
     wanted = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
     wanted = wanted.adding("reference", name) if name else wanted
     if cluster:
-        from pyswarm.cli.commands.images.image_cluster import cluster_images
+        from pyswarm.cli.commands.images.cluster_images import cluster_images
         from pyswarm.cli.view.cluster_images import COLUMNS, cluster_image_rows
 
         cluster_rows = cluster_image_rows(
@@ -204,7 +204,7 @@ def tag(settings: Settings, source: str, target: str) -> None:
 @pass_settings
 def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str]) -> None:
     if cluster:
-        from pyswarm.cli.commands.images.image_cluster import remove_from_cluster
+        from pyswarm.cli.commands.images.cluster_images import remove_from_cluster
 
         echo_each_failure(run(remove_from_cluster(settings, names)))
         return

@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
-from pyswarm.cli.noun import Command
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
+from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import click
 
-from pyswarm.cli.client.abroad import docker_api_files
+from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.client.admin_certificate import docker_api_files
 from pyswarm.cli.client.run import run
-from pyswarm.cli.noun import Command
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.whole_file import open_atomic
 from pyswarm.proto.errors import FailedPrecondition
 
 

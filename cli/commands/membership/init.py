@@ -6,23 +6,23 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.daemon import ensure_running
-from pyswarm.cli.client.joining import SILENCE_SECONDS, is_node_already, must_be_recent
+from pyswarm.cli.client.join import SILENCE_SECONDS, is_node_already, must_be_recent
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.membership.already import is_given, must_match, same_node
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.membership.if_needed import is_given, must_match, same_node
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
-from pyswarm.proto.addresses import advertise_address, listen_address, machine_addresses
-from pyswarm.proto.data_path_options import data_path_address, network_settings
+from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
+from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses
+from pyswarm.common.node.data_path_options import data_path_address, network_settings
+from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.node_record import read_node_record
-from pyswarm.proto.silence import FIRST_SESSION_SECONDS
 
 QUORUM_SECONDS = 5.0
 """How long the managers may take to show that they have a quorum."""
@@ -224,7 +224,7 @@ async def _force_new_cluster(
     settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
 ) -> None:
     """`changes` are fields of the cluster's spec. They are checked first, and written once this manager leads."""
-    from pyswarm.proto.codec.validate import validate_cluster_spec
+    from pyswarm.common.validation.specs import validate_cluster_spec
     from pyswarm.proto.model.spec import ClusterSpec
 
     validate_cluster_spec(ClusterSpec(**changes))

@@ -6,19 +6,19 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.daemon import ensure_running
-from pyswarm.cli.client.joining import is_node_already, join_any, must_be_recent
+from pyswarm.cli.client.join import is_node_already, join_any, must_be_recent
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.membership.already import must_be_in_contact, same_node
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.membership.if_needed import must_be_in_contact, same_node
 from pyswarm.cli.commands.shared import decode_token, echo_stderr, read_bytes
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import joined
-from pyswarm.proto.addresses import advertise_address, listen_address, machine_addresses, with_port
-from pyswarm.proto.data_path_options import data_path_address
+from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses, with_port
+from pyswarm.common.node.data_path_options import data_path_address
+from pyswarm.common.pki.join_token import parse_join_token, root_digest
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.join_token import parse_join_token, root_digest
 from pyswarm.proto.model.states import Availability
 
 TOKEN_BYTES_MAX = 4096

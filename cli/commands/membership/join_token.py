@@ -4,7 +4,7 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.noun import Command
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_join
 from pyswarm.proto.errors import Unavailable

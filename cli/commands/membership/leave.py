@@ -2,15 +2,15 @@
 
 import click
 
-from pyswarm.cli.client.joining import SILENCE_SECONDS
+from pyswarm.cli.client.join import SILENCE_SECONDS
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import DURATION
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.node_record import read_node_record
 
 
 @click.command(cls=Command, help="Leave the cluster. Images and standalone containers are kept.")
@@ -37,7 +37,7 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
 async def _drain(settings: Settings, seconds: float | None, *, force: bool) -> None:
     """A failed drain is only a warning: a machine that is about to be terminated must leave regardless."""
     # Imported late: it loads gRPC.
-    from pyswarm.cli.client.draining import drain
+    from pyswarm.cli.client.drain import drain
 
     try:
         # A node that cannot leave is not drained either.

@@ -9,12 +9,12 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import decode_token, echo_stderr
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock
+from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 UNLOCK_TIMEOUT_SECONDS = 90.0
 

@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
 from pyswarm.cli.flags.types import DURATION
-from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock
-from pyswarm.proto.codec.constraint import parse_constraint
+from pyswarm.common.specs.constraint import parse_constraint
 
 
 @click.command(cls=Command, help="Update the cluster's settings.")

@@ -11,8 +11,9 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import report_event
-from pyswarm.cli.commands.networks.network_connect import connect, disconnect
-from pyswarm.cli.commands.networks.network_inspect import inspect
+from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.networks.connect import connect, disconnect
+from pyswarm.cli.commands.networks.inspect import inspect
 from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_each_failure,
@@ -26,15 +27,14 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.flags.networks import new_network
 from pyswarm.cli.flags.unsupported import refused_option
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.networks import NETWORK_COLUMNS, TEMPLATE_COLUMNS, filter_networks, network_row
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.networks import LIST_FILTERS, PREDEFINED
-from pyswarm.proto.codec.docker.prune import COMMON_FILTERS, prune_event, select_networks
-from pyswarm.proto.codec.validate_network import validate_network
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.networks import LIST_FILTERS, PREDEFINED
+from pyswarm.common.docker_api.prune import COMMON_FILTERS, prune_event, select_networks
+from pyswarm.common.validation.network import validate_network
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotAManager, NotFound
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, INGRESS, NetworkSpec
 from pyswarm.proto.model.objects import Network

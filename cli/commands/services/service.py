@@ -7,11 +7,12 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.services.service_create import create
-from pyswarm.cli.commands.services.service_logs import logs
-from pyswarm.cli.commands.services.service_rebalance import rebalance
-from pyswarm.cli.commands.services.service_update import rollback, scale, update
+from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.services.create import create
+from pyswarm.cli.commands.services.logs import logs
+from pyswarm.cli.commands.services.rebalance import rebalance
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
+from pyswarm.cli.commands.services.update import rollback, scale, update
 from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_each_failure,
@@ -25,13 +26,12 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services import SERVICE_COLUMNS, service_pretty, service_row
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.cluster.service_json import service_json
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.cluster.service_json import service_json
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Network, Service
 

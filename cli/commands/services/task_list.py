@@ -4,8 +4,8 @@ from pyswarm.cli.commands.shared import echo_list
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.filters import filter_tasks
 from pyswarm.cli.view.tasks import TASK_COLUMNS, task_rows
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
 
 TASK_FILTERS = ("id", "name", "label", "node", "desired-state")
 

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.needs import unmet_needs
+from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
-from pyswarm.cli.commands.moving import wait_until_stopped
-from pyswarm.cli.commands.services.pinning import images_of, pin_images, resolve_image_option
+from pyswarm.cli.commands.services.image_pinning import images_of, pin_images, resolve_image_option
 from pyswarm.cli.commands.services.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -23,7 +23,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.commands.stacks.stack_files import (
+from pyswarm.cli.commands.stacks.compose_files import (
     compose_file_option,
     echo_changes,
     env_file_option,
@@ -35,11 +35,11 @@ from pyswarm.cli.commands.stacks.stack_files import (
     secrets_and_configs_of,
     texts_of,
 )
-from pyswarm.cli.commands.stacks.stack_networks import adapt_networks, leaves_networks
-from pyswarm.cli.commands.stacks.stack_plan import plan, rollback
-from pyswarm.cli.commands.stacks.stack_powers import adapt_to_node_policies
+from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
+from pyswarm.cli.commands.stacks.plan import plan, rollback
+from pyswarm.cli.commands.stacks.privileges import adapt_to_node_policies
+from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.flags.unsupported import registry_auth_option
-from pyswarm.cli.noun import CommandGroup
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
@@ -47,7 +47,7 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services import SERVICE_COLUMNS, STACK_COLUMNS, service_row, stack_rows
-from pyswarm.proto.codec.stack_file import StackFile, merged_text
+from pyswarm.common.compose import StackFile, merged_text
 from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")

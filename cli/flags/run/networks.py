@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from pyswarm.cli.flags.networks import long_form_fields
 from pyswarm.cli.flags.run.options import Json
-from pyswarm.proto.codec.ports import check_protocol, parse_short_port, port_range
+from pyswarm.common.values.ports import check_protocol, parse_short_port, port_range
 from pyswarm.proto.errors import InvalidArgument
 
 _FORM: Final = "Write [[ADDRESS:]PORT:]PORT[/tcp|udp], for example 8080:80 or 127.0.0.1::53/udp."

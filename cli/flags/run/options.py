@@ -8,7 +8,7 @@ import click
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS, DURATION, SWAP, WHOLE
 from pyswarm.cli.flags.unsupported import refused_option
 from pyswarm.cli.flags.values import parse_labels
-from pyswarm.proto.codec.docker.times import nanoseconds
+from pyswarm.common.docker_api.times import nanoseconds
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 Json = dict[str, Any]

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATION, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_labels, parse_mount
-from pyswarm.proto.codec.device_text import parse_devices, parse_gpus
-from pyswarm.proto.codec.docker.container_body.create import parse_create_request
-from pyswarm.proto.codec.docker.members import JsonObject
-from pyswarm.proto.codec.env_file import parse_env_file
-from pyswarm.proto.codec.security_options import name_and_value, names_a_file
-from pyswarm.proto.codec.units import parse_bytes, whole_number
-from pyswarm.proto.codec.validate_surroundings import parse_ulimit
+from pyswarm.common.docker_api.container_body.create import parse_create_request
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.device_text import parse_devices, parse_gpus
+from pyswarm.common.specs.security_options import name_and_value, names_a_file
+from pyswarm.common.validation.host_settings import parse_ulimit
+from pyswarm.common.values.env_file import parse_env_file
+from pyswarm.common.values.units import parse_bytes, whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.own_containers import OwnSpec
 from pyswarm.proto.model.states import MountType

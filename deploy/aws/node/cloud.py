@@ -9,11 +9,11 @@ import os
 import aiohttp
 import msgspec
 
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.deploy.aws.node.calls import AwsResponse, Calls
 from pyswarm.deploy.aws.node.metadata import Metadata
-from pyswarm.deploy.boot.port import Cloud, Identity, TerminationNotice
+from pyswarm.deploy.boot.interface import Cloud, Identity, TerminationNotice
 from pyswarm.deploy.boot.settings import FILE, BootSettings, Role
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 
 HOOK = "leave"

@@ -8,9 +8,9 @@ from typing import Annotated, TypeVar
 import aiohttp
 import msgspec
 
+from pyswarm.common.clock import Clock
 from pyswarm.deploy.aws.node.signing import Credentials
-from pyswarm.deploy.boot.port import Identity
-from pyswarm.proto.clock import Clock
+from pyswarm.deploy.boot.interface import Identity
 from pyswarm.proto.errors import Unavailable
 
 _TIMEOUT = aiohttp.ClientTimeout(total=10)

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from pyswarm.deploy.azure.provider.choices import Choices
-from pyswarm.deploy.azure.provider.refusals import MORE_QUOTA, at
-from pyswarm.deploy.machines.port import DeployError, Role
+from pyswarm.deploy.azure.provider.errors import MORE_QUOTA, at
+from pyswarm.deploy.machines.interface import DeployError, Role
 
 _IMAGES = {
     "3.11": ("Debian:debian-12:12-gen2:", "Debian:debian-12:12-arm64:"),

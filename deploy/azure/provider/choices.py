@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pyswarm.deploy.machines.cloud_options import Access, Ports, access_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Options, Role
+from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options, Role
 
 MANAGER_SYSTEM_GIB = 32
 WORKERS_MAX = 1000

@@ -4,8 +4,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from pyswarm.deploy.azure.provider.errors import AzureError, at
 from pyswarm.deploy.azure.provider.group import ResourceGroup
-from pyswarm.deploy.azure.provider.refusals import AzureError, at
 from pyswarm.deploy.azure.refresh import TEMPLATE
 
 _TIMEOUT_MINUTES = 45

@@ -7,9 +7,9 @@ import secrets
 from dataclasses import dataclass
 from typing import Any
 
-from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, AzureError, at
+from pyswarm.deploy.azure.provider.errors import RETRY_REMEDY, AzureError, at
 from pyswarm.deploy.azure.provider.rest import RestClient
-from pyswarm.deploy.machines.port import DeployError, Report
+from pyswarm.deploy.machines.interface import DeployError, Report
 
 TAG = "pyswarm-cluster"
 _GENERATION = "pyswarm-generation"
@@ -117,7 +117,10 @@ class ResourceGroup:
             names = ", ".join(f"{each['type']} {each['name']}" for each in others[:10])
             raise DeployError(
                 f"{self.name} holds what pyswarm has not made, so nothing was deleted: {names}",
-                remedy=f"Move that to another group, or delete all with `az group delete --name {self.name}`. {RETRY_REMEDY}",
+                remedy=(
+                    f"Move that to another group, or delete all with `az group delete --name {self.name}`. "
+                    f"{RETRY_REMEDY}"
+                ),
             )
 
     def _deleted_vaults(self) -> list[Any]:

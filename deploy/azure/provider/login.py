@@ -6,8 +6,8 @@ from azure.core.credentials import AccessToken
 from azure.core.exceptions import AzureError
 from azure.identity import AzureCliCredential, ChainedTokenCredential, EnvironmentCredential
 
-from pyswarm.deploy.azure.provider.refusals import LOG_IN
-from pyswarm.deploy.machines.port import DeployError
+from pyswarm.deploy.azure.provider.errors import LOG_IN
+from pyswarm.deploy.machines.interface import DeployError
 
 
 class Login:

@@ -6,10 +6,10 @@ import email.utils
 import hashlib
 
 from pyswarm.deploy.azure.provider.choices import blob_name
+from pyswarm.deploy.azure.provider.errors import RETRY_REMEDY, at
 from pyswarm.deploy.azure.provider.group import TAG, ResourceGroup
-from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, at
 from pyswarm.deploy.azure.provider.rest import AzureResponse
-from pyswarm.deploy.machines.port import Artefact, DeployError
+from pyswarm.deploy.machines.interface import Artefact, DeployError
 
 
 def is_uploaded(group: ResourceGroup, artefact: Artefact) -> bool:

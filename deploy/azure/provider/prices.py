@@ -6,9 +6,9 @@ from typing import Any
 from urllib.parse import quote
 
 from pyswarm.deploy.azure.provider.choices import MANAGER_SYSTEM_GIB, Choices
-from pyswarm.deploy.azure.provider.refusals import at
+from pyswarm.deploy.azure.provider.errors import at
 from pyswarm.deploy.azure.provider.rest import RestClient
-from pyswarm.deploy.machines.port import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
+from pyswarm.deploy.machines.interface import HOURS_A_MONTH, DeployError, DesiredCluster, Price, PriceItem
 
 _DISKS = ((32, "P4"), (64, "P6"), (128, "P10"), (256, "P15"), (512, "P20"), (1024, "P30"), (2048, "P40"))
 """A disk is paid for as the smallest of these that holds it."""

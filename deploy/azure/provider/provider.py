@@ -8,11 +8,11 @@ from typing import Any
 
 from pyswarm.deploy.azure.provider import capacity, deployment, package, prices, scale_sets
 from pyswarm.deploy.azure.provider.choices import Choices, choices_of, count_of, parameters_of, subscription_of
+from pyswarm.deploy.azure.provider.errors import AzureError, at
 from pyswarm.deploy.azure.provider.group import ResourceGroup
-from pyswarm.deploy.azure.provider.refusals import AzureError, at
 from pyswarm.deploy.azure.provider.rest import MANAGEMENT, RestClient
 from pyswarm.deploy.machines.cloud_options import cloud_shell, public_key_of
-from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Machine, Price, ProviderContext, Role
+from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Machine, Price, ProviderContext, Role
 from pyswarm.deploy.machines.shells import Shell
 
 USER = "azureuser"

@@ -15,8 +15,8 @@ from email.message import Message
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from pyswarm.deploy.azure.provider.refusals import RETRY_REMEDY, AzureError, at
-from pyswarm.deploy.machines.port import DeployError
+from pyswarm.deploy.azure.provider.errors import RETRY_REMEDY, AzureError, at
+from pyswarm.deploy.machines.interface import DeployError
 
 MANAGEMENT = "https://management.azure.com"
 VERSIONS = {

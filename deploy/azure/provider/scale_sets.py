@@ -6,9 +6,9 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from pyswarm.deploy.azure.provider.errors import AzureError, at
 from pyswarm.deploy.azure.provider.group import ResourceGroup
-from pyswarm.deploy.azure.provider.refusals import AzureError, at
-from pyswarm.deploy.machines.port import Machine, MachineState, Role
+from pyswarm.deploy.machines.interface import Machine, MachineState, Role
 
 _COMPUTE = "providers/Microsoft.Compute"
 _EXTENSION = "pyswarm-joined"

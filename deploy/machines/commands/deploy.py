@@ -2,8 +2,8 @@
 
 import click
 
-from pyswarm.deploy.machines.commands.changing import down, scale, upgrade
-from pyswarm.deploy.machines.commands.looking import cost, execute, logs, ls, status
+from pyswarm.deploy.machines.commands.modify import down, scale, upgrade
+from pyswarm.deploy.machines.commands.query import cost, execute, logs, ls, status
 from pyswarm.deploy.machines.commands.up import up
 
 deploy = click.Group(

@@ -12,9 +12,9 @@ from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.view.table import Row, column
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.artefacts import artefact_of
-from pyswarm.deploy.machines.port import Artefact, DeployError
+from pyswarm.deploy.machines.interface import Artefact, DeployError
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, Member
 from pyswarm.deploy.machines.steps.deployment import Deployment, Interaction
-from pyswarm.deploy.machines.steps.picture import ClusterState, Member
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

@@ -8,15 +8,15 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.noun import Command
+from pyswarm.cli.command_classes import Command
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.commands import shared
+from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Offer, Option, Options, Role
 from pyswarm.deploy.machines.offers import PROVIDERS, offer_of
-from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster, Offer, Option, Options, Role
 from pyswarm.deploy.machines.records import DeploymentRecord
-from pyswarm.deploy.machines.steps.changing import change
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState
+from pyswarm.deploy.machines.steps.converge import change
 from pyswarm.deploy.machines.steps.deployment import Deployment
-from pyswarm.deploy.machines.steps.picture import ClusterState
 
 _NAME, _MANAGERS, _WORKERS = "pyswarm", 3, 2
 _REMEMBERED = "Run it again to go on after a failure: what you leave out stays as it was."

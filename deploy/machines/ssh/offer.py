@@ -1,6 +1,6 @@
 """The options of `pyswarm deploy up ssh`."""
 
-from pyswarm.deploy.machines.port import Offer, Option
+from pyswarm.deploy.machines.interface import Offer, Option
 from pyswarm.deploy.machines.ssh.provider import SshProvider
 
 _MACHINE = "[USER@]HOST[=ADDRESS]"

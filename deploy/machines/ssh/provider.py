@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from pyswarm.deploy.machines import records
-from pyswarm.deploy.machines.port import DeployError, DesiredCluster, Machine, MachineState, Price, ProviderContext
+from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Machine, MachineState, Price, ProviderContext
 from pyswarm.deploy.machines.shells import SshShell, run_script
-from pyswarm.deploy.machines.ssh.listed import (
+from pyswarm.deploy.machines.ssh.hosts import (
     Host,
     hosts_of,
     is_in_other_cluster,
@@ -20,7 +20,7 @@ from pyswarm.deploy.machines.ssh.listed import (
     node_address,
 )
 from pyswarm.deploy.machines.steps.deployment import checked_output, inspect_machine, on_each
-from pyswarm.deploy.machines.steps.facts import MachineInfo, must_fit
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, must_fit
 from pyswarm.proto.errors import Unreachable
 
 _RELEASE_SECONDS = 1800.0

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from pyswarm.deploy.machines.port import DeployError, Machine, MachineState, Role
+from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, Role
 from pyswarm.deploy.machines.shells import COMMAND_SECONDS, CommandResult
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_state_of, node_of, objects_in
 from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output
-from pyswarm.deploy.machines.steps.picture import ClusterState, cluster_state_of, node_of, objects_in
 from pyswarm.proto.errors import SwarmError, Unreachable
 
 _NAMES_AT_ONCE = 1000

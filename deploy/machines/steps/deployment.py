@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from pyswarm.deploy.machines import records
+from pyswarm.deploy.machines.interface import DeployError, Machine, ProviderContext, Report
 from pyswarm.deploy.machines.offers import offer_of, open_provider
-from pyswarm.deploy.machines.port import DeployError, Machine, ProviderContext, Report
 from pyswarm.deploy.machines.records import DeploymentRecord
 from pyswarm.deploy.machines.shells import CommandResult, Shell, run_script
-from pyswarm.deploy.machines.steps.facts import MachineInfo, parse_machine_info
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, parse_machine_info
 from pyswarm.proto.errors import SwarmError
 
 T = TypeVar("T")

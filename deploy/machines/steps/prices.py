@@ -1,7 +1,7 @@
 """Format a price as a table. Pure."""
 
 from pyswarm.cli.view.table import render_table
-from pyswarm.deploy.machines.port import HOURS_A_MONTH, Price
+from pyswarm.deploy.machines.interface import HOURS_A_MONTH, Price
 
 
 def price_text(price: Price) -> str:

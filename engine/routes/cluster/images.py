@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
+from pyswarm.common.clients.image_offers import ImageOffers
+from pyswarm.common.values.image_reference import parse_reference, pinned
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.image_reference import parse_reference, pinned
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.image_offers import ImageOffers
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -4,15 +4,15 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from pyswarm.engine.http.answers import Response, log_response
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, frame
+from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.rules.log_deduplication import chunks_of
+from pyswarm.common.values.units import whole_number
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, log_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import list_services
 from pyswarm.engine.routes.cluster.tasks import one_task
-from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, frame
-from pyswarm.proto.codec.docker.times import rfc3339
-from pyswarm.proto.codec.told_lines import chunks_of
-from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.rpc.log_following import follow_logs
 from pyswarm.proto.rpc.log_order import in_time

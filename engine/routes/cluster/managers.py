@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.common.clients.task_lookup import TaskMatch, find_task
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.node import WORKER_NOT_MANAGER_MESSAGE, Node
 from pyswarm.proto.errors import (
@@ -23,7 +24,6 @@ from pyswarm.proto.errors import (
     ResourceExhausted,
     Unreachable,
 )
-from pyswarm.proto.task_lookup import TaskMatch, find_task
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import DiscoveryStub
 

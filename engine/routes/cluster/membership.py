@@ -3,21 +3,21 @@
 import asyncio
 from typing import Any, Final
 
-from pyswarm.engine.http.answers import Response, empty, json_response
-from pyswarm.engine.http.failures import HttpError
+from pyswarm.common.docker_api.cluster.read_service import read_enum
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.swarm_json import read_cluster, subnet_size_of
+from pyswarm.common.node.addresses import machine_addresses, with_port
+from pyswarm.common.node.data_path_options import data_path_address, network_settings
+from pyswarm.common.pki.unlock_key import parse_unlock_key
+from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import Node
-from pyswarm.engine.routes.cluster.places import parse_addresses, source_address_for
+from pyswarm.engine.routes.cluster.addresses import parse_addresses, source_address_for
 from pyswarm.engine.routes.cluster.recovery import force_new_cluster
-from pyswarm.proto.addresses import machine_addresses, with_port
-from pyswarm.proto.codec.docker.cluster.read_service import read_enum
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
-from pyswarm.proto.codec.docker.cluster.swarm_json import read_cluster, subnet_size_of
-from pyswarm.proto.data_path_options import data_path_address, network_settings
 from pyswarm.proto.errors import InvalidArgument, Locked, Unavailable
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 routes = Routes()
 

@@ -1,15 +1,15 @@
 """`/nodes`: list, inspect, update, remove."""
 
-from pyswarm.engine.http.answers import Response, empty, json_response
+from pyswarm.common.docker_api.cluster.certificate import tls_info
+from pyswarm.common.docker_api.cluster.list_filters import NODE_FILTERS, check_filter_values, node_matches
+from pyswarm.common.docker_api.cluster.meta_json import Json
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.responses import node_response
+from pyswarm.common.docker_api.cluster.swarm_json import read_node
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import check_version, docker_not_found, list_nodes, manager, version_in
-from pyswarm.proto.codec.docker.cluster.answers import node_response
-from pyswarm.proto.codec.docker.cluster.certificate import tls_info
-from pyswarm.proto.codec.docker.cluster.forms import Json
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
-from pyswarm.proto.codec.docker.cluster.selection import NODE_FILTERS, check_filter_values, node_matches
-from pyswarm.proto.codec.docker.cluster.swarm_json import read_node
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.rpc.tls import read_certificates

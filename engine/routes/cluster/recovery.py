@@ -7,19 +7,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.docker_api.cluster.read_service import read_enum
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.swarm_json import check_recovery, read_recovered_cluster
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.node.addresses import machine_addresses, with_port
+from pyswarm.common.node.data_path_options import data_path_address
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.engine.node import Node
+from pyswarm.engine.routes.cluster.addresses import parse_addresses
 from pyswarm.engine.routes.cluster.managers import list_nodes, manager
-from pyswarm.engine.routes.cluster.places import parse_addresses
-from pyswarm.proto.addresses import machine_addresses, with_port
-from pyswarm.proto.codec.docker.cluster.read_service import read_enum
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
-from pyswarm.proto.codec.docker.cluster.swarm_json import check_recovery, read_recovered_cluster
-from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.data_path_options import data_path_address
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.model import objects
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -5,8 +5,23 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from pyswarm.engine.http.answers import Response, empty, json_response
+from pyswarm.common.docker_api.cluster.docker_form import PYSWARM_FIELDS, as_sent_of, at
+from pyswarm.common.docker_api.cluster.list_filters import (
+    SERVICE_FILTERS,
+    check_filter_values,
+    service_matches,
+    stack_in,
+)
+from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
+from pyswarm.common.docker_api.cluster.meta_json import Json
+from pyswarm.common.docker_api.cluster.read_service import read_service
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.responses import service_response
+from pyswarm.common.docker_api.registry_auth import login_of
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.images import resolve_cluster_image
 from pyswarm.engine.routes.cluster.managers import (
@@ -17,17 +32,7 @@ from pyswarm.engine.routes.cluster.managers import (
     manager,
     version_in,
 )
-from pyswarm.proto.codec.docker.cluster.answers import service_response
-from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
-from pyswarm.proto.codec.docker.cluster.docker_form import PYSWARM_FIELDS, as_sent_of, at
-from pyswarm.proto.codec.docker.cluster.forms import Json
-from pyswarm.proto.codec.docker.cluster.read_service import read_service
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
-from pyswarm.proto.codec.docker.cluster.selection import SERVICE_FILTERS, check_filter_values, service_matches, stack_in
-from pyswarm.proto.codec.docker.image_login import login_of
 from pyswarm.proto.codec.messages import NOT_UNDERSTOOD, from_message, to_message
-from pyswarm.proto.codec.validate import validate_service_spec
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, SwarmError
 from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec

@@ -1,16 +1,16 @@
 """`/swarm`: the cluster's settings, join tokens and unlock key. Only on managers."""
 
-from pyswarm.engine.http.answers import Response, empty, json_response
+from pyswarm.common.docker_api.cluster.certificate import tls_info
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.cluster.swarm_json import cluster_json, read_cluster
+from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import check_version, manager, version_in
-from pyswarm.proto.codec.docker.cluster.certificate import tls_info
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
-from pyswarm.proto.codec.docker.cluster.swarm_json import cluster_json, read_cluster
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Cluster
-from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

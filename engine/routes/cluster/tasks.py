@@ -6,8 +6,11 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.engine.http.answers import JSON, Response, Streamed, json_response
+from pyswarm.common.docker_api.cluster.list_filters import TASK_FILTERS, check_filter_values, stack_in, task_matches
+from pyswarm.common.docker_api.cluster.responses import TaskResponses
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import JSON, Response, Streamed, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.managers import (
@@ -17,9 +20,6 @@ from pyswarm.engine.routes.cluster.managers import (
     list_services,
     list_tasks,
 )
-from pyswarm.proto.codec.docker.cluster.answers import TaskResponses
-from pyswarm.proto.codec.docker.cluster.selection import TASK_FILTERS, check_filter_values, stack_in, task_matches
-from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Network, Revision, Service, Task

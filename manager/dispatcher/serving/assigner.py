@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, Assignments, assignments_of, difference
-from pyswarm.manager.dispatcher.heard import SentNetworks
+from pyswarm.manager.dispatcher.sent_networks import SentNetworks
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.dispatcher.serving.image_watch import ImageSession
 from pyswarm.manager.dispatcher.serving.messages import PendingMessage, assignments_messages

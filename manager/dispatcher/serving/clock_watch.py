@@ -6,13 +6,13 @@ manager/clock/monitor.py determines the reference time; manager/dispatcher/clock
 import math
 from collections.abc import Mapping
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS
 from pyswarm.manager.dispatcher.clock_skew import DISRUPTIVE_SECONDS, SkewTracker
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.model.conditions import CLOCK_SKEW
 from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS
 
 
 class ClockWatch:

@@ -8,7 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from pyswarm.manager.api.turns import in_batches
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.common.log import get_logger
+from pyswarm.manager.api.batched_encoding import in_batches
 from pyswarm.manager.dispatcher.assignments import affects_assignments, replaces_in_place
 from pyswarm.manager.dispatcher.network_table import changes_data_path_roles
 from pyswarm.manager.dispatcher.reports import shut_all
@@ -17,19 +21,15 @@ from pyswarm.manager.dispatcher.serving.messages import EncodedSpecs
 from pyswarm.manager.dispatcher.serving.network_watch import NetworkWatch, WakeReason
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch
 from pyswarm.manager.dispatcher.serving.report_writer import ReportWriter
-from pyswarm.manager.orchestrator.departures import drain_itself, tasks_left_on
-from pyswarm.manager.orchestrator.relocate import drained_by
+from pyswarm.manager.orchestrator.drain import drained_by
+from pyswarm.manager.orchestrator.node_departures import drain_itself, tasks_left_on
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
 from pyswarm.proto.rpc.identity import Caller
-from pyswarm.proto.silence import RELEASE_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 log = get_logger(__name__)

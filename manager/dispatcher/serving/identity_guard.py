@@ -11,6 +11,10 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.heartbeat_timing import DUPLICATE_BACKOFF, REFUSED_BACKOFF
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.instance import DUPLICATE_REMEDY
 from pyswarm.manager.dispatcher.duplicates import (
     Machine,
     SessionClaim,
@@ -23,14 +27,10 @@ from pyswarm.manager.dispatcher.duplicates import (
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import NodeRemoved, NotFound, PermissionDenied, Unavailable
-from pyswarm.proto.instance import DUPLICATE_REMEDY
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY, NodeCondition
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.rpc.identity import Caller, current_caller
-from pyswarm.proto.silence import DUPLICATE_BACKOFF, REFUSED_BACKOFF
 
 log = get_logger(__name__)
 

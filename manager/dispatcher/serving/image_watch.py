@@ -11,20 +11,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.image_tickets import make_ticket
 from pyswarm.manager.ca.root import key_from_pem
 from pyswarm.manager.dispatcher.assignments import AssignedTask, Dependency
 from pyswarm.manager.dispatcher.image_needs import ImageNeed, ImagePresence, image_needs, is_digest
 from pyswarm.manager.dispatcher.image_sources import SOURCES_MAX, SourceTree
-from pyswarm.manager.orchestrator.cluster_images import is_up, reconcile_images
+from pyswarm.manager.operations.cluster_images import is_up, reconcile_images
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import NotLeader, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import ClusterImage
-from pyswarm.proto.tickets import make_ticket
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 log = get_logger(__name__)

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from pyswarm.manager.dispatcher.assignments import AssignedTask, AssignmentDiff
-from pyswarm.manager.dispatcher.heard import NOTHING, PendingUpdate
+from pyswarm.manager.dispatcher.sent_networks import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.network_views import MeshNews, NetworkNews
 from pyswarm.proto.model.objects import Config, Secret

@@ -7,15 +7,15 @@ import asyncio
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
-from pyswarm.manager.api.turns import in_batches
+from pyswarm.common.clock import Clock
+from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.manager.api.batched_encoding import in_batches
+from pyswarm.manager.dispatcher.contribution import of_task
 from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
-from pyswarm.manager.dispatcher.news_line import UpdateThrottle
-from pyswarm.manager.dispatcher.presence import of_task
 from pyswarm.manager.dispatcher.release import Hold, Releases
+from pyswarm.manager.dispatcher.update_throttle import UpdateThrottle
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.silence import RELEASE_SECONDS
 
 OBJECTS_PER_YIELD = 500
 """Objects loaded into a new table before yielding to the event loop: a few milliseconds."""

@@ -11,6 +11,10 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.heartbeat_timing import NEW_LEADER_SECONDS, STALL_CHECK_SECONDS, STALL_SECONDS, grace_seconds
+from pyswarm.common.log import get_logger
 from pyswarm.manager.dispatcher.conditions import Conditions
 from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
@@ -22,14 +26,10 @@ from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import FailedPrecondition, NodeRemoved, NotFound, NotLeader, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node, NodeDescription
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import NEW_LEADER_SECONDS, STALL_CHECK_SECONDS, STALL_SECONDS, grace_seconds
 
 log = get_logger(__name__)
 

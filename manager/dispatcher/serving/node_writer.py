@@ -9,6 +9,8 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.manager.dispatcher.conditions import Conditions, merge_conditions
 from pyswarm.manager.dispatcher.node_numbers import NUMBER_MAX, NodeNumbers
 from pyswarm.manager.dispatcher.serving.descriptions import description_for_format
@@ -18,9 +20,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import NotLeader, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.model.objects import Node, NodeDescription

@@ -10,11 +10,11 @@ import socket
 from collections.abc import Callable, Collection
 from ipaddress import ip_address
 
+from pyswarm.common.log import get_logger
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import NotLeader, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 

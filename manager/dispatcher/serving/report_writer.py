@@ -4,14 +4,14 @@ import asyncio
 from collections import deque
 from functools import partial
 
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
 from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
 from pyswarm.proto.errors import SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

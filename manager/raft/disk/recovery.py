@@ -7,6 +7,8 @@ to contradict them. The manager must not be running.
 
 from pathlib import Path
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.common.pki.certificate_files import sync_directory
 from pyswarm.manager.raft.disk.journal import Frame, Journal, decode_frame
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
@@ -15,8 +17,6 @@ from pyswarm.manager.raft.port import Member, StateMachine
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND, REGULAR, decode_batch
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.sealer import Sealer
-from pyswarm.proto.certificate_files import sync_directory
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition
 
 

@@ -21,11 +21,11 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import Entry
 from pyswarm.manager.sealing.sealer import SALT_BYTES, FileSealer, SealBroken, Sealer
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import STATE_ANEW, Internal
 
 _PREAMBLE: Final = struct.Struct(f">8sI{SALT_BYTES}s")

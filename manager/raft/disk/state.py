@@ -11,6 +11,7 @@ always a snapshot plus the changes after it, and a joining member always starts 
 from collections.abc import Sequence
 from pathlib import Path
 
+from pyswarm.common.entropy import Entropy
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.journal import Add, Frame, Journal, decode_frame
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore, SnapshotWriter
@@ -21,7 +22,6 @@ from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.sealer import Sealer
-from pyswarm.proto.entropy import Entropy
 
 FIRST_INDEX = 2
 """Index of the first manager's empty snapshot. The core requires two entries up to it, which are no-ops."""

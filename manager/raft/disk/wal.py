@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.wal_reading import (
     FRAME,
@@ -36,7 +37,6 @@ from pyswarm.manager.raft.disk.wal_reading import (
     read_header,
 )
 from pyswarm.manager.sealing.sealer import TAG_BYTES, FileSealer, SealBroken, Sealer
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 
 __all__ = ["JournalDamaged", "Wal"]
 

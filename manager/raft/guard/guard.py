@@ -16,14 +16,15 @@ time and durability notifications. The parts:
 from collections.abc import Iterable
 from typing import Any
 
+from pyswarm.common.entropy import Entropy
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.guard import terms
+from pyswarm.manager.raft.guard.context import GuardContext, Host, Network
 from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, PLACEHOLDER_NODE, Core, RaftNode, Transport
-from pyswarm.manager.raft.guard.electing import ElectionHandler
-from pyswarm.manager.raft.guard.exchange import GuardContext, Host, Network
-from pyswarm.manager.raft.guard.following import FollowerHandler
-from pyswarm.manager.raft.guard.leading import LeaderHandler
+from pyswarm.manager.raft.guard.election_handler import ElectionHandler
+from pyswarm.manager.raft.guard.follower import FollowerHandler
+from pyswarm.manager.raft.guard.leader import LeaderHandler
 from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotFeed, SnapshotIntake
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
@@ -40,7 +41,6 @@ from pyswarm.manager.raft.records.codec import (
 )
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.raft.status import PeerReport
-from pyswarm.proto.entropy import Entropy
 
 __all__ = ["Guard", "Host", "Network"]
 
@@ -301,7 +301,7 @@ class Guard(Transport):  # type: ignore[misc]
         self._intake.abort()
 
     def send(self, node: RaftNode, message: dict[str, Any]) -> bool:
-        """Translate what the core sends. Its own replies to appends are not used: following.py answers."""
+        """Translate what the core sends. Its own replies to appends are not used: follower.py answers."""
         kind = message["type"]
         if kind == "append_entries":
             self._leader.send_append(node.id, message)

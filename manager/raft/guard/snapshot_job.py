@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from typing import Any
 
-from pyswarm.manager.raft.disk.pace import Throttle
+from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
+from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.guard.core import SERIALIZER_STATE, RaftNode
 from pyswarm.manager.raft.port import Member
-from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
 

@@ -5,13 +5,13 @@ The core's built-in snapshot stream is never used, because it has no offsets and
 snapshot only once it is durable and restored. Chunks and streams are in install.py.
 """
 
+from pyswarm.common.entropy import Entropy
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged, SnapshotHeader, SnapshotStore
+from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, RaftNode
-from pyswarm.manager.raft.guard.exchange import GuardContext
 from pyswarm.manager.raft.guard.install import FramePrefetcher, SnapshotReceiver, SnapshotSender
 from pyswarm.manager.raft.guard.progress import FollowerProgress
 from pyswarm.manager.raft.records.codec import BadMessage, SnapshotPiece, SnapshotReply
-from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import Internal
 
 

@@ -4,8 +4,8 @@ The core does not respond to messages of an older term, and ignores the term of 
 therefore continue for `quorum_lost_seconds`, and a reply from an earlier term would count in the current one.
 """
 
+from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import RaftNode
-from pyswarm.manager.raft.guard.exchange import GuardContext
 from pyswarm.manager.raft.records.codec import (
     Append,
     AppendReply,

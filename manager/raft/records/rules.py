@@ -20,7 +20,7 @@ from msgspec import Struct
 class Rules(Struct, frozen=True, kw_only=True):
     """True enables the fix. The labels S1 to S17 refer to the defects listed in docs/reference/consensus.md."""
 
-    # -- entries (following.py, appends.py, progress.py)
+    # -- entries (follower.py, appends.py, progress.py)
 
     bound_commit: bool = True
     """S1: a follower commits no further than the entries the message showed to be the leader's."""
@@ -43,7 +43,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     hold_to_acknowledged: bool = True
     """A follower is never rewound below its match index: one that lost acknowledged entries is not trusted again."""
 
-    # -- elections and terms (electing.py, elections.py, terms.py)
+    # -- elections and terms (election_handler.py, elections.py, terms.py)
 
     count_votes_once: bool = True
     """S3: a vote counts once per voter and candidacy."""
@@ -69,7 +69,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     sticky_leader: bool = True
     """A member that hears a leader does not help to depose it, except in a leadership transfer."""
 
-    # -- the disk (gate.py, leading.py)
+    # -- the disk (gate.py, leader.py)
 
     wait_for_disk: bool = True
     """S14: votes, acknowledgements and vote requests are sent only once the state behind them is durable."""
@@ -77,7 +77,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     count_own_copy_when_durable: bool = True
     """S14: the leader counts its own copy of an entry only when that is durable."""
 
-    # -- snapshots (following.py, install.py)
+    # -- snapshots (follower.py, install.py)
 
     restore_before_answer: bool = True
     """S11: a received snapshot is acknowledged when it is restored and durable, not before."""
@@ -85,7 +85,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     number_pieces: bool = True
     """S15: snapshot chunks are accepted only in order, within one stream."""
 
-    # -- members, proposals, reads (roster.py, state.py, proposals.py, reads.py)
+    # -- members, proposals, reads (conf_changes.py, state.py, proposals.py, reads.py)
 
     one_change_at_a_time: bool = True
     """S5: no change of members while an earlier one is not committed."""

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest_asyncio
-from lib.building import BuildHost, build_host
+from lib.images.build_host import BuildHost, build_host
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -9,10 +9,10 @@ from base64 import urlsafe_b64encode
 from pathlib import Path
 
 import pytest
-from lib.building import BuildHost, tar_of
-from lib.engine import running_engine
-from lib.patience import TIMEOUT_SECONDS
-from lib.registry import docker_registry
+from lib.docker_api.client import running_engine
+from lib.images.build_host import BuildHost, tar_of
+from lib.images.registry import docker_registry
+from lib.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from lib import kill_at_step
-from lib.building import BuildHost, build_host
+from lib.images.build_host import BuildHost, build_host
 from lib.mortal_builder import mortals
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import OutcomeUnknown, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb

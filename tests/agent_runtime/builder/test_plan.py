@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.growth import GROWTH_MAX, growth
+from lib.complexity.growth import GROWTH_MAX, growth
 
-from pyswarm.agent_runtime.builder.plan.collection import STEP, Record, select_for_gc, select_for_prune
-from pyswarm.agent_runtime.builder.plan.keys import key_of
+from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
+from pyswarm.agent_runtime.builder.plan.eviction import STEP, Record, select_for_gc, select_for_prune
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Options, Plan, Step
-from pyswarm.proto.codec.dockerfile.flags import Platform
-from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
+from pyswarm.common.dockerfile.flags import Platform
+from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.proto.errors import InvalidArgument
 
 AMD, ARM = Platform("amd64"), Platform("arm64")

@@ -4,10 +4,10 @@ import pytest
 
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import Options, Plan
-from pyswarm.proto.codec.dockerfile.flags import Platform
-from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
-from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns, walk
-from pyswarm.proto.codec.dockerfile.settings import changed_config
+from pyswarm.common.dockerfile.flags import Platform
+from pyswarm.common.dockerfile.image_config import changed_config
+from pyswarm.common.dockerfile.instructions import parse_dockerfile
+from pyswarm.common.dockerfile.patterns import ignore_patterns, walk
 from pyswarm.proto.errors import InvalidArgument
 
 OPTIONS = Options(native=Platform("amd64"), platform=Platform("amd64"))

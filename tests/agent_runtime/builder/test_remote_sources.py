@@ -6,8 +6,8 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from lib.building import BuildHost
-from lib.git_servers import make_repositories, served_by_http, served_by_ssh
+from lib.images.build_host import BuildHost
+from lib.images.git_servers import make_repositories, served_by_http, served_by_ssh
 
 from pyswarm.cli.client.build import Offered
 from pyswarm.cli.flags.build import agents_of

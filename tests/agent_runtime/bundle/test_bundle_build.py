@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from pyswarm.agent_runtime.bundle import build, defaults, etc_files, runtime_spec, users
-from pyswarm.agent_runtime.bundle.become import Steps, explain_failure
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
+from pyswarm.agent_runtime.bundle.drop_privileges import Steps, explain_failure
 from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
-from pyswarm.agent_runtime.bundle.kept_programs import program_for
+from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec, User
 from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION

@@ -25,7 +25,7 @@ from pyswarm.agent_runtime.bundle.spec_linux import (
     ThrottleDevice,
     WeightDevice,
 )
-from pyswarm.agent_runtime.kernel.cgroup_limits import Setting
+from pyswarm.agent_runtime.kernel.cgroups.limits import Setting
 
 WANTED = Resources(
     memory=MemoryLimit(limit=100, swap=150, reservation=50),

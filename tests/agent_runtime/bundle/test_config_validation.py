@@ -13,10 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyswarm.agent_runtime.bundle import runtime_spec
-from pyswarm.agent_runtime.bundle.become import NO_FILTER
 from pyswarm.agent_runtime.bundle.compile import compile_container
-from pyswarm.agent_runtime.bundle.ground import HostMounts
+from pyswarm.agent_runtime.bundle.drop_privileges import NO_FILTER
 from pyswarm.agent_runtime.bundle.handover import of_command_line
+from pyswarm.agent_runtime.bundle.initial_mounts import HostMounts
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities
 from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable
 from pyswarm.agent_runtime.oci.create import decode

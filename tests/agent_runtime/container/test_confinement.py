@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lib.busybox import make_rootfs
+from lib.images.busybox import make_rootfs
 from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel.mounts import mount, unmount

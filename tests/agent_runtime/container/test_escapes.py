@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -9,12 +9,12 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 import pytest_asyncio
-from lib.attached import attached
+from lib.runtime.attach_client import attached
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.events import HISTORY_SIZE, MAX_QUEUED_EVENTS, Events
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
-from pyswarm.proto.clock import SystemClock
+from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 from lib.runtime_host import EITHER_EXECUTOR, RuntimeHost, runtime_host, settings_of
 
-from pyswarm.agent_runtime.kernel.cgroup_usage import read_usage
+from pyswarm.agent_runtime.kernel.cgroups.usage import read_usage
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

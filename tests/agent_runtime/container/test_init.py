@@ -5,8 +5,8 @@ import signal
 
 import pytest
 import pytest_asyncio
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.bundle.defaults import INIT_POINT
 from pyswarm.agent_runtime.kernel.init_program import INIT_PROGRAM

@@ -17,8 +17,8 @@ from typing import Any
 import grpc
 import pytest
 from lib.kill_at_step import STEP_COUNT_PREFIX, VARIABLE
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb

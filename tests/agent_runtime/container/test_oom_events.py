@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container import oom_watch
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
 from pyswarm.agent_runtime.kernel import numbers as n
-from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
-from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.inotify import OVERFLOWED, Inotify, parse
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

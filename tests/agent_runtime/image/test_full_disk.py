@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.faulty_registry import faulty_registry
-from lib.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
+from lib.images.faulty_registry import faulty_registry
+from lib.images.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
 
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import ResourceExhausted

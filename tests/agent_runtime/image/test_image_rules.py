@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
+from lib.images.oci_images import digest_of, entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.bundle import build, users
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
-from pyswarm.agent_runtime.image.beneath import BadLayer
 from pyswarm.agent_runtime.image.config import normalised, read_config
-from pyswarm.agent_runtime.image.layers import LayerStore
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.image.manifest import chain_ids, diff_ids
 from pyswarm.agent_runtime.kernel import capabilities, mounts
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument

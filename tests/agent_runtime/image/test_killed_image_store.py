@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from lib import killed_images
-from lib.faulty_registry import faulty_registry
-from lib.oci_images import entry, layer_tar, make_image, oci_layout, symlink
-from lib.registry import docker_registry
+from lib.images.faulty_registry import faulty_registry
+from lib.images.oci_images import entry, layer_tar, make_image, oci_layout, symlink
+from lib.images.registry import docker_registry
 
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 import zstandard
-from lib.faulty_registry import faulty_registry
-from lib.oci_images import MadeImage, digest_of, entry, hard_link, layer_tar, make_image, oci_layout, symlink
-from lib.patience import TIMEOUT_SECONDS
+from lib.images.faulty_registry import faulty_registry
+from lib.images.oci_images import MadeImage, digest_of, entry, hard_link, layer_tar, make_image, oci_layout, symlink
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
-from pyswarm.agent_runtime.image.layers import LayerStore
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidReference, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost, runtime_host
+from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.agent_runtime.image.layers import LayerStore
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.deploy.lab import images as lab_images
 
 pytestmark = pytest.mark.kernel

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from lib import executor_cases
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION, POINTER, Writer

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pyseccomp
 import pytest
-from lib.seccomp_filters import answer_of, decoded, made_by_libseccomp
+from lib.runtime.seccomp_filters import answer_of, decoded, made_by_libseccomp
 
-from pyswarm.agent_runtime.kernel import capabilities, seccomp, seccomp_profile, seccomp_search
+from pyswarm.agent_runtime.kernel import capabilities
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
-from pyswarm.agent_runtime.kernel.seccomp_profile import CLONE_NAMESPACES, profile
+from pyswarm.agent_runtime.kernel.seccomp import bpf, default_profile, filters
+from pyswarm.agent_runtime.kernel.seccomp.default_profile import CLONE_NAMESPACES, profile
 from pyswarm.proto.errors import InvalidArgument
 
 DANGEROUS = {
@@ -47,7 +48,7 @@ def test_no_call_is_both_open_and_conditional() -> None:
 
 @pytest.mark.parametrize("family", [12, 38, 40])
 def test_sockets_of_risky_families_stay_closed(family: int) -> None:
-    assert family not in seccomp_profile.SOCKET_FAMILIES
+    assert family not in default_profile.SOCKET_FAMILIES
 
 
 @pytest.mark.parametrize(
@@ -65,7 +66,7 @@ def test_a_capability_opens_what_it_is_good_for(capability: str, call: str) -> N
 
 
 _ARGUMENTS = (
-    *range(50), *seccomp_profile.PERSONALITIES, CLONE_NAMESPACES, 0x10000000, 0x20000 | 17, 17, 2**32 | 2, 38 << 32,
+    *range(50), *default_profile.PERSONALITIES, CLONE_NAMESPACES, 0x10000000, 0x20000 | 17, 17, 2**32 | 2, 38 << 32,
 )  # fmt: skip
 _NUMBERS = (*range(1100), 0x3FFFFFFF, 0x40000000, 0x40000001, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFE, 0xFFFFFFFF)
 _MOST_ASKED = {pyseccomp.resolve_syscall(pyseccomp.Arch.NATIVE, name) for name in ("clone", "personality", "socket")}
@@ -77,7 +78,7 @@ _MACHINES = (0xC000003E, 0xC00000B7)
 )
 def test_a_filter_answers_as_libseccomps_own_and_is_shorter(granted: frozenset[str]) -> None:
     wanted = profile(granted, ARCHITECTURE)
-    ours, theirs = (decoded(code) for code in (seccomp.compile_profile(wanted), made_by_libseccomp(wanted)))
+    ours, theirs = (decoded(code) for code in (filters.compile_profile(wanted), made_by_libseccomp(wanted)))
     assert len(ours) < len(theirs)  # which knows nothing of 32-bit programs
     for machine, number in product(_MACHINES, _NUMBERS):
         asked = [(argument,) * 6 for argument in (_ARGUMENTS if number in _MOST_ASKED else _ARGUMENTS[::16])]
@@ -87,13 +88,8 @@ def test_a_filter_answers_as_libseccomps_own_and_is_shorter(granted: frozenset[s
 
 def test_a_far_branch_of_a_search_is_reached() -> None:
     """A conditional jump goes over 255 instructions at most."""
-    tables = [
-        seccomp_search.Table(machine, {n: seccomp_search.return_action(machine + n) for n in range(1000)}, 999)
-        for machine in (7, 8)
-    ]
-    code = seccomp_search.write_filter(
-        tables, denied=seccomp_search.return_action(1), unknown=seccomp_search.return_action(2)
-    )
+    tables = [bpf.Table(machine, {n: bpf.return_action(machine + n) for n in range(1000)}, 999) for machine in (7, 8)]
+    code = bpf.write_filter(tables, denied=bpf.return_action(1), unknown=bpf.return_action(2))
     instructions = decoded(code)
     for machine in (7, 8):
         answers = [answer_of(instructions, number, machine, (0,) * 6) for number in range(1001)]
@@ -110,12 +106,12 @@ _CLOSED_ON_X86 = {"mount": 21, "reboot": 88, "iopl": 110, "init_module": 128, "k
 
 @pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="the kernel lacks i386 system calls")
 def test_32_bit_programs_may_do_what_others_may() -> None:
-    code = decoded(seccomp.compile_profile(profile(capabilities.DEFAULT, ARCHITECTURE)))
+    code = decoded(filters.compile_profile(profile(capabilities.DEFAULT, ARCHITECTURE)))
 
     def answers(number: int, first: int = 0) -> int:
         return answer_of(code, number, _X86, (first, 0, 0, 0, 0, 0))
 
-    allowed, denied = seccomp_search.ALLOW, seccomp_search.errno_action(1)
+    allowed, denied = bpf.ALLOW, bpf.errno_action(1)
     assert {answers(number) for number in _CALLS_OF_X86.values()} == {allowed}
     assert {answers(number) for number in _CLOSED_ON_X86.values()} == {denied}
     socket, socketcall, make_one = 359, 102, 1
@@ -125,7 +121,7 @@ def test_32_bit_programs_may_do_what_others_may() -> None:
 
 
 def test_a_filter_is_compiled_once_and_kept_on_disk(tmp_path: Path) -> None:
-    first = seccomp.SeccompFilters(tmp_path)
+    first = filters.SeccompFilters(tmp_path)
     results: list[bytes] = []
     threads = [
         threading.Thread(target=lambda: results.append(first.filter_for(capabilities.DEFAULT))) for _ in range(8)
@@ -139,14 +135,14 @@ def test_a_filter_is_compiled_once_and_kept_on_disk(tmp_path: Path) -> None:
     assert len(results[0]) % 8 == 0
     assert len(results[0]) // 8 < 4096  # the kernel's limit on instructions
     # Another daemon takes it from the disk.
-    assert seccomp.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT) == results[0]
+    assert filters.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT) == results[0]
 
 
 def test_a_torn_filter_on_disk_is_made_again(tmp_path: Path) -> None:
-    good = seccomp.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT)
+    good = filters.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT)
     (file,) = tmp_path.iterdir()
     file.write_bytes(good[:13])
-    assert seccomp.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT) == good
+    assert filters.SeccompFilters(tmp_path).filter_for(capabilities.DEFAULT) == good
 
 
 @pytest.mark.parametrize(

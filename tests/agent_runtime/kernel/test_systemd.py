@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.fake_systemd import FakeSystemd, fake_systemd
+from lib.fakes.systemd import FakeSystemd, fake_systemd
 
 from pyswarm.agent_runtime.kernel import systemd as systemd_module
 from pyswarm.agent_runtime.kernel.systemd import Manager, NoSuchUnit, SystemdError, UnitExists

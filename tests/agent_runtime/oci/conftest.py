@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.oci_command import OciCommand, oci_command
+from lib.runtime.oci_command import OciCommand, oci_command
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.oci_command import Config, OciCommand
-from lib.patience import TIMEOUT_SECONDS
+from lib.runtime.oci_command import Config, OciCommand
+from lib.timeouts import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.kernel
 

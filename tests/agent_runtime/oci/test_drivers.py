@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import oci_peers
-from lib.oci_command import PROGRAM
+from lib.runtime import oci_peers
+from lib.runtime.oci_command import PROGRAM
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 Driver = oci_peers.Docker | oci_peers.Podman

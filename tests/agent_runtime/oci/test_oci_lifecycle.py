@@ -12,8 +12,8 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from lib.oci_command import PROGRAM, Config, OciCommand
-from lib.patience import TIMEOUT_SECONDS
+from lib.runtime.oci_command import PROGRAM, Config, OciCommand
+from lib.timeouts import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.kernel
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.oci_command import Config, OciCommand, oci_command
+from lib.runtime.oci_command import Config, OciCommand, oci_command
 
 pytestmark = pytest.mark.kernel
 

@@ -6,17 +6,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from lib.oci_command import Config, OciCommand
 from lib.ordinary_user import FIRST_SUBID, SUBIDS, UID, OrdinaryUser, ordinary_user
+from lib.runtime.oci_command import Config, OciCommand
 
 from pyswarm.agent_runtime.bundle.runtime_spec import PidsLimit, Resources, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import DeviceRule
-from pyswarm.agent_runtime.kernel import cgroup_layout
-from pyswarm.agent_runtime.oci.cgroup_place import asked_for, own_path
+from pyswarm.agent_runtime.kernel.cgroups import layout
+from pyswarm.agent_runtime.oci.cgroup_path import asked_for, own_path
 from pyswarm.agent_runtime.oci.rootless import rootless_spec
 
 kernel = pytest.mark.kernel
-_LAYOUT = cgroup_layout.detect()
+_LAYOUT = layout.detect()
 on_v1 = pytest.mark.skipif(not _LAYOUT.v1, reason="the kernel lacks cgroup v1")
 on_v2 = pytest.mark.skipif(bool(_LAYOUT.v1), reason="the kernel lacks cgroup v2 controllers")
 

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.oci_command import Config, OciCommand
+from lib.runtime.oci_command import Config, OciCommand
 
 pytestmark = pytest.mark.kernel
 

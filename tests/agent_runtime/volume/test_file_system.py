@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.volume.file_system import FileSystem, file_system_of, remedy_for
-from pyswarm.agent_runtime.volume.mounting import address_of
+from pyswarm.agent_runtime.volume.mounter import address_of
 from pyswarm.proto.errors import FailedPrecondition
 
 ADDRESSES = {"nas": "10.0.0.1", "10.0.0.2": "10.0.0.2", "fd00::1": "fd00::1"}

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from lib.volume_plugin import volume_plugin
+from lib.fakes.volume_plugin import volume_plugin
 
 from pyswarm.agent_runtime.volume.file_system import FileSystem
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes

@@ -4,14 +4,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.volume_plugin import volume_plugin
+from lib.fakes.volume_plugin import volume_plugin
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 
 
 @pytest.fixture

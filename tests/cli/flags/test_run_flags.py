@@ -5,7 +5,7 @@ import shlex
 import click
 import pytest
 
-from pyswarm.cli.commands.containers.container_run import run_container
+from pyswarm.cli.commands.containers.run import run_container
 from pyswarm.cli.flags.run.spec import Caller, new_container
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import DeviceLimits

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.aws_deployment import Deployment
-from lib.aws_mock import AwsMock, aws_mock, environment_for
+from lib.aws.deployment import Deployment
+from lib.aws.mock import AwsMock, aws_mock, environment_for
 
 from pyswarm.deploy.aws import stack
 

@@ -8,15 +8,15 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.aws_front import Call, Proxy, Reply
-from lib.aws_mock import product, served
-from lib.aws_template import REGION
+from lib.aws.mock import product, served
+from lib.aws.proxy import Call, Proxy, Reply
+from lib.aws.template import REGION
 
 from pyswarm.deploy.aws import api, checks
 from pyswarm.deploy.aws.api import AwsApi
 from pyswarm.deploy.aws.groups import machine_of
 from pyswarm.deploy.aws.prices import rate_in
-from pyswarm.deploy.machines.port import DeployError, MachineState
+from pyswarm.deploy.machines.interface import DeployError, MachineState
 
 Answering = Callable[[Callable[[Call], Reply]], str]
 

@@ -13,19 +13,19 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as BotoCredentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.aws_deployment import Deployment
-from lib.aws_metadata import Instance, MetadataServer, tree_of
-from lib.aws_mock import AwsMock, served
-from lib.aws_template import REGION
-from lib.cloud_sim import World
+from lib.aws.deployment import Deployment
+from lib.aws.metadata import Instance, MetadataServer, tree_of
+from lib.aws.mock import AwsMock, served
+from lib.aws.template import REGION
+from lib.cloud.simulator import World
 
 from pyswarm.deploy.aws.node import connect
 from pyswarm.deploy.aws.node.calls import endpoint_of, parse_response
 from pyswarm.deploy.aws.node.metadata import Metadata
 from pyswarm.deploy.aws.node.signing import Credentials, signed
 from pyswarm.deploy.boot import joining
+from pyswarm.deploy.boot.interface import Cloud, Identity
 from pyswarm.deploy.boot.machine import Machine
-from pyswarm.deploy.boot.port import Cloud, Identity
 from pyswarm.deploy.boot.settings import BootSettings, parse
 from pyswarm.deploy.cloud_init import install
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable

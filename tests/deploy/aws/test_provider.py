@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from lib.aws_deployment import Deployment
-from lib.aws_front import Call, Reply
-from lib.aws_mock import AwsMock
+from lib.aws.deployment import Deployment
+from lib.aws.mock import AwsMock
+from lib.aws.proxy import Call, Reply
 
-from pyswarm.deploy.machines.port import DataLossWarning, DeployError, MachineState, Role
+from pyswarm.deploy.machines.interface import DataLossWarning, DeployError, MachineState, Role
 
 pytestmark = pytest.mark.long
 

@@ -5,12 +5,12 @@ from ipaddress import IPv4Address
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.aws_deployment import PACKAGE, PUBLIC_KEY, options_of
-from lib.aws_template import TemplateEvaluator, load
+from lib.aws.deployment import PACKAGE, PUBLIC_KEY, options_of
+from lib.aws.template import TemplateEvaluator, load
 
 from pyswarm.deploy.aws import shape
 from pyswarm.deploy.machines.cloud_options import Access
-from pyswarm.deploy.machines.port import Artefact, DeployError, DesiredCluster
+from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster
 
 ARTEFACT = Artefact(PACKAGE, "a" * 64, path="/p")
 

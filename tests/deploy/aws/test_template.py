@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 import yaml
-from lib.aws_deployment import PUBLIC_KEY
-from lib.aws_template import REGION, TemplateEvaluator, allows, load, statements_of
+from lib.aws.deployment import PUBLIC_KEY
+from lib.aws.template import REGION, TemplateEvaluator, allows, load, statements_of
 
 from pyswarm.deploy.aws import shape
 from pyswarm.deploy.aws.node.cloud import HOOK, HOOK_SECONDS

@@ -9,16 +9,16 @@ from types import SimpleNamespace
 
 import aiohttp
 import pytest
-from lib.cloud_sim import World
+from lib.cloud.simulator import World
 from lib.fake_azure.client import PACKAGE, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.world import Reply, VirtualMachine, error
 from lib.ports import free_port
 
 from pyswarm.deploy.azure.node import AzureCloud, connect
+from pyswarm.deploy.boot.interface import Cloud, Identity
 from pyswarm.deploy.boot.joining import Stay
 from pyswarm.deploy.boot.machine import Machine
-from pyswarm.deploy.boot.port import Cloud, Identity
 from pyswarm.deploy.boot.settings import BootSettings, parse
 from pyswarm.deploy.cloud_init import install, parts
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable

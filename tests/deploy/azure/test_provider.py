@@ -7,7 +7,7 @@ from lib.fake_azure.client import DESIRED, PACKAGE, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.world import SCALE_SETS, SUBSCRIPTION, Reply, Request, error
 
-from pyswarm.deploy.machines.port import DeployError, Machine, MachineState, Role
+from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, Role
 
 GROUP = f"/subscriptions/{SUBSCRIPTION}/resourceGroups/pyswarm-shop"
 

@@ -13,9 +13,9 @@ from lib.fake_azure.template import DEPLOYER
 from lib.fake_azure.world import Reply, token_for
 from lib.ports import free_port
 
-from pyswarm.deploy.azure.provider.refusals import AzureError
+from pyswarm.deploy.azure.provider.errors import AzureError
 from pyswarm.deploy.azure.provider.rest import MANAGEMENT
-from pyswarm.deploy.machines.port import DeployError
+from pyswarm.deploy.machines.interface import DeployError
 
 
 def test_a_throttled_request_is_retried_after_retry_after(azure: FakeAzure, admin: Administrator) -> None:

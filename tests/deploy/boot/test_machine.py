@@ -4,7 +4,7 @@ import itertools
 import os
 
 import pytest
-from lib.cloud_sim import Host, World, formed
+from lib.cloud.simulator import Host, World, formed
 
 from pyswarm.deploy.boot import board
 from pyswarm.deploy.boot.joining import CLAIM_SECONDS

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from lib.cloud_network import GATEWAY, METADATA, ip, private_network_namespace
+from lib.cloud.cloud_network import GATEWAY, METADATA, ip, private_network_namespace
 
 from pyswarm.deploy.boot import service
 

@@ -15,7 +15,7 @@ import yaml
 from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from lib.cloud_network import serving
+from lib.cloud.cloud_network import serving
 
 from pyswarm.deploy import cloud_init
 from pyswarm.deploy.cloud_init import install

@@ -15,13 +15,13 @@ import click
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.fake_deployment import a_package
+from lib.fakes.deployment import a_package
 from lib.source import ROOT
 
 from pyswarm.deploy.machines import artefacts, offers
 from pyswarm.deploy.machines.cloud_options import Ports, access_of, public_key_of
 from pyswarm.deploy.machines.commands.deploy import deploy
-from pyswarm.deploy.machines.port import (
+from pyswarm.deploy.machines.interface import (
     Artefact,
     DeployError,
     DesiredCluster,
@@ -34,10 +34,10 @@ from pyswarm.deploy.machines.port import (
     Role,
 )
 from pyswarm.deploy.machines.shells import SshShell
-from pyswarm.deploy.machines.ssh.listed import hosts_of, is_in_other_cluster
-from pyswarm.deploy.machines.steps.choices import surplus
-from pyswarm.deploy.machines.steps.facts import MachineInfo, must_fit, parse_machine_info
-from pyswarm.deploy.machines.steps.picture import Member, Node, cluster_state_of, objects_in
+from pyswarm.deploy.machines.ssh.hosts import hosts_of, is_in_other_cluster
+from pyswarm.deploy.machines.steps.cluster_state import Member, Node, cluster_state_of, objects_in
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, must_fit, parse_machine_info
+from pyswarm.deploy.machines.steps.policy import surplus
 
 SUM = "a" * 64
 DEB = Artefact("pyswarm_1-py3.11_amd64.deb", SUM)

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from lib.fake_deployment import BROKEN, World, a_package
+from lib.fakes.deployment import BROKEN, World, a_package
 
 from pyswarm.cli.main import cli
 from pyswarm.deploy.machines import offers, records
 from pyswarm.deploy.machines.commands import shared
-from pyswarm.deploy.machines.port import DataLossWarning, Offer, Option
+from pyswarm.deploy.machines.interface import DataLossWarning, Offer, Option
 from pyswarm.deploy.machines.steps.deployment import Interaction
 
 OPTIONS = (

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.packages import files_of_ours, processes
+from lib.installation.packages import files_of_ours, processes
 from lib.ssh_machines import CONFIG, PYTHON, SshMachines, ssh_machines, thin_tarball
 from lib.vm_node import until
 

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from lib.building import tar_of, write_files
-from lib.buildkit_client import (
+from lib.docker_api.buildkit_client import (
     BRIDGE,
     CONTROL,
     Client,
@@ -20,9 +19,10 @@ from lib.buildkit_client import (
     details_of,
     upgraded,
 )
-from lib.engine import EngineClient
+from lib.docker_api.client import EngineClient
+from lib.images.build_host import tar_of, write_files
 from lib.own_node import StandaloneNode
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from lib.cluster_ca import ClusterCA
-from lib.engine_wire import RawClient, client_context, docker_files, node_of, over_tls
+from lib.docker_api.raw_client import RawClient, client_context, docker_files, node_of, over_tls
+from lib.pki.cluster_ca import ClusterCA
 
 from pyswarm.engine.http import tls
 from pyswarm.proto.model.states import Role

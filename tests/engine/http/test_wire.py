@@ -9,10 +9,10 @@ from contextlib import AsyncExitStack
 import pytest
 import pytest_asyncio
 from lib import engine_routes
-from lib.cluster_ca import ClusterCA
-from lib.engine import running_engine
-from lib.engine_wire import RawClient, client_context, docker_files, node_of, over_tls
-from lib.patience import TIMEOUT_SECONDS
+from lib.docker_api.client import running_engine
+from lib.docker_api.raw_client import RawClient, client_context, docker_files, node_of, over_tls
+from lib.pki.cluster_ca import ClusterCA
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.engine.http import body, connection
 

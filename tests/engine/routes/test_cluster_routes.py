@@ -11,19 +11,19 @@ from urllib.parse import quote
 
 import pytest
 from lib.builders import a_network, a_node, a_service_spec, with_overlay
-from lib.engine import EngineClient, EngineResponse, running_engine
-from lib.live_manager import LiveManager, live_manager
+from lib.docker_api.client import EngineClient, EngineResponse, running_engine
+from lib.fakes.live_manager import LiveManager, live_manager
 from msgspec.structs import replace
 
-from pyswarm.engine.routes.cluster.places import parse_addresses
-from pyswarm.manager.orchestrator.services import create_service
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.node.addresses import InterfaceAddress
+from pyswarm.common.node.node_record import NodeRecord, Role, to_json
+from pyswarm.engine.routes.cluster.addresses import parse_addresses
+from pyswarm.manager.operations.services import create_service
 from pyswarm.manager.store.changes import Create
-from pyswarm.proto.addresses import InterfaceAddress
-from pyswarm.proto.codec.docker.members import JsonObject
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, ReplicatedMode, ServiceMode
-from pyswarm.proto.node_record import NodeRecord, Role, to_json
 from pyswarm.proto.paths import NodePaths
 
 Json = dict[str, Any]

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.engine import EngineClient
+from lib.docker_api.client import EngineClient
 from lib.own_node import IMAGE, StandaloneNode
 
-from pyswarm.proto.kept_volumes import write_kept_volumes
+from pyswarm.common.node.kept_volumes import write_kept_volumes
 
 pytestmark = pytest.mark.kernel
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.engine import EngineClient
+from lib.docker_api.client import EngineClient
 from lib.own_node import IMAGE, StandaloneNode, busybox_image
 
 pytestmark = pytest.mark.kernel

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.cluster_ca import ClusterCA
-from lib.engine import EngineClient
-from lib.engine_wire import RawClient, docker_files, node_of, over_tls
+from lib.docker_api.client import EngineClient
+from lib.docker_api.raw_client import RawClient, docker_files, node_of, over_tls
 from lib.own_node import IMAGE, StandaloneNode
-from lib.patience import TIMEOUT_SECONDS
+from lib.pki.cluster_ca import ClusterCA
+from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.docker_api.frames import frame
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.docker.frames import frame
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.engine import EngineClient, running_engine
+from lib.docker_api.client import EngineClient, running_engine
 
+from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from lib.builders import a_node
-from lib.network_news import ALL_KINDS, a_data_path, update_from
+from lib.network.expected_views import ALL_KINDS, a_data_path, update_from
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import AssignedTask

@@ -19,15 +19,17 @@ from typing import Any, TypeVar
 
 from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
-from lib.cluster_sim.judge import InvariantBroken, InvariantChecker
-from lib.cluster_sim.network_judge import NetworkChecker
+from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
+from lib.cluster_sim.network_invariants import NetworkChecker
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.manager.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.leader.loop import lead
-from pyswarm.manager.orchestrator.networks import create_network
-from pyswarm.manager.orchestrator.services import create_service, update_service
+from pyswarm.manager.operations.networks import create_network
+from pyswarm.manager.operations.services import create_service, update_service
 from pyswarm.manager.orchestrator.slots import slot_key
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
@@ -35,7 +37,6 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, MEMORY_PRESSURE, NodeCondition
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
@@ -59,7 +60,6 @@ from pyswarm.proto.model.states import (
     TaskState,
     UpdateOrder,
 )
-from pyswarm.proto.silence import BLIP_SECONDS
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from lib.fake_azure.world import SUBSCRIPTION, token_for
 from pyswarm.deploy.azure.offer import OFFER
 from pyswarm.deploy.azure.provider.provider import AzureProvider
 from pyswarm.deploy.azure.provider.rest import Endpoints, RestClient
-from pyswarm.deploy.machines.port import Artefact, DesiredCluster, Options, ProviderContext
+from pyswarm.deploy.machines.interface import Artefact, DesiredCluster, Options, ProviderContext
 
 KEY = "ssh-ed25519 " + "A" * 68
 PACKAGE = b"!<arch> of a test"

@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Any, cast
 
 from lib.scale.tasks import Seen, SimulatedTasks
 
-from pyswarm.proto import log as logging
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common import log as logging
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.pki.csr import make_csr
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.csr import make_csr
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import Platform, Resources
@@ -32,12 +32,12 @@ from pyswarm.proto.rpc.client import ManagerPool, open_channel
 from pyswarm.proto.rpc.event_loop import GrpcSelectorLoop
 from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, dispatcher_pb2, types_pb2
-from pyswarm.worker.agent import session
 from pyswarm.worker.agent.agent import Agent
-from pyswarm.worker.agent.assignments import AssignmentUpdate, read_assignments
-from pyswarm.worker.agent.contact import Contact
-from pyswarm.worker.agent.reporter import Reporter
-from pyswarm.worker.agent.session import Sessions
+from pyswarm.worker.agent.dispatcher import session
+from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate, read_assignments
+from pyswarm.worker.agent.dispatcher.contact import Contact
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.dispatcher.session import Sessions
 
 if TYPE_CHECKING:
     import grpc

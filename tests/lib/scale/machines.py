@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from lib.scale.lines import Leader
+from lib.scale.sessions import Leader
 
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import Role

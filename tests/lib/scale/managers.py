@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.paths import API_PORT, NodePaths
 
 PATIENT = """\

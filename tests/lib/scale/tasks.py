@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.agent.assignments import AssignmentUpdate
-from pyswarm.worker.agent.journal import Accepted
-from pyswarm.worker.agent.reporter import Reporter
+from pyswarm.worker.agent.dispatcher.assignments import AssignmentUpdate
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.tasks.journal import Accepted
 
 PREPARE_SECONDS = (0.02, 0.2)
 START_SECONDS = (0.05, 0.3)

@@ -10,12 +10,12 @@ from lib.shapes import (
     network_views,
     networks,
     old_images,
-    own_containers,
-    own_networks,
     reading,
     requests,
     scheduling,
     services,
+    standalone_containers,
+    standalone_networks,
     updates,
 )
 from lib.shapes.parts import ALL, Shape

@@ -5,9 +5,9 @@ from lib.shapes.parts import Work, shape
 
 from pyswarm.deploy.azure.provider.capacity import check_size, sizes_in
 from pyswarm.deploy.azure.provider.choices import Choices
-from pyswarm.deploy.azure.provider.refusals import AzureError
+from pyswarm.deploy.azure.provider.errors import AzureError
 from pyswarm.deploy.machines.cloud_options import Access
-from pyswarm.deploy.machines.port import Role
+from pyswarm.deploy.machines.interface import Role
 
 
 @shape(check_size, "many sizes that would do")

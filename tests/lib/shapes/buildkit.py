@@ -6,9 +6,9 @@ from functools import partial
 from lib.shapes.parts import Work, shape
 
 from pyswarm.engine.buildkit.cache import filter_records
-from pyswarm.engine.buildkit.listing import FileFilter, go_mode, index_of
-from pyswarm.engine.buildkit.telling import Vertexes, failure_of
-from pyswarm.engine.buildkit.wishes import parse_solve_request
+from pyswarm.engine.buildkit.file_listing import FileFilter, go_mode, index_of
+from pyswarm.engine.buildkit.solve_request import parse_solve_request
+from pyswarm.engine.buildkit.status import Vertexes, failure_of
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit

@@ -2,9 +2,9 @@
 
 from lib.shapes.parts import Work, shape
 
-from pyswarm.deploy.machines.port import DesiredCluster, Machine, MachineState, Role
-from pyswarm.deploy.machines.steps.choices import in_upgrade_order, surplus
-from pyswarm.deploy.machines.steps.picture import Node, cluster_state_of
+from pyswarm.deploy.machines.interface import DesiredCluster, Machine, MachineState, Role
+from pyswarm.deploy.machines.steps.cluster_state import Node, cluster_state_of
+from pyswarm.deploy.machines.steps.policy import in_upgrade_order, surplus
 
 
 @shape(surplus, "half of the workers go, from many zones")

@@ -8,7 +8,7 @@ from lib.shapes.parts import NOW, Work, nodes, shape, snapshot_of
 from pyswarm.manager.dispatcher.assignments import assignments_of
 from pyswarm.manager.dispatcher.image_needs import image_needs
 from pyswarm.manager.dispatcher.image_sources import SourceTree
-from pyswarm.manager.orchestrator import cluster_images
+from pyswarm.manager.operations import cluster_images
 from pyswarm.proto.model.objects import ClusterImage
 
 

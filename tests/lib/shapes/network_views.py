@@ -5,17 +5,17 @@ from functools import partial
 from ipaddress import IPv4Address
 
 from lib.builders import a_revision
-from lib.network_news import ALL_KINDS, a_peer_node, a_service_on, an_overlay
+from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on, an_overlay
 from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.data_paths import knows_networks
-from pyswarm.manager.dispatcher.heard import SentNetworks
 from pyswarm.manager.dispatcher.network_table import NetworkTable
 from pyswarm.manager.dispatcher.networks import full_network_update
 from pyswarm.manager.dispatcher.node_numbers import NodeNumbers
 from pyswarm.manager.dispatcher.release import Releases
 from pyswarm.manager.dispatcher.reports import shut_all
+from pyswarm.manager.dispatcher.sent_networks import SentNetworks
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Attachment, Node, Service, Task

@@ -19,19 +19,19 @@ from msgspec.structs import replace
 
 from pyswarm.manager.allocator import hosts, subnets
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.leader.waiting import PendingTasks
-from pyswarm.manager.orchestrator.attachments import (
+from pyswarm.manager.leader.pending_tasks import PendingTasks
+from pyswarm.manager.operations.attachments import (
     attachment_id,
     connect,
     connect_standalone,
     disconnect,
     disconnect_standalone,
 )
-from pyswarm.manager.orchestrator.network_ends import plan_cleanup, prune_networks, remove_network
-from pyswarm.manager.orchestrator.networks import create_network
-from pyswarm.manager.orchestrator.services import update_service
-from pyswarm.manager.orchestrator.stack_networks import check_keeps_networks
-from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack
+from pyswarm.manager.operations.network_removal import plan_cleanup, prune_networks, remove_network
+from pyswarm.manager.operations.networks import create_network
+from pyswarm.manager.operations.services import update_service
+from pyswarm.manager.operations.stack_networks import check_keeps_networks
+from pyswarm.manager.operations.stacks import apply_stack, remove_stack
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import FORMAT

@@ -10,12 +10,12 @@ from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.explain.differences import differences
+from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.explain.happenings import user_events
-from pyswarm.manager.explain.powers import NodePolicies
 from pyswarm.manager.explain.preview import changed_specs, forecast
+from pyswarm.manager.explain.privileges import NodePolicies
 from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.orchestrator.late import Revalidator, by_slot, first_part, still_valid
+from pyswarm.manager.orchestrator.revalidate import Revalidator, by_slot, first_part, still_valid
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.confinement import Allowance, Confinement
 from pyswarm.proto.model.objects import Secret, TaskStatus, VolumeHome

@@ -7,24 +7,24 @@ from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, 
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.departures import drain_itself, remove_if_dead, tasks_left_on
-from pyswarm.manager.orchestrator.homes import REMOVED_MAX
-from pyswarm.manager.orchestrator.nodes import keep_only_manager, remove_node, sync_manager_addresses
-from pyswarm.manager.orchestrator.reaper import reap
-from pyswarm.manager.orchestrator.secrets import apply_payloads, create_payload, remove_payload
-from pyswarm.manager.orchestrator.services import (
+from pyswarm.common.docker_api.cluster.docker_form import as_sent_of, docker_spec
+from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.manager.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
+from pyswarm.manager.operations.secret_rotation import prune_payloads, rotate_payload
+from pyswarm.manager.operations.secrets import apply_payloads, create_payload, remove_payload
+from pyswarm.manager.operations.services import (
     create_service,
     hold_update,
     remove_service,
     service_counts,
     update_service,
 )
-from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack, rollback_stack
-from pyswarm.manager.orchestrator.versions import prune_payloads, rotate_payload
+from pyswarm.manager.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.orchestrator.node_departures import drain_itself, remove_if_dead, tasks_left_on
+from pyswarm.manager.orchestrator.reaper import reap
+from pyswarm.manager.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.docker.cluster.changed_spec import merge_service_update
-from pyswarm.proto.codec.docker.cluster.docker_form import as_sent_of, docker_spec
-from pyswarm.proto.codec.docker.cluster.reading import RecordingObject
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
     VERSION_LABEL,

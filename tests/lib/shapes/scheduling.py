@@ -8,7 +8,7 @@ from lib.builders import GIB, a_port, a_revision, a_service
 from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.waiting import PendingTasks
+from pyswarm.manager.leader.pending_tasks import PendingTasks
 from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.rebalance import rebalance
 from pyswarm.manager.scheduler.schedule import schedule

@@ -19,15 +19,15 @@ from lib.sim.oracle import InvariantBroken, Oracle
 from lib.sim.virtual_time import HOST, VirtualDiskThread
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.disk.pace import Throttle
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX, open_state
+from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.guard.core import LEADER
 from pyswarm.manager.raft.port import Member, StateMachine
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.sealer import Sealer
-from pyswarm.proto.entropy import SeededEntropy
 
 
 class World(Protocol):

@@ -7,7 +7,7 @@
     no write lost          what was acknowledged at an index is what is applied at that index, everywhere
     truthful refusals      what was reported as not proposed is never applied
 
-Linearizability is checked at the end from the clients' history (linearizability.py), progress by simulation.py.
+Linearizability is checked at the end from the clients' history (nemesis/linearizability.py), progress by simulation.py.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,7 @@
 """Client workloads of a simulated group: registers on the engine itself, or conditional writes to the real store.
 
-Both are the same registers to a client and to the checker (linearizability.py): read, write, compare and set. What is
-under test differs: `Registers` is a toy state machine that is proposed to directly; `StoreRegisters` keeps each
+Both are the same registers to a client and to the checker (nemesis/linearizability.py): read, write, compare and set.
+What is under test differs: `Registers` is a toy state machine that is proposed to directly; `StoreRegisters` keeps each
 register in a config object and goes through the store's writer, which retries and must take effect exactly once.
 """
 
@@ -9,14 +9,14 @@ from collections.abc import Iterable
 from typing import Any
 
 import msgspec
-from lib.linearizability import Call, CompareAndSet, Read, Value, Write
+from lib.nemesis.linearizability import Call, CompareAndSet, Read, Value, Write
 from lib.sim.host import Process
 
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.model.objects import Config
 from pyswarm.proto.model.spec import ConfigSpec
 

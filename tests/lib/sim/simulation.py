@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import pysyncobj.syncobj as syncobj
-from lib.linearizability import Call, CompareAndSet, Operation, Read, Value, Write, find_violation
+from lib.nemesis.linearizability import Call, CompareAndSet, Operation, Read, Value, Write, find_violation
 from lib.sim.disk import PowerLost
 from lib.sim.host import SimHost
 from lib.sim.mixes import Mix, mix_of

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
-from lib.linearizability import Write
+from lib.nemesis.linearizability import Write
 from lib.sim.host import SimEngine, SimHost, process_of
 from lib.sim.registers import Registers, payload_of
 from lib.sim.simulation import Simulation, play

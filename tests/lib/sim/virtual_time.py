@@ -15,8 +15,8 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Protocol
 
+from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.raft.disk.thread import CallSoon, DiskThread, DoneCallback
-from pyswarm.proto.timeouts import repair_timeouts
 
 BEGINNING = 1000.0
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.allocator import addresses
 from pyswarm.manager.allocator.hosts import address_for
-from pyswarm.manager.leader.waiting import PendingTasks
+from pyswarm.manager.leader.pending_tasks import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.conflict import Conflict

@@ -11,7 +11,7 @@ from lib.builders import a_cluster, a_network, a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.subnets import ula_prefix
-from pyswarm.manager.orchestrator.networks import create_network
+from pyswarm.manager.operations.networks import create_network
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.formats import FORMAT

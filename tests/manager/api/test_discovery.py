@@ -7,14 +7,14 @@ import pytest
 from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.discovery import CALLS_PER_NODE_MAX, DiscoveryServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import PermissionDenied, ResourceExhausted
 from pyswarm.proto.model import spec
 from pyswarm.proto.model.networks import VirtualAddress

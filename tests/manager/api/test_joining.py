@@ -6,6 +6,8 @@ import pytest
 from lib.builders import a_cluster, a_node
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
@@ -14,8 +16,6 @@ from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import ManagerTooOld
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.identity import Caller, set_caller

@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.patience import eventually
+from lib.timeouts import eventually
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.raft.fake import FAKE_MEMBER, SingleNodeConsensus
@@ -15,8 +17,6 @@ from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
 
+from pyswarm.common.entropy import ID_LENGTH, SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.selection import find_tasks
 from pyswarm.manager.api.tasks import list_tasks
@@ -14,7 +15,6 @@ from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import ID_LENGTH, SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import control_pb2 as pb
 

@@ -5,16 +5,16 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import logs
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Delete, Plan
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import logs_pb2 as pb

@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec
-from lib.growth import GROWTH_MAX, growth
+from lib.complexity.growth import GROWTH_MAX, growth
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import needs
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.needs import NeedsServicer, PathQuestions
-from pyswarm.manager.explain.needs import NODES_ASKED_MAX, path_checks, paths_by_node, required_paths, warnings_of
+from pyswarm.manager.explain.host_paths import NODES_ASKED_MAX, path_checks, paths_by_node, required_paths, warnings_of
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.spec import ContainerSpec, LogDriver, Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import Availability, MountType, NodeState
 from pyswarm.proto.v1 import needs_pb2 as pb

@@ -6,21 +6,21 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
-from pyswarm.manager.explain.happenings import user_events
+from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Task, TaskStatus

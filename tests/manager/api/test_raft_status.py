@@ -3,6 +3,8 @@
 from lib.builders import a_node
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.raft_status import RaftOperationsServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member
@@ -10,9 +12,7 @@ from pyswarm.manager.raft.status import MemberReport, RaftRole
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import Unavailable, Unreachable
 from pyswarm.proto.v1 import raft_pb2 as pb
 

@@ -4,12 +4,12 @@ import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import control_pb2 as pb
 

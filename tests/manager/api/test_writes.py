@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator
 import pytest
 from lib.builders import FakeClock, a_cluster, a_service
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.identity import Caller, set_caller

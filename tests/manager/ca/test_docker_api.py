@@ -3,11 +3,11 @@
 from pathlib import Path
 
 import pytest
-from lib.ca_manager import CAManager
-from lib.cluster_ca import ClusterCA
-from lib.engine_wire import docker_files
+from lib.docker_api.raw_client import docker_files
+from lib.pki.ca_manager import CAManager
+from lib.pki.cluster_ca import ClusterCA
 
-from pyswarm.proto.csr import make_csr
+from pyswarm.common.pki.csr import make_csr
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, SwarmError
 from pyswarm.proto.rpc.client import open_channel
 from pyswarm.proto.rpc.expired import renew_expired

@@ -5,13 +5,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
-from lib.cluster_ca import DAY, ClusterCA
+from lib.pki.cluster_ca import DAY, ClusterCA
 
+from pyswarm.common.pki.csr import check_issued, make_csr
+from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.manager.ca.issue import check_clock
 from pyswarm.manager.ca.tokens import role_of_token, rotate_join_token
-from pyswarm.proto.csr import check_issued, make_csr
 from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument, JoinTokenInvalid
-from pyswarm.proto.identity import NodeIdentity, identity_of
 from pyswarm.proto.model.states import Role
 
 NOW = 1_700_000_000.0

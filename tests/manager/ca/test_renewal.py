@@ -6,18 +6,18 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from lib.builders import a_node
-from lib.ca_manager import CAManager
-from lib.cluster_ca import DAY, ClusterCA
+from lib.pki.ca_manager import CAManager
+from lib.pki.cluster_ca import DAY, ClusterCA
 from msgspec.structs import replace
 
+from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.pki.identity import NodeIdentity, identity_of, issued_at_of
 from pyswarm.manager.ca.issue import issue
 from pyswarm.manager.ca.renewal import check_renewable, renewal
 from pyswarm.manager.ca.root import certificate_to_pem
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.formats import FORMAT
-from pyswarm.proto.csr import make_csr
 from pyswarm.proto.errors import NotFound, PermissionDenied
-from pyswarm.proto.identity import NodeIdentity, identity_of, issued_at_of
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.expired import renew_expired

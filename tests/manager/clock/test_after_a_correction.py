@@ -1,15 +1,15 @@
 """The leader's behaviour when the cluster time is corrected, and how a manager with a wrong clock yields elections."""
 
 from lib.builders import a_cluster, a_node, a_revision, a_service
-from lib.scale.lines import SettableClock, leader_of, time_passes
+from lib.scale.sessions import SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.manager.ca.renewal import renewal
 from pyswarm.manager.ca.root import BACKDATE_SECONDS
-from pyswarm.manager.leader.aside import run_inline
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
 from pyswarm.manager.leader.loop import LeaderLoop
+from pyswarm.manager.leader.offload import run_inline
 from pyswarm.manager.raft.guard.elections import Elections
 from pyswarm.proto.model.spec import ClusterSpec, CronSchedule, ReplicatedJob, ServiceMode
 from pyswarm.proto.model.states import NodeState, Role

@@ -9,11 +9,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.scale.lines import Leader, SettableClock, leader_of, time_passes
 from lib.scale.machines import FakeMachine
+from lib.scale.sessions import Leader, SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
+from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS
 from pyswarm.manager.clock.agreement import SETTLE_SECONDS
 from pyswarm.manager.clock.cluster_clock import ClusterClock
 from pyswarm.manager.clock.monitor import ClockMonitor
@@ -21,7 +22,6 @@ from pyswarm.manager.dispatcher.clock_skew import CLEAR_AFTER_SECONDS
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS
 
 DAY = 24 * 3600.0
 FAR = pytest.mark.parametrize("seconds", [100 * DAY, -100 * DAY], ids=["ahead", "back"])

@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.manager.dispatcher.liveness import Liveness
-from pyswarm.proto.silence import (
+from pyswarm.common.heartbeat_timing import (
     BEATS_PER_SECOND_MAX,
     LATENESS_SECONDS_MAX,
     NEW_LEADER_SECONDS,
@@ -14,6 +13,7 @@ from pyswarm.proto.silence import (
     RESTART_SECONDS,
     grace_seconds,
 )
+from pyswarm.manager.dispatcher.liveness import Liveness
 
 
 def even(table: Liveness, node_id: str = "n1", *, beats: int = 10) -> float:

@@ -5,7 +5,7 @@ from collections.abc import Collection
 
 import pytest
 from lib.builders import a_cluster, a_port, a_revision, a_task
-from lib.network_news import (
+from lib.network.expected_views import (
     ALL_KINDS,
     a_data_path,
     a_peer_node,
@@ -18,8 +18,8 @@ from lib.network_news import (
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher import topic
-from pyswarm.manager.dispatcher.heard import PendingUpdate, SentNetworks
 from pyswarm.manager.dispatcher.network_table import NetworkTable, StoppingTask
+from pyswarm.manager.dispatcher.sent_networks import PendingUpdate, SentNetworks
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot

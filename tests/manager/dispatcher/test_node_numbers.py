@@ -2,7 +2,7 @@
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.network_news import a_peer_node
+from lib.network.expected_views import a_peer_node
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher import node_numbers

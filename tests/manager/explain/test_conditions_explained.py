@@ -6,10 +6,10 @@ from lib.node_conditions import GrayWorld, with_conditions
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.reports import Report, fold
+from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.explain.happenings import user_events
 from pyswarm.manager.leader.dirty import DirtySet
-from pyswarm.manager.leader.waiting import PendingTasks
+from pyswarm.manager.leader.pending_tasks import PendingTasks
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.preview import Forecast, Placed, forecast
-from pyswarm.manager.orchestrator.stacks import apply_stack
+from pyswarm.manager.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Plan
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, UpdateConfig

@@ -9,9 +9,11 @@ from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from lib.stored import until
 from msgspec.structs import replace
 
-from pyswarm.manager.leader.aside import INLINE_TASKS_MAX, Offload, run_inline
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader.loop import LeaderLoop, lead
-from pyswarm.manager.orchestrator.services import update_service
+from pyswarm.manager.leader.offload import INLINE_TASKS_MAX, Offload, run_inline
+from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.batch import CHANGES_PER_PART, ENTRY_BYTES_MAX
@@ -19,8 +21,6 @@ from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, NodeState, TaskState

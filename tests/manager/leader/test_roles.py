@@ -6,10 +6,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service
-from lib.patience import TIMEOUT_SECONDS
 from lib.stored import until
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.leader import roles
 from pyswarm.manager.leader.loop import lead
@@ -20,9 +22,7 @@ from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 from lib.builders import a_cluster
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.member.autolock import Autolock
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.sealing.keys import FILE, NO_KEK, Kek, KeyFile, create_key_file, open_key_file
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import Locked
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.rpc.tls import Certificates

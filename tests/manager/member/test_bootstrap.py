@@ -7,20 +7,20 @@ import msgspec
 import pytest
 from lib.builders import FakeClock
 
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.pki.csr import check_issued
+from pyswarm.common.pki.identity import NodeIdentity, identity_of
+from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.ca.tokens import role_of_token
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.sealing.keys import open_key_file
 from pyswarm.manager.store.formats import FORMAT
-from pyswarm.proto.csr import check_issued
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked
-from pyswarm.proto.identity import NodeIdentity, identity_of
 from pyswarm.proto.model.objects import Cluster, Node, Object
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.tls import read_certificates
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 
 @pytest.fixture

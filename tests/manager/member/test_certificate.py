@@ -6,21 +6,21 @@ from pathlib import Path
 
 import pytest
 from lib.builders import FakeClock, a_node
-from lib.ca_manager import CAManager
-from lib.cluster_ca import DAY
-from lib.doors import connect
+from lib.pki.ca_manager import CAManager
+from lib.pki.cluster_ca import DAY
+from lib.pki.grpc_servers import connect
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.pki.identity import NodeIdentity, identity_of
+from pyswarm.common.pki.renewal import LATEST
 from pyswarm.manager.ca.renewal import certified_role
 from pyswarm.manager.member.certificate import ManagerCertificate, adopt_node_certificate, request_certificates
 from pyswarm.manager.sealing.keys import Kek, create_key_file, open_key_file
 from pyswarm.manager.store.changes import Create, Plan, Update
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted, Unavailable
-from pyswarm.proto.identity import NodeIdentity, identity_of
 from pyswarm.proto.model.objects import ManagerStatus, Node
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import LATEST
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 KEK = b"k" * 32

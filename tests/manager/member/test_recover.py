@@ -6,16 +6,16 @@ from pathlib import Path
 import pytest
 from lib.backups import CLOCK, a_backup
 
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.manager.member.recover import recover
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.unlock_key import parse_unlock_key
 
 
 def stored(paths: NodePaths, unlock_key: str) -> Store:

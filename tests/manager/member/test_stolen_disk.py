@@ -8,14 +8,14 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.certificates import insecure_client_context
-from lib.doors import connect
-from lib.patience import TIMEOUT_SECONDS
+from lib.pki.certificates import insecure_client_context
+from lib.pki.grpc_servers import connect
 from lib.scale.managers import ManagerProcess, Managers
+from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.proto.csr import make_csr
+from pyswarm.common.pki.csr import make_csr
+from pyswarm.common.pki.identity import identity_of
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.identity import identity_of
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import RAFT_PORT
 from pyswarm.proto.rpc.client import open_unix_channel

@@ -10,8 +10,8 @@ from lib.builders import a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator.nodes import remove_node
-from pyswarm.manager.orchestrator.services import ReplicaCounts, service_counts
+from pyswarm.manager.operations.nodes import remove_node
+from pyswarm.manager.operations.services import ReplicaCounts, service_counts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import GlobalJob, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import (
@@ -318,7 +318,7 @@ def test_nothing_is_kept_of_nodes_that_came_and_went(job: GlobalJob | None):
 
 
 def test_a_removed_service_leaves_neither_tasks_nor_revisions():
-    from pyswarm.manager.orchestrator.services import remove_service
+    from pyswarm.manager.operations.services import remove_service
 
     world = World(nodes=2)
     service = world.create(web(3))

@@ -13,8 +13,8 @@ from lib.builders import a_service_spec
 from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
+from pyswarm.common.values.cron import check_schedule, last_run_time, next_run_time
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.proto.codec.cron import check_schedule, last_run_time, next_run_time
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedJob, ServiceSpec

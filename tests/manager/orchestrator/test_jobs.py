@@ -9,8 +9,8 @@ from lib.builders import a_service_spec
 from lib.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
+from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.orchestrator.services import service_counts
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import Availability, JobState, RestartCondition, TaskState

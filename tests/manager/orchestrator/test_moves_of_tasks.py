@@ -10,13 +10,13 @@ from lib.builders import GIB, a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.specs.generic_resources import parse_inventory
+from pyswarm.manager.orchestrator.drain import MOVE_TIMEOUT_SECONDS, disruption_budget, starts_first
 from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.rebalance import SETTLED_SECONDS, rebalance
 from pyswarm.manager.orchestrator.reconcile import reconcile
-from pyswarm.manager.orchestrator.relocate import MOVE_TIMEOUT_SECONDS, disruption_budget, starts_first
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.generic_resources import parse_inventory
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import MoveConfig, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import Availability, TaskState, UpdateOrder, UpdateState

@@ -3,10 +3,10 @@
 from lib.builders import a_revision, a_service
 from msgspec.structs import replace
 
+from pyswarm.common.validation.specs import MAX_SERVICE_BYTES, validate_service_spec
 from pyswarm.manager.dispatcher.reports import TEXT_MAX
 from pyswarm.manager.store.batch import ATOMIC_PART_BYTES, encoded
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.proto.codec.validate import MAX_SERVICE_BYTES, validate_service_spec
 from pyswarm.proto.model.objects import UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.states import UpdateState

@@ -6,7 +6,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
-from pyswarm.manager.orchestrator.services import remove_service
+from pyswarm.manager.operations.services import remove_service
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import Dependency, GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import RestartCondition, StartCondition, TaskState

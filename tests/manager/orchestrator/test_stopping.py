@@ -4,9 +4,9 @@ from lib.builders import a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.manager.operations.services import remove_service
 from pyswarm.manager.orchestrator.reaper import NODE_GONE_SECONDS
 from pyswarm.manager.orchestrator.reconcile import STOP_WAIT_SECONDS
-from pyswarm.manager.orchestrator.services import remove_service
 from pyswarm.proto.model.spec import RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import TaskState
 

@@ -8,7 +8,7 @@ from lib.builders import a_service_spec, counting_ids
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.orchestrator import services
+from pyswarm.manager.operations import services
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import FailedPrecondition

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from lib.patience import eventually
 from lib.ports import free_port
-from lib.raft_lab import SETTINGS, LabMember, caught_up, raft_lab
+from lib.raft.raft_lab import SETTINGS, LabMember, caught_up, raft_lab
+from lib.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.addresses import AddressBook

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS, eventually
-from lib.raft_lab import LabMember, Ledger, raft_lab
-from lib.scripted_raft import ScriptedMember, member_named
+from lib.raft.raft_lab import LabMember, Ledger, raft_lab
+from lib.raft.scripted_member import ScriptedMember, member_named
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, TermNotice
 from pyswarm.manager.raft.records.commands import MemberChange
@@ -85,7 +85,7 @@ async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, mon
         adding = asyncio.create_task(founder.engine.add_member(joiner.member))
         try:
             await eventually(restoring.has_begun.is_set)
-            monkeypatch.setattr("pyswarm.manager.raft.roster.LEARN_SECONDS", 0.0)
+            monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LEARN_SECONDS", 0.0)
             with pytest.raises(FailedPrecondition, match="node-2 holds the managers' state up to entry 0 of"):
                 await adding
         finally:
@@ -93,7 +93,7 @@ async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, mon
         assert founder.engine.members() == (founder.member,)
         await founder.engine.propose(b"alone")
         # What it was given is not given again.
-        monkeypatch.setattr("pyswarm.manager.raft.roster.LEARN_SECONDS", TIMEOUT_SECONDS)
+        monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LEARN_SECONDS", TIMEOUT_SECONDS)
         await eventually(lambda: bool(joiner.ledger.restored_at))
         await founder.engine.add_member(joiner.member)
         assert len(joiner.ledger.restored_at) == 1

@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.consensus_suite import ConsensusSuite, Group
-from lib.raft_lab import LabMember, Ledger, RaftLab, raft_lab
+from lib.raft.consensus_suite import ConsensusSuite, Group
+from lib.raft.raft_lab import LabMember, Ledger, RaftLab, raft_lab
 
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Member

@@ -5,12 +5,12 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS, eventually
-from lib.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, raft_lab
+from lib.raft.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, raft_lab
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
+from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import TermNotice
 from pyswarm.proto.errors import FailedPrecondition, NotLeader, OutcomeUnknown, SwarmError, Unavailable
@@ -261,7 +261,7 @@ async def test_a_member_whose_removal_would_cost_the_majority_stays(tmp_path: Pa
 
 
 async def test_a_member_that_cannot_be_reached_is_not_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyswarm.manager.raft.roster.LINK_SECONDS", 0.3)
+    monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LINK_SECONDS", 0.3)
     async with raft_lab(tmp_path, 1) as lab:
         leader = await lab.leader()
         nowhere = Member("raft-9", "node-9", "127.0.0.1:1", "127.0.0.1:2")

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from lib.patience import eventually
-from lib.raft_lab import RaftLab, caught_up, raft_lab
+from lib.raft.raft_lab import RaftLab, caught_up, raft_lab
+from lib.timeouts import eventually
 
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.status import GroupStatus, MemberReport, PeerReport, Quorum, RaftRole, group_status

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.raft_lab import LabMember, caught_up, raft_lab
+from lib.raft.raft_lab import LabMember, caught_up, raft_lab
 
 
 @pytest.mark.parametrize("is_told", [True, False])

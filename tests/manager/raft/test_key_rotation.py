@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from lib.patience import eventually
-from lib.raft_lab import SETTINGS, LabMember, raft_lab, ready
+from lib.raft.raft_lab import SETTINGS, LabMember, raft_lab, ready
+from lib.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged

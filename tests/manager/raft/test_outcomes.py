@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.linearizability import Write
-from lib.raft_lab import Ledger, RaftLab
+from lib.nemesis.linearizability import Write
+from lib.raft.raft_lab import Ledger, RaftLab
 from lib.sim.host import process_of
 from lib.sim.registers import payload_of
 from lib.sim.simulation import Simulation, play
@@ -146,7 +146,7 @@ async def test_what_raises_while_it_is_applied_stops_the_member_and_is_not_appli
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """S8: the core would try it again at every tick, and apply nothing behind it, on all members."""
-    monkeypatch.setattr("lib.raft_lab.Ledger", Fragile)
+    monkeypatch.setattr("lib.raft.raft_lab.Ledger", Fragile)
     lab = RaftLab(tmp_path)
     member = await lab.first()
     with pytest.raises(OutcomeUnknown):

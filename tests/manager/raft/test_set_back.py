@@ -2,7 +2,7 @@
 
 from copy import deepcopy
 
-from lib.linearizability import Write
+from lib.nemesis.linearizability import Write
 from lib.sim.host import SimHost, process_of
 from lib.sim.simulation import Simulation, play
 

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import lib.follower_process
 import pytest
 from lib.follower_process import SETTINGS
-from lib.patience import TIMEOUT_SECONDS
-from lib.raft_lab import LabMember, RaftLab
+from lib.raft.raft_lab import LabMember, RaftLab
+from lib.timeouts import TIMEOUT_SECONDS
 
 WRITES = 20
 CALLS = "pwrite64,fdatasync,sendto,sendmsg,write"

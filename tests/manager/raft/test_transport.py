@@ -9,10 +9,11 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from lib.certificates import CertificateMaker, insecure_client_context
-from lib.patience import TIMEOUT_SECONDS, eventually
-from lib.raft_lab import LabMember, RaftLab, raft_lab
+from lib.pki.certificates import CertificateMaker, insecure_client_context
+from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 
+from pyswarm.common.backoff import Backoff
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
@@ -27,7 +28,6 @@ from pyswarm.manager.raft.records.codec import (
     encode_frame,
 )
 from pyswarm.manager.raft.transport import PROTOCOL
-from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.tls import raft_ssl_contexts

@@ -7,10 +7,10 @@ import pytest
 from lib.builders import GIB, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.specs.generic_resources import parse_inventory, parse_reservation
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.generic_resources import parse_inventory, parse_reservation
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Node, Object, Service, Task
 from pyswarm.proto.model.resources import GenericResource

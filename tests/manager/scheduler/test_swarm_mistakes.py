@@ -5,7 +5,7 @@ from collections import Counter
 from lib.builders import GIB, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_node, a_revision, a_service, a_task
-from lib.growth import growth
+from lib.complexity.growth import growth
 from lib.node_conditions import GrayWorld
 from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
+from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.explain.explanation import explain_service
-from pyswarm.manager.orchestrator.services import update_service
+from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE
 from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob
 from pyswarm.proto.model.states import Availability, Concurrency, TaskState, UpdateOrder, UpdateState, VolumePolicy

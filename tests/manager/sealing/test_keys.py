@@ -5,6 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY, SeededEntropy
 from pyswarm.manager.sealing.keys import (
     FILE,
     NO_KEK,
@@ -15,7 +16,6 @@ from pyswarm.manager.sealing.keys import (
     open_sealer,
 )
 from pyswarm.manager.sealing.sealer import SealBroken, Sealer
-from pyswarm.proto.entropy import SYSTEM_ENTROPY, SeededEntropy
 from pyswarm.proto.errors import Locked
 from pyswarm.proto.rpc.tls import Certificates
 

@@ -30,7 +30,7 @@ from pyswarm.manager.store.apply import (
 from pyswarm.manager.store.batch import encoded
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import ManagerTooOld
-from pyswarm.manager.store.pieces import CHUNK_BYTES, SnapshotDamaged, read_pieces, write_pieces
+from pyswarm.manager.store.snapshot_codec import CHUNK_BYTES, SnapshotDamaged, read_pieces, write_pieces
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.model.objects import NodeDescription
 

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from lib.builders import FakeClock, a_node, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.store.batch import ENTRY_BYTES_MAX, EntryTooLarge, parts
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import PARTS_IN_FLIGHT, Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import InvalidArgument, NotLeader
 
 

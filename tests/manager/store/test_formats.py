@@ -6,24 +6,24 @@ from typing import Any, cast
 
 import msgspec
 import pytest
-from lib import raft_lab
 from lib.builders import a_cluster, a_node, a_service, a_task
-from lib.growth import steps_of
-from lib.raft_lab import LabMember, caught_up
+from lib.complexity.growth import steps_of
+from lib.raft import raft_lab
+from lib.raft.raft_lab import LabMember, caught_up
 from msgspec.structs import fields, replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.leader import upgrade
 from pyswarm.manager.leader.upgrade import raise_format
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.apply import EMPTY, Entry, apply_entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import ManagerTooOld, NotUpgradedYet, check_writable
-from pyswarm.manager.store.pieces import read_pieces, write_pieces
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.snapshot_codec import read_pieces, write_pieces
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model import objects, resources, spec
 from pyswarm.proto.model.states import Availability

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from lib.backups import CLOCK
 
+from pyswarm.common.backup.backup_file import BackupReader, parse_key
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.backup_file import BackupReader, parse_key
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.paths import NodePaths
 
 RELEASED = Path(__file__).with_name("released") / "7de8cba"

@@ -4,16 +4,16 @@ import asyncio
 
 import pytest
 from lib.builders import FakeClock, a_node, a_service, a_task
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.raft.port import Consensus, StateMachine
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import TaskState
 

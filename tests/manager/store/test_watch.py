@@ -5,7 +5,7 @@ import threading
 
 import pytest
 from lib.builders import a_node, a_task
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update

@@ -8,6 +8,7 @@ import pytest
 from lib.builders import FakeClock, a_node, a_task
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.raft.port import Leadership, Member
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -15,7 +16,6 @@ from pyswarm.manager.store.conflict import Conflict, InvalidChanges
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import MAX_IN_FLIGHT, Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import FailedPrecondition, NotLeader, OutcomeUnknown, OutOfSequence, Unavailable
 
 ME = Member("r1", "m1", "m1:7946", "m1:2377")

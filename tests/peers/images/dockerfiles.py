@@ -13,10 +13,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
-from lib.dockerfile_oracle import ours, theirs
+from lib.images.dockerfile_oracle import ours, theirs
 
-from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
-from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
+from pyswarm.common.dockerfile.instructions import parse_dockerfile
+from pyswarm.common.dockerfile.location import InvalidDockerfile
 
 
 def main() -> None:

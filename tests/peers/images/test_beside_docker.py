@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from lib.building import tar_of, write_files
-from lib.image_makers import Makers, Tool, image_makers
+from lib.images.build_host import tar_of, write_files
+from lib.images.third_party_tools import Makers, Tool, image_makers
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.cluster_ca import ClusterCA
-from lib.doors import Greeter, connect, info, listen, nodes, publish, raw, relay, renew, serving
+from lib.pki.cluster_ca import ClusterCA
+from lib.pki.grpc_servers import Greeter, connect, info, listen, nodes, publish, raw, relay, renew, serving
 
 from pyswarm.proto.errors import (
     AlreadyExists,

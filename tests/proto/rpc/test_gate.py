@@ -10,8 +10,8 @@ import grpc
 import msgspec
 import pytest
 from lib.builders import FakeClock
-from lib.cluster_ca import DAY, ClusterCA
-from lib.doors import Greeter, connect, info, listen, publish, raw, renew, serving
+from lib.pki.cluster_ca import DAY, ClusterCA
+from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
 
 from pyswarm.proto.errors import (
     AlreadyExists,

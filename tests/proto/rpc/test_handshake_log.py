@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.certificates import CertificateMaker, insecure_client_context
+from lib.pki.certificates import CertificateMaker, insecure_client_context
 
 from pyswarm.proto.rpc.core_lines import HELD_MOST, CoreLines, HandshakeFailure
 from pyswarm.proto.rpc.core_log import LINES_A_SECOND, Refusals
@@ -19,7 +19,7 @@ from pyswarm.proto.rpc import core_log
 core_log.install()
 import asyncio, os, sys
 from pathlib import Path
-from pyswarm.proto import log
+from pyswarm.common import log
 from pyswarm.proto.rpc.server import Door, Gate, add_secure_port, build_server
 from pyswarm.proto.rpc.tls import server_credentials
 log.configure(component="test")

@@ -6,14 +6,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from lib.certificates import CertificateMaker
-from lib.doors import Greeter, serving
+from lib.pki.certificates import CertificateMaker
+from lib.pki.grpc_servers import Greeter, serving
 from lib.ports import free_port
 
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.rpc.client import open_unix_channel
-from pyswarm.worker.layers.door import LayersServicer
+from pyswarm.worker.image_peers.servicer import LayersServicer
 
 
 def is_open(address: str, port: int) -> bool:

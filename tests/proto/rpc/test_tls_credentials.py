@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from lib.certificates import insecure_client_context
-from lib.cluster_ca import ClusterCA
-from lib.doors import Greeter, connect, renew, serving
+from lib.pki.certificates import insecure_client_context
+from lib.pki.cluster_ca import ClusterCA
+from lib.pki.grpc_servers import Greeter, connect, renew, serving
 
-from pyswarm.proto.certificate_files import recover, replace_certificates
+from pyswarm.common.pki.certificate_files import recover, replace_certificates
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.tls import raft_ssl_contexts, read_certificates

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.driven_task import TaskHarness
+from lib.fakes.task_harness import TaskHarness
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.agent_on_fakes import Node, assigned, running_agent
-from lib.patience import eventually
+from lib.fakes.agent_on_fakes import Node, assigned, running_agent
+from lib.timeouts import eventually
 
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -7,21 +7,21 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from lib.builders import FakeClock, a_node
-from lib.ca_manager import CAManager
-from lib.cluster_ca import DAY, ClusterCA
-from lib.patience import TIMEOUT_SECONDS
+from lib.pki.ca_manager import CAManager
+from lib.pki.cluster_ca import DAY, ClusterCA
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SeededEntropy
+from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.pki.renewal import EARLIEST, LATEST, renewal_time
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import NotFound, ResourceExhausted
-from pyswarm.proto.identity import NodeIdentity
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.renewal import EARLIEST, LATEST, renewal_time
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.tls import channel_credentials, read_certificates
-from pyswarm.worker.agent.contact import Contact
 from pyswarm.worker.agent.credentials import Credentials
+from pyswarm.worker.agent.dispatcher.contact import Contact
 
 
 class Pool(ManagerPool):

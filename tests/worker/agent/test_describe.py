@@ -3,12 +3,12 @@
 from lib.builders import a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.node_settings.read import settings_of
+from pyswarm.common.node_config.parse import settings_of
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
-from pyswarm.worker.agent.container_config import container_config
 from pyswarm.worker.agent.describe import declared_in, describe_node
-from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.agent.tasks.container_config import container_config
+from pyswarm.worker.agent.tasks.journal import Accepted
 from pyswarm.worker.network.networks import Joined
 
 

@@ -15,13 +15,14 @@ from typing import Any
 import pytest
 from cryptography import x509
 from lib.builders import FakeClock
-from lib.ca_manager import CAManager
-from lib.cluster_ca import DAY, ClusterCA
+from lib.pki.ca_manager import CAManager
+from lib.pki.cluster_ca import DAY, ClusterCA
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.manager.ca.tokens import rotate_join_token
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -32,7 +33,6 @@ from pyswarm.proto.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.proto.identity import NodeIdentity, identity_of
 from pyswarm.proto.model.states import Availability, Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.tls import read_certificates

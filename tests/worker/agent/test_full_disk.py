@@ -5,13 +5,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.agent_on_fakes import assigned, running_agent
-from lib.patience import eventually
+from lib.fakes.agent_on_fakes import assigned, running_agent
+from lib.timeouts import eventually
 
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.journal import Journal
-from pyswarm.worker.network.machine.addresses import Addresses
+from pyswarm.worker.agent.tasks.journal import Journal
+from pyswarm.worker.network.host.addresses import Addresses
 
 pytestmark = pytest.mark.kernel
 

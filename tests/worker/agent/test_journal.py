@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType, TaskState
-from pyswarm.worker.agent import journal as module
-from pyswarm.worker.agent.journal import Accepted, Journal
+from pyswarm.worker.agent.tasks import journal as module
+from pyswarm.worker.agent.tasks.journal import Accepted, Journal
 
 WEB = a_service("web")
 

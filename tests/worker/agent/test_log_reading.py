@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.fake_runtime import FakeRuntime
-from lib.patience import TIMEOUT_SECONDS
+from lib.fakes.runtime import FakeRuntime
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import logs_pb2 as pb

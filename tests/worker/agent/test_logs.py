@@ -4,7 +4,7 @@ import asyncio
 
 import grpc
 import pytest
-from lib.fake_runtime import FakeRuntime
+from lib.fakes.runtime import FakeRuntime
 
 from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.rpc.client import ManagerPool

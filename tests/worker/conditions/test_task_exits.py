@@ -5,8 +5,8 @@ import json
 from pathlib import Path
 
 import pytest
-from lib.agent_on_fakes import assigned, running_agent
-from lib.fake_runtime import FakeRuntime
+from lib.fakes.agent_on_fakes import assigned, running_agent
+from lib.fakes.runtime import FakeRuntime
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.kernel import namespaces
 
 
 @pytest.fixture

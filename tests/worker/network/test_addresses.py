@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.worker.network.machine import addresses as module
-from pyswarm.worker.network.machine.addresses import Addresses
-from pyswarm.worker.network.machine.joining import PLAIN, Joining
+from pyswarm.worker.network.host import addresses as module
+from pyswarm.worker.network.host.addresses import Addresses
+from pyswarm.worker.network.host.joining import PLAIN, Joining
 
 
 def test_what_was_given_and_not_taken_back_is_held_again(tmp_path: Path):

@@ -12,15 +12,16 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
-from lib.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
+from lib.network.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network import namespaces, rtnetlink
-from pyswarm.worker.network.machine import fence
-from pyswarm.worker.network.machine.ipam import address6_of
-from pyswarm.worker.network.machine.plan import hardware_address_of
-from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.node_network import Joining
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.host import isolation
+from pyswarm.worker.network.host.ipam import address6_of
+from pyswarm.worker.network.host.plan import hardware_address_of
+from pyswarm.worker.network.host_network import Joining
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.nft import PacketFilter
 
 pytestmark = pytest.mark.kernel
 
@@ -278,7 +279,7 @@ def test_isolation_rules_change_atomically_and_match_what_a_start_writes(machine
     node = machines.nodes[1]
 
     def fences() -> list[str]:
-        return sorted(re.split(r"[\s,]+", "".join(nft.run(f"list table {table}") for table in fence.TABLES)))
+        return sorted(re.split(r"[\s,]+", "".join(nft.run(f"list table {table}") for table in isolation.TABLES)))
 
     with closing(node.machine.run(PacketFilter)) as nft:
         without, generation = fences(), nft.generation()

@@ -8,17 +8,18 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from lib.network_cluster import NetworkCluster, listen_on_all_addresses, wait_until
-from lib.overlay_nodes import NETWORKS, Box, endpoint
+from lib.network.cluster import NetworkCluster, listen_on_all_addresses, wait_until
+from lib.network.overlay_nodes import NETWORKS, Box, endpoint
 
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE
 from pyswarm.proto.model.network_views import MeshNews, NetworkNews, NetworkService, NetworkSettings, Share
 from pyswarm.proto.model.own_containers import PortBinding
-from pyswarm.worker.network import container_ends, namespaces
-from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Sandbox, SandboxAttachment
+from pyswarm.worker.network import container_ends
+from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
 
 pytestmark = pytest.mark.kernel
 

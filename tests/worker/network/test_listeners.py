@@ -4,11 +4,11 @@ import errno
 import socket
 
 import pytest
-from lib.mesh_machines import socket_in
-from lib.network_machine import Machine
+from lib.network.machine import Machine
+from lib.network.mesh_machines import socket_in
 
-from pyswarm.worker.network import dumps
-from pyswarm.worker.network.machine import listeners
+from pyswarm.worker.network.host import listeners
+from pyswarm.worker.network.kernel import dumps
 
 pytestmark = pytest.mark.kernel
 

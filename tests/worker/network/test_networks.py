@@ -4,16 +4,16 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
-from pyswarm.proto.codec.node_settings.read import DEFAULT_SETTINGS
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import NetworkNews, NetworkSettings, OwnPlace
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names.demand import ServerActivation
+from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.network.views import NetworkUpdate
-from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 pytestmark = pytest.mark.kernel
 

@@ -7,12 +7,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from lib.network_machine import Machine
-from lib.patience import eventually
+from lib.network.machine import Machine
+from lib.timeouts import eventually
 
-from pyswarm.worker.network import namespaces, node_network
-from pyswarm.worker.network.machine.plan import BRIDGE
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network import host_network
+from pyswarm.worker.network.host.plan import BRIDGE
+from pyswarm.worker.network.host_network import NodeNetwork
+from pyswarm.worker.network.kernel import namespaces
 
 pytestmark = [
     pytest.mark.kernel,
@@ -41,7 +42,7 @@ async def _kept_network(directory: Path) -> AsyncIterator[NodeNetwork]:
 
 @pytest.fixture(autouse=True)
 def _looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_network, "RESYNC_SECONDS", 0.01)
+    monkeypatch.setattr(host_network, "RESYNC_SECONDS", 0.01)
 
 
 def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_containers(

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.machine.plan import BRIDGE
-from pyswarm.worker.network.node_network import Joining, NodeNetwork
+from pyswarm.worker.network.host.plan import BRIDGE
+from pyswarm.worker.network.host_network import Joining, NodeNetwork
+from pyswarm.worker.network.kernel import namespaces
 
 pytestmark = pytest.mark.kernel
 

@@ -5,7 +5,7 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
 from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Address, Route, RtnetlinkSocket, Rule

@@ -2,7 +2,7 @@
 
 from pyswarm.proto.model.network_views import Share
 from pyswarm.proto.model.own_containers import PortBinding
-from pyswarm.worker.network.own.presence import Sandbox, shadowing
+from pyswarm.worker.network.standalone.sandbox import Sandbox, shadowing
 
 MINE = Sandbox("1" * 64, "mine", ports=(PortBinding("tcp", 80, "0.0.0.0", 8080), PortBinding("udp", 53, "::", 53)))
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from lib.network_machine import Machine
+from lib.network.machine import Machine
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.rtnetlink import Request, RtnetlinkSocket
 from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd
 from pyswarm.worker.network.views import Delta

@@ -9,17 +9,17 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.network_cluster import ClusterNode, NetworkCluster, listen_on_all_addresses, wait_until
-from lib.overlay_nodes import NETWORKS, PORT, Box, endpoint
+from lib.network.cluster import ClusterNode, NetworkCluster, listen_on_all_addresses, wait_until
+from lib.network.overlay_nodes import NETWORKS, PORT, Box, endpoint
 
 from pyswarm.proto.model.network_views import Endpoint, MeshNews, NetworkNews, NetworkService, OwnPlace, Share
-from pyswarm.worker.names import entries, records
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.dns import entries, records
 from pyswarm.worker.network.backend_filter import BackendFilter
-from pyswarm.worker.network.path import rounds
-from pyswarm.worker.network.path.rounds import PeerPath, Tunnel
+from pyswarm.worker.network.container_links import NetworkAddress, NetworkRequest
+from pyswarm.worker.network.datapath import rounds
+from pyswarm.worker.network.datapath.rounds import PeerPath, Tunnel
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
-from pyswarm.worker.network.wiring import NetworkAddress, NetworkRequest
 
 VIP = "10.0.15.1"
 TUNNELS = {"front": Tunnel.OVERLAY, "secret": Tunnel.ENCRYPTED}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.growth import GROWTH_MAX, growth, steps_of
+from lib.complexity.growth import GROWTH_MAX, growth, steps_of
 
 from pyswarm.proto.model.network_views import Endpoint, MeshNews, NetworkNews, NetworkSettings, OwnPlace, Peer, Share
 from pyswarm.worker.network import view_file

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.fake_control import serving
+from lib.fakes.control import serving
 
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import eventually
+from lib.timeouts import eventually
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths

@@ -16,12 +16,12 @@ from dataclasses import asdict
 from pathlib import Path
 
 import pytest
-from lib.engine import EngineClient, listening
-from lib.patience import TIMEOUT_SECONDS
+from lib.docker_api.client import EngineClient, listening
+from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.daemon import engine_sockets
+from pyswarm.common.daemon.engine_sockets import EngineSettings
 from pyswarm.engine import main
-from pyswarm.proto import engine_sockets
-from pyswarm.proto.engine_sockets import EngineSettings
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import engine_listeners, engine_settings
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon

@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, Locked
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import daemons, node_file
 from pyswarm.worker.supervisor.membership import Membership

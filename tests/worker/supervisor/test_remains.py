@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
-from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import node_file
 from pyswarm.worker.supervisor.membership import Membership

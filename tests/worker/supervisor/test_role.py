@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
-from pyswarm.proto.node_record import Bootstrap, ManagerAddress, NodeRecord
+from pyswarm.common.node.node_record import Bootstrap, ManagerAddress, NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import daemons, node_file
 from pyswarm.worker.supervisor.membership import Membership

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from pyswarm.proto.node_record import Bootstrap, ManagerAddress, NodeRecord
+from pyswarm.common.node.node_record import Bootstrap, ManagerAddress, NodeRecord
 from pyswarm.worker.supervisor import transitions
 from pyswarm.worker.supervisor.transitions import NewNodeIdentity
 

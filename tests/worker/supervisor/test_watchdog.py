@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS, eventually
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 from pyswarm.proto.paths import NodePaths

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pyswarm.proto.kept_volumes import read_kept_volumes
+from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.worker.volumes.kept import KeptVolumes
 
 

@@ -6,5 +6,5 @@
     ip_forwarding.py    who enabled IP forwarding, which decides whether the machine is meant to be a router
     ruleset_monitor.py  triggers a repair as soon as a table is deleted
 
-Isolation between containers is in `machine/fence.py`, and the filter of the VXLAN port in `path/guard.py`.
+Isolation between containers is in `host/isolation.py`, and the filter of the VXLAN port in `datapath/guard.py`.
 """

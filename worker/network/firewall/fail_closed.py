@@ -10,7 +10,7 @@ import errno
 import os
 import struct
 
-from pyswarm.worker.network.netlink import nested, text
+from pyswarm.worker.network.kernel.netlink import nested, text
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Request, RtnetlinkSocket, wire
 
 NAME = "pyswarm_firewall"

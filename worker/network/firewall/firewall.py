@@ -5,15 +5,15 @@ from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
-from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import dumps, scripts
 from pyswarm.worker.network.firewall import fail_closed, rules
 from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
 from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
-from pyswarm.worker.network.machine.plan import BRIDGE, IPV4, MESH, Family
-from pyswarm.worker.network.machine.ports import BoundPort
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.host.plan import BRIDGE, IPV4, MESH, Family
+from pyswarm.worker.network.host.ports import BoundPort
+from pyswarm.worker.network.kernel import dumps, scripts
+from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 log = get_logger(__name__)

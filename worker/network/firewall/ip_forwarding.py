@@ -1,7 +1,7 @@
 """Track who enabled IP forwarding: a machine on which pyswarm did is not meant to be a router.
 
 The kernel does not say, so the sysctls are observed before anything of ours sets them, and the result is kept in a
-file under /run for the next worker. Enabling them is the job of `machine/routing_switches.py`.
+file under /run for the next worker. Enabling them is the job of `host/sysctls.py`.
 """
 
 from collections.abc import Callable
@@ -10,8 +10,8 @@ from pathlib import Path
 
 from msgspec import DecodeError, json
 
-from pyswarm.proto.log import get_logger
-from pyswarm.worker.network.machine.plan import IPV4, IPV6, Family
+from pyswarm.common.log import get_logger
+from pyswarm.worker.network.host.plan import IPV4, IPV6, Family
 
 log = get_logger(__name__)
 

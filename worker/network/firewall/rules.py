@@ -7,13 +7,13 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, collapse_addresses, ip_interface
 from typing import NamedTuple
 
-from pyswarm.worker.network.machine.ipam import SUBNET6, gateway_of
-from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
-from pyswarm.worker.network.machine.ports import BoundPort
-from pyswarm.worker.network.mesh.ways import path_address
-from pyswarm.worker.network.routes import GATEWAYS_LINK
+from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
+from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.host.ports import BoundPort
+from pyswarm.worker.network.kernel.routes import GATEWAYS_LINK
+from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.mesh.path_addresses import path_address
 from pyswarm.worker.network.rtnetlink import Address, Link
-from pyswarm.worker.network.scripts import Table, elements
 
 TABLE = Table("inet", "pyswarm_firewall")
 

@@ -8,9 +8,9 @@ import errno
 import socket
 from collections.abc import Awaitable, Callable
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import netfilter, netlink, nftnetlink
+from pyswarm.worker.network.kernel import netfilter, netlink, nftnetlink
 
 log = get_logger(__name__)
 

@@ -11,15 +11,15 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import MESH_VNI, tunnel_address, tunnel_hardware_address
+from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.network.host.ipam import SUBNET6
+from pyswarm.worker.network.host.plan import IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.link_state import LinkState, describe_route, find_repairs
-from pyswarm.worker.network.machine import routing_switches
-from pyswarm.worker.network.machine.ipam import SUBNET6
-from pyswarm.worker.network.machine.plan import IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.mesh.path_addresses import entry_prefix_length, path_address
 from pyswarm.worker.network.mesh.rules import own_address
-from pyswarm.worker.network.mesh.ways import entry_prefix_length, path_address
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Route, RtnetlinkSocket, Rule
 from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
+from pyswarm.worker.network.tunnel_addressing import MESH_VNI, tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.views import Delta
 
 ROUTING_TABLE = 0x707377
@@ -91,15 +91,13 @@ class Device:
         """Return those that differed."""
         # Loose, which wins over a strict `all`; and a client counts as reachable by the table for its answers, so the
         # machine needs no route of its own to it. Clients may be on this machine, and at 127.0.0.1.
-        changed = routing_switches.set_of_link(
+        changed = sysctls.set_of_link(
             "ipv4", MESH, forwarding=1, rp_filter=_LOOSE, src_valid_mark=1, accept_local=1, route_localnet=1
         )
         if config.end.has_ipv6:
-            changed += routing_switches.forward_ipv6()
-        if routing_switches.has_ipv6():
-            changed += routing_switches.set_of_link(
-                "ipv6", MESH, accept_ra=0, disable_ipv6=int(not config.end.has_ipv6)
-            )
+            changed += sysctls.forward_ipv6()
+        if sysctls.has_ipv6():
+            changed += sysctls.set_of_link("ipv6", MESH, accept_ra=0, disable_ipv6=int(not config.end.has_ipv6))
         return changed
 
     def configure(self, config: DeviceConfig) -> None:

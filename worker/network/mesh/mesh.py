@@ -8,23 +8,23 @@ from contextlib import contextmanager
 from functools import partial
 from ipaddress import IPv4Network
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.worker.network import dumps, scripts
-from pyswarm.worker.network.looking import log_restored
-from pyswarm.worker.network.machine import listeners, routing_switches
-from pyswarm.worker.network.machine.forwarding import OtherFirewalls
-from pyswarm.worker.network.machine.plan import IPV6, MESH
-from pyswarm.worker.network.machine.ports import OpenPorts, Port
-from pyswarm.worker.network.machine.tracked import TrackedFlows
+from pyswarm.worker.network.host import listeners, sysctls
+from pyswarm.worker.network.host.forwarding import OtherFirewalls
+from pyswarm.worker.network.host.plan import IPV6, MESH
+from pyswarm.worker.network.host.ports import OpenPorts, Port
+from pyswarm.worker.network.host.stale_flows import TrackedFlows
+from pyswarm.worker.network.kernel import dumps, scripts
+from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import Device, DeviceConfig
-from pyswarm.worker.network.mesh.handed import ForwardedFlows
-from pyswarm.worker.network.mesh.picture import MeshState
+from pyswarm.worker.network.mesh.forwarded_flows import ForwardedFlows
+from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.rules import EGRESS, LocalNode
-from pyswarm.worker.network.mesh.ways import NUMBER_MAX
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.mesh.state import MeshState
+from pyswarm.worker.network.periodic_repair import log_restored
 from pyswarm.worker.network.tunnel import TunnelEnd
 from pyswarm.worker.network.views import Changes, Delta, Views
 
@@ -67,7 +67,7 @@ class Mesh:
         """Do a full resync with `views`, without interrupting traffic."""
         self._views, self._applied, self.problems = views, None, ()
         with self._changing():
-            state = MeshState(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
+            state = MeshState(views.place, self._data_path, can_ipv6=sysctls.has_ipv6())
             if self._reached is not None:
                 state.count_reached(self._reached)
             state.set_unreachable(self._unreachable)

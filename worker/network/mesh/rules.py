@@ -8,10 +8,10 @@ device. As a frame leaves, its path address determines which peer gets it.
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from pyswarm.worker.network.data_path import tunnel_hardware_address
-from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
-from pyswarm.worker.network.mesh.ways import mask_of_node, path_address
-from pyswarm.worker.network.scripts import Table, elements
+from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
+from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.mesh.path_addresses import mask_of_node, path_address
+from pyswarm.worker.network.tunnel_addressing import tunnel_hardware_address
 
 _NAME = "pyswarm_mesh"
 

@@ -11,11 +11,11 @@ round-robin, because ports share the chains.
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from pyswarm.worker.network.machine.plan import FAMILIES, Family
-from pyswarm.worker.network.machine.ports import Port
+from pyswarm.worker.network.host.plan import FAMILIES, Family
+from pyswarm.worker.network.host.ports import Port
+from pyswarm.worker.network.kernel.scripts import Table, elements
+from pyswarm.worker.network.mesh.path_addresses import path_address
 from pyswarm.worker.network.mesh.rules import table_of
-from pyswarm.worker.network.mesh.ways import path_address
-from pyswarm.worker.network.scripts import Table, elements
 
 
 class Slots:

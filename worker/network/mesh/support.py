@@ -3,7 +3,7 @@
 from functools import cache
 
 from pyswarm.proto.errors import FailedPrecondition, Internal
-from pyswarm.worker.network.nft import run_once
+from pyswarm.worker.network.kernel.nft import run_once
 
 _TRIAL = """\
 create table netdev pyswarm_trial

@@ -3,9 +3,9 @@
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyswarm.proto.codec.network_address import derive_ipv6
+from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.worker.network.data_path import tunnel_overhead_bytes
+from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
 
 PLAIN_TUNNEL: Final = "pswplain"
 ENCRYPTED_TUNNEL: Final = "pswcrypt"

@@ -15,16 +15,16 @@ from typing import TypeVar
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.datapath.wireguard import WireGuard
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import run_periodically
-from pyswarm.worker.network.overlay.forgetting import delete_flows, gone_backends
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.conntrack import Conntrack
 from pyswarm.worker.network.overlay.layout import with_twin
-from pyswarm.worker.network.overlay.plugs import OverlayVeth
+from pyswarm.worker.network.overlay.remote_path import Encrypting
 from pyswarm.worker.network.overlay.router import Router
-from pyswarm.worker.network.overlay.way import Encrypting
-from pyswarm.worker.network.path.wireguard import WireGuard
+from pyswarm.worker.network.overlay.stale_flows import delete_flows, gone_backends
+from pyswarm.worker.network.overlay.veths import OverlayVeth
+from pyswarm.worker.network.periodic_repair import run_periodically
 from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")

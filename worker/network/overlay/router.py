@@ -8,19 +8,20 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.kernel import namespaces
 from pyswarm.worker.network.link_state import describe_route
-from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
-from pyswarm.worker.network.overlay.plugs import OverlayVeth, OverlayVeths
+from pyswarm.worker.network.overlay.namespace import OverlayNamespace
+from pyswarm.worker.network.overlay.remote_path import Encrypting, remote_paths
 from pyswarm.worker.network.overlay.rules import TABLE
-from pyswarm.worker.network.overlay.space import OverlayNamespace
 from pyswarm.worker.network.overlay.tables import Tables
-from pyswarm.worker.network.overlay.way import Encrypting, remote_paths
+from pyswarm.worker.network.overlay.veths import OverlayVeth, OverlayVeths
+from pyswarm.worker.network.periodic_repair import log_restored
 from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Route, RtnetlinkSocket, Watch
 from pyswarm.worker.network.views import Changes, Views
 

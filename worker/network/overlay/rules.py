@@ -7,7 +7,7 @@ N, and adding or removing one changes at most three elements.
 
 from typing import Final, NamedTuple
 
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_DEVICE, PLAIN_TUNNEL, VETH_PREFIX, VOID
 
 TABLE: Final = "pyswarm_overlay"

@@ -6,16 +6,17 @@ A digest of both is kept instead, as the alias of the namespace's loopback: it l
 
 from hashlib import sha256
 
+from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Internal
-from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import dumps, rtnetlink
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.kernel.scripts import Table
 from pyswarm.worker.network.overlay import elements, rules
 from pyswarm.worker.network.overlay.balancing import Balancing
 from pyswarm.worker.network.overlay.elements import Elements, Listing
+from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.rules import TABLE
-from pyswarm.worker.network.overlay.space import OverlayNamespace
-from pyswarm.worker.network.scripts import Table
 from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)

@@ -6,7 +6,7 @@ rtnetlink(7).
 """
 
 from pyswarm.worker.network.rtnetlink.addresses import Address, del_address, new_address
-from pyswarm.worker.network.rtnetlink.door import EXISTS, GONE, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink.connection import EXISTS, GONE, RtnetlinkSocket
 from pyswarm.worker.network.rtnetlink.links import (
     ALIAS_BYTES,
     LOOPBACK_INDEX,

@@ -6,7 +6,7 @@ container's namespace, which no caller waits for; `sweep` deletes the rest.
 """
 
 from pyswarm.worker.network.rtnetlink import links
-from pyswarm.worker.network.rtnetlink.door import GONE, RtnetlinkSocket
+from pyswarm.worker.network.rtnetlink.connection import GONE, RtnetlinkSocket
 
 
 class Retired:

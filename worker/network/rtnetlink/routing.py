@@ -4,7 +4,7 @@ import socket
 import struct
 from typing import NamedTuple
 
-from pyswarm.worker.network.netlink import attribute, attributes, nested
+from pyswarm.worker.network.kernel.netlink import attribute, attributes, nested
 from pyswarm.worker.network.rtnetlink import wire
 from pyswarm.worker.network.rtnetlink.wire import NEW, PUT, Request
 

@@ -5,7 +5,7 @@ import socket
 import sys
 from collections.abc import Iterable
 
-from pyswarm.worker.network import netlink
+from pyswarm.worker.network.kernel import netlink
 from pyswarm.worker.network.rtnetlink.links import is_of_retired_link
 
 LINK_GROUPS = (1,)

@@ -4,7 +4,7 @@ import socket
 import struct
 from ipaddress import IPv6Address
 
-from pyswarm.worker.network.netlink import attribute
+from pyswarm.worker.network.kernel.netlink import attribute
 
 Request = tuple[int, int, bytes]
 """(message type, flags, body) of a request."""

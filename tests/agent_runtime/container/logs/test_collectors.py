@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
-from lib.log_receivers import datagrams_at, listening
+from lib.runtime.log_receivers import datagrams_at, listening
 from lib.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink, fluentd_ev
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.agent_runtime.container.logs.gelf import GelfSink, packets
 from pyswarm.agent_runtime.container.logs.relay import Relay
-from pyswarm.proto.codec.log_settings import LogSettings, log_settings
+from pyswarm.common.specs.log_settings import LogSettings, log_settings
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import types_pb2 as types
 

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.log_receivers import datagrams_at, journal_fields
-from lib.patience import TIMEOUT_SECONDS
+from lib.runtime.log_receivers import datagrams_at, journal_fields
 from lib.runtime_host import RuntimeHost, runtime_host
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
 from pyswarm.agent_runtime.container.logs.format import Line
 from pyswarm.agent_runtime.container.logs.journal import JournalSink, field_name, journal_message
 from pyswarm.agent_runtime.container.logs.relay import Relay
 from pyswarm.agent_runtime.container.logs.syslog import CHUNK_BYTES, SyslogSink, syslog_message
-from pyswarm.proto.codec.log_settings import LogSettings, log_settings
+from pyswarm.common.specs.log_settings import LogSettings, log_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import types_pb2 as types

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.patience import TIMEOUT_SECONDS
 from lib.runtime_host import RuntimeHost
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.logs import reader as log_reader
 from pyswarm.agent_runtime.container.logs.file import ContainerLog

@@ -9,7 +9,7 @@ import pytest
 from pyswarm.agent_runtime.container.logs.format import STREAMS
 from pyswarm.agent_runtime.container.logs.output import PipePump
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
-from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.common.clock import SYSTEM_CLOCK
 
 
 class WrittenOn:

@@ -5,11 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.scale.lines import Leader, leader_of, time_passes
 from lib.scale.machines import FakeMachine
+from lib.scale.sessions import Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
+from pyswarm.common.heartbeat_timing import NEW_LEADER_SECONDS, RESTART_SECONDS, grace_seconds
 from pyswarm.manager.dispatcher.duplicates import TAKEOVER_SECONDS
 from pyswarm.manager.dispatcher.serving.identity_guard import FORGET_SECONDS, DuplicateIdentity
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch, SessionOver
@@ -17,7 +18,6 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.conditions import DUPLICATE_IDENTITY
 from pyswarm.proto.model.objects import NodeStatus
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import NEW_LEADER_SECONDS, RESTART_SECONDS, grace_seconds
 
 ORIGINAL, COPY = "10.0.0.1", "10.0.0.2"
 TIMEOUT_SECONDS = grace_seconds(0.5)

@@ -3,19 +3,19 @@
 import pytest
 from lib.builders import a_revision, a_service, a_task
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, AssignedTask, AssignmentDiff, Dependency
-from pyswarm.manager.dispatcher.heard import PendingUpdate
+from pyswarm.manager.dispatcher.sent_networks import PendingUpdate
 from pyswarm.manager.dispatcher.serving import messages
 from pyswarm.manager.dispatcher.serving.messages import ENCODERS, EncodedSpecs, PendingMessage, assignments_messages
 from pyswarm.manager.dispatcher.topic import Chunk
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2
-from pyswarm.worker.agent.assignments import DEPENDENCY_PARSERS, KINDS, AssignmentUpdate, read_assignments
+from pyswarm.worker.agent.dispatcher.assignments import DEPENDENCY_PARSERS, KINDS, AssignmentUpdate, read_assignments
 
 WEB = a_service("web")
 

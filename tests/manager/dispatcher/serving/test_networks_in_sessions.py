@@ -9,12 +9,13 @@ from contextlib import AbstractAsyncContextManager
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_task
-from lib.network_news import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, expected_views
-from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
+from lib.network.expected_views import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, expected_views
+from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher import news_line
+from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.manager.dispatcher import update_throttle
 from pyswarm.manager.dispatcher.serving import assigner, hub, messages, network_watch
 from pyswarm.manager.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.dispatcher.serving.node_watch import SessionOver
@@ -27,10 +28,9 @@ from pyswarm.proto.model.objects import Node, NodeDescription, Object, Secret, T
 from pyswarm.proto.model.spec import ContainerSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.rpc.identity import set_caller
-from pyswarm.proto.silence import RELEASE_SECONDS
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
-from pyswarm.worker.agent.assignments import read_assignments
+from pyswarm.worker.agent.dispatcher.assignments import read_assignments
 from pyswarm.worker.network.views import Views, apply_updates
 
 KEY = Secret("key", spec=SecretSpec("key", data=b"K"))
@@ -236,8 +236,8 @@ async def test_in_a_large_cluster_a_few_nodes_hear_at_once_that_a_task_is_leavin
 
 @on_a_virtual_clock
 async def test_a_flood_of_network_updates_is_throttled_but_no_task_and_no_stop_is(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(news_line, "UPDATES_PER_SECOND_MAX", 0.5)
-    monkeypatch.setattr(news_line, "UPDATE_BURST", 1)
+    monkeypatch.setattr(update_throttle, "UPDATES_PER_SECOND_MAX", 0.5)
+    monkeypatch.setattr(update_throttle, "UPDATE_BURST", 1)
     monkeypatch.setattr(network_watch, "URGENT_NODES_MAX", 0)
     more = [replace(a_task(f"m{n}", service=WEB, node="n3", slot=9 + n), addresses=(f"10.0.1.{n}",)) for n in range(5)]
     async with a_leader() as leader:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from lib.builders import a_cluster, a_node
-from lib.scale.lines import AgentSession, Leader, leader_of, time_passes
+from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 

@@ -6,21 +6,21 @@ from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node
-from lib.patience import TIMEOUT_SECONDS
 from lib.sim.virtual_time import VirtualLoop
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS
 from pyswarm.manager.dispatcher.serving import node_watch as module
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch, SessionOver
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS
 
 
 class Clock:

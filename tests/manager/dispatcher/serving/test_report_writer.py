@@ -4,13 +4,13 @@ import asyncio
 
 from lib.builders import FakeClock, a_task
 
+from pyswarm.common.entropy import SeededEntropy
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.report_writer import ANSWERS_PER_YIELD, REPORTS_PER_WRITE, ReportWriter
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 

@@ -6,9 +6,11 @@ from typing import Any, cast
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving import hub as edge
 from pyswarm.manager.dispatcher.serving import messages as assignments
@@ -21,12 +23,10 @@ from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, TaskStatus
 from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.rpc.identity import Caller, current_caller, set_caller
-from pyswarm.proto.silence import FIRST_SESSION_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 

@@ -6,11 +6,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from lib.patience import eventually
-from lib.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, leads_on, raft_lab
+from lib.raft.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, leads_on, raft_lab
+from lib.timeouts import eventually
 from msgspec.structs import replace
 
-from pyswarm.manager.raft.guard import leading
+from pyswarm.manager.raft.guard import leader as leading
 from pyswarm.proto.errors import Internal, OutcomeUnknown, SwarmError, Unavailable
 
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.manager.raft.disk.files import RealDisk
-from pyswarm.manager.raft.disk.pace import Throttle
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged, SnapshotHeader, SnapshotStore
+from pyswarm.manager.raft.disk.throttle import Throttle
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.sealing.sealer import Sealer

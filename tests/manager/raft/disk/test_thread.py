@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS, eventually
-from lib.raft_lab import RaftLab, caught_up, leads_on
+from lib.raft.raft_lab import RaftLab, caught_up, leads_on
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.manager.raft.disk import thread as disk_thread
 from pyswarm.manager.raft.disk.files import REAL_DISK, RealDisk

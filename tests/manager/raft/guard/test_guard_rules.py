@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from lib.scripted_raft import ScriptedMember, all_chunks, command
+from lib.raft.scripted_member import ScriptedMember, all_chunks, command
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from lib.linearizability import Write
+from lib.nemesis.linearizability import Write
 from lib.sim.host import SimHost, process_of
 from lib.sim.simulation import Simulation, play
 from msgspec.structs import replace

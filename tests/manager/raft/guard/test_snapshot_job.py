@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.patience import TIMEOUT_SECONDS
+from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.raft.disk.files import RealDisk
-from pyswarm.manager.raft.disk.pace import SHARE, Throttle
 from pyswarm.manager.raft.disk.snapshots import SnapshotStore
+from pyswarm.manager.raft.disk.throttle import SHARE, Throttle
 from pyswarm.manager.raft.guard.core import SERIALIZER_STATE
 from pyswarm.manager.raft.guard.snapshot_job import SnapshotJob
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.scripted_raft import ScriptedMember, all_chunks, command
+from lib.raft.scripted_member import ScriptedMember, all_chunks, command
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, SnapshotPiece, SnapshotReply

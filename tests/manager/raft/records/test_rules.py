@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.raft_lab import RaftLab
+from lib.raft.raft_lab import RaftLab
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules, disabled_rules

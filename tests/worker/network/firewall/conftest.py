@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.routed_node import RoutedNode, routed_node
+from lib.network.routed_node import RoutedNode, routed_node
 
-from pyswarm.worker.names.demand import ServerActivation
+from pyswarm.worker.dns.activation import ServerActivation
 
 
 @pytest.fixture

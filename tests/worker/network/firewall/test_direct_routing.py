@@ -5,16 +5,16 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.firewall_probes import answers_ping, datagram_arrives, is_closed, is_open
-from lib.mesh_machines import CLIENT, Machines, ask, ip_batch, set_switch, socket_in
-from lib.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, RoutedNode, container_id, published
+from lib.network.firewall_probes import answers_ping, datagram_arrives, is_closed, is_open
+from lib.network.mesh_machines import CLIENT, Machines, ask, ip_batch, set_switch, socket_in
+from lib.network.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, RoutedNode, container_id, published
 
 from pyswarm.proto.model.network_views import Share
-from pyswarm.worker.network.conntrack import Conntrack
-from pyswarm.worker.network.machine.ipam import SUBNET6
-from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.machine.plan import IPV4
-from pyswarm.worker.network.mesh.ways import path_address
+from pyswarm.worker.network.host.ipam import SUBNET6
+from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.plan import IPV4
+from pyswarm.worker.network.kernel.conntrack import Conntrack
+from pyswarm.worker.network.mesh.path_addresses import path_address
 
 pytestmark = pytest.mark.kernel
 

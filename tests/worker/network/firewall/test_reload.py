@@ -1,14 +1,15 @@
 """Containers stay closed when the machine's ruleset is flushed or reloaded, with or without a worker."""
 
 import pytest
-from lib.firewall_probes import is_closed, is_open
-from lib.patience import eventually
-from lib.routed_node import LAN, NODE, PRIVATE, RoutedNode, container_id, published
+from lib.network.firewall_probes import is_closed, is_open
+from lib.network.routed_node import LAN, NODE, PRIVATE, RoutedNode, container_id, published
+from lib.timeouts import eventually
 
-from pyswarm.worker.network import dumps, node_network
+from pyswarm.worker.network import host_network
 from pyswarm.worker.network.firewall import fail_closed
 from pyswarm.worker.network.firewall.rules import TABLE
-from pyswarm.worker.network.machine.plan import BRIDGE
+from pyswarm.worker.network.host.plan import BRIDGE
+from pyswarm.worker.network.kernel import dumps
 
 pytestmark = pytest.mark.kernel
 
@@ -37,7 +38,7 @@ def test_a_flush_while_no_worker_runs_opens_no_container(node: RoutedNode, mark_
 
 
 def test_a_flush_is_repaired_without_waiting_for_the_periodic_check(node: RoutedNode, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(node_network, "RESYNC_SECONDS", 3600)
+    monkeypatch.setattr(host_network, "RESYNC_SECONDS", 3600)
 
     async def scenario() -> None:
         async with node.worker():

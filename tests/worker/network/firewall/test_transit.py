@@ -1,9 +1,9 @@
 """Enabling IP forwarding for containers does not make a machine a router, and does not break one that was."""
 
 import pytest
-from lib.firewall_probes import is_closed, is_open
-from lib.mesh_machines import set_switch
-from lib.routed_node import LAN, LAN6, NODE, PRIVATE, PRIVATE6, RoutedNode, container_id
+from lib.network.firewall_probes import is_closed, is_open
+from lib.network.mesh_machines import set_switch
+from lib.network.routed_node import LAN, LAN6, NODE, PRIVATE, PRIVATE6, RoutedNode, container_id
 
 from pyswarm.worker.network.firewall.ip_forwarding import EnabledBy, enabled_by
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from lib.mesh_machines import (
+from lib.network.mesh_machines import (
     CLIENT,
     CLIENT6,
     Machines,
@@ -27,13 +27,13 @@ from lib.mesh_machines import (
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import OwnPlace, Peer, Share
-from pyswarm.worker.network import dumps
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
+from pyswarm.worker.network.host_network import Joining
+from pyswarm.worker.network.kernel import dumps
 from pyswarm.worker.network.mesh import support
 from pyswarm.worker.network.mesh.device import ROUTING_TABLE
+from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.mesh.support import lacks
-from pyswarm.worker.network.mesh.ways import NUMBER_MAX
-from pyswarm.worker.network.node_network import Joining
 from pyswarm.worker.network.views import NetworkUpdate
 
 pytestmark = pytest.mark.kernel

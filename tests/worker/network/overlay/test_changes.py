@@ -9,16 +9,16 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import NETWORKS, PORT, TIMEOUT_SECONDS, Node, Nodes, endpoint, observed_source, port_of
+from lib.network.overlay_nodes import NETWORKS, PORT, TIMEOUT_SECONDS, Node, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Internal, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.conntrack import Conntrack
-from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.overlay.space import OverlayNamespace
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.conntrack import Conntrack
+from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 
 pytestmark = pytest.mark.kernel
 

@@ -8,12 +8,13 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import TIMEOUT_SECONDS, Box, Node, Nodes, endpoint, observed_source, port_of
+from lib.network.overlay_nodes import TIMEOUT_SECONDS, Box, Node, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkNews
-from pyswarm.worker.network import namespaces, rtnetlink
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.nft import PacketFilter
 from pyswarm.worker.network.overlay import overlay, rules
 from pyswarm.worker.network.rtnetlink import Request, RtnetlinkSocket, Watch
 

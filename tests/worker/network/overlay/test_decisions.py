@@ -6,8 +6,8 @@ from ipaddress import IPv4Address
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.growth import steps_of
-from lib.overlay_nodes import NETWORKS, endpoint
+from lib.complexity.growth import steps_of
+from lib.network.overlay_nodes import NETWORKS, endpoint
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, OwnPlace, Peer

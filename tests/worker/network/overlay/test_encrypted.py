@@ -6,12 +6,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import PORT, Nodes, endpoint, observed_source, port_of
+from lib.network.overlay_nodes import PORT, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.worker.network.datapath import wireguard
 from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
-from pyswarm.worker.network.path import wireguard
 
 pytestmark = pytest.mark.kernel
 

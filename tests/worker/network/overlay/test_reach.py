@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 import pytest
 from lib.names_node import until
-from lib.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
+from lib.network.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
 
-from pyswarm.proto.codec.name_servers import EMBEDDED_DNS_ADDRESS
-from pyswarm.worker.network import netfilter, netlink
-from pyswarm.worker.network.conntrack import Conntrack
-from pyswarm.worker.network.netlink import attributes
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.worker.network.kernel import netfilter, netlink
+from pyswarm.worker.network.kernel.conntrack import Conntrack
+from pyswarm.worker.network.kernel.netlink import attributes
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
 
 pytestmark = pytest.mark.kernel

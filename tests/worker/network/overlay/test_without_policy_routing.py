@@ -5,7 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lib.overlay_nodes import Nodes, endpoint, observed_source
+from lib.network.overlay_nodes import Nodes, endpoint, observed_source
 
 from pyswarm.worker.network.rtnetlink import RtnetlinkSocket, Rule
 

@@ -1,0 +1,102 @@
+"""The builder's directories: cache directories that persist between builds, and temporary ones.
+
+build/kept/ID/about     metadata; its modification time is the time of last use
+              …         contexts, checkouts, downloads and the contents of cache mounts
+build/scratch/          cleaned by the creator of each entry, or by the next daemon
+"""
+
+import errno
+import hashlib
+import os
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import msgspec
+
+from pyswarm.agent_runtime.builder.plan.eviction import Record
+from pyswarm.agent_runtime.image.layers.layer_store import remove_partial
+from pyswarm.agent_runtime.image.registry.pull import KeyedLocks
+from pyswarm.agent_runtime.kernel.syscalls import syncfs
+from pyswarm.agent_runtime.kernel.trees import tree_bytes
+from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.clock import Clock
+
+ID_LENGTH = 25
+
+
+class _Metadata(msgspec.Struct, frozen=True):
+    kind: str = "source.local"
+    description: str = ""
+    created_at: float = 0.0
+
+
+class BuildDirectories:
+    def __init__(self, directory: Path, clock: Clock) -> None:
+        self._cache_root, self.scratches = directory / "kept", directory / "scratch"
+        for each in (directory, self._cache_root, self.scratches):
+            each.mkdir(mode=0o700, exist_ok=True)
+        self._clock = clock
+        self._locks = KeyedLocks()
+        self.in_use = Counter[str]()
+
+    @asynccontextmanager
+    async def scratch(self) -> AsyncIterator[Path]:
+        folder = self.scratches / os.urandom(8).hex()
+        folder.mkdir(mode=0o700)
+        try:
+            yield folder
+        finally:
+            await run_to_completion(partial(remove_partial, folder), takes_long=True)
+
+    @asynccontextmanager
+    async def acquire(self, kind: str, key: str, description: str, *, sharing: str = "shared") -> AsyncIterator[Path]:
+        """Yield the cache directory for a key. While it is in use, the next caller waits if `sharing` is `locked`, and
+        gets another directory if it is `private`.
+        """
+        ids = (hashlib.sha256(f"{kind} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
+        name = next(each for each in ids if sharing != "private" or not self.in_use[each])
+        folder = self._cache_root / name
+        self.in_use[name] += 1
+        try:
+            async with nullcontext() if sharing == "shared" else self._locks[name]:
+                about = folder / "about"
+                if not about.exists() or not about.stat().st_size:  # its creator may have been killed
+                    folder.mkdir(mode=0o700, exist_ok=True)
+                    about.write_bytes(msgspec.json.encode(_Metadata(kind, description, self._clock.now())))
+                os.utime(about)
+                yield folder
+        finally:
+            self.in_use -= Counter([name])
+
+    def records(self) -> Iterator[Record]:
+        """Blocks: it stats every file."""
+        for folder in sorted(self._cache_root.iterdir()):
+            try:
+                about = msgspec.json.decode((folder / "about").read_bytes(), type=_Metadata)
+                used_at = (folder / "about").stat().st_mtime
+            except (FileNotFoundError, msgspec.DecodeError):
+                about, used_at = _Metadata(), 0.0  # its creator was killed
+            yield Record(folder.name, about.kind, about.description, tree_bytes(str(folder)), about.created_at, used_at)
+
+    def discard(self, name: str, scratch: Path) -> None:
+        """Remove a cache directory atomically. Its files are deleted with the scratch directory."""
+        (self._cache_root / name).rename(scratch / name)
+
+
+def fill(cache_directory: Path, files: Path) -> None:
+    """Install a complete directory as the `files` of a cache directory, unless another build did so first. Blocks."""
+    descriptor = os.open(files, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        if os.listdir(descriptor):
+            syncfs(descriptor)
+        if not (cache_directory / "files").exists():
+            files.rename(cache_directory / "files")
+    except OSError as error:
+        if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
+            raise
+    finally:
+        os.close(descriptor)

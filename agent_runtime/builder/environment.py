@@ -1,0 +1,29 @@
+"""Dependencies shared by the steps of one build."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyswarm.agent_runtime.builder.directories import BuildDirectories
+from pyswarm.agent_runtime.builder.files.sources import Sources
+from pyswarm.agent_runtime.builder.files.trees import Tree
+from pyswarm.agent_runtime.builder.plan.steps import Origin, Plan
+from pyswarm.agent_runtime.builder.session import BuildSession
+from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.image.writer import ImageWriter
+from pyswarm.proto.v1 import build_pb2 as pb
+
+
+@dataclass(frozen=True)
+class BuildEnvironment:
+    """`tree` waits until the files of a stage or a context are available."""
+
+    request: pb.BuildRequest
+    plan: Plan
+    session: BuildSession
+    sources: Sources
+    tree: Callable[[Origin], Awaitable[Tree]]
+    scratch: Path
+    folders: BuildDirectories
+    image_writer: ImageWriter
+    parts: RuntimeComponents

@@ -1,0 +1,160 @@
+"""Select the files of a tree that a COPY or mount source matches, and digest them. Blocking.
+
+Every path is resolved with the top of the tree as its root. Symlinks are followed only in the source path itself.
+"""
+
+import errno
+import hashlib
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from pyswarm.agent_runtime.builder.files.trees import IN_ROOT, children, closing_descriptor
+from pyswarm.agent_runtime.image.layers.pack_layer import is_kept_attribute
+from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
+from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.common.dockerfile.image_config import clean_path
+from pyswarm.common.dockerfile.patterns import Patterns, has_wildcard, matches, walk
+from pyswarm.proto.errors import NotFound
+
+_DIGEST = "trusted.pyswarm.digest"
+_MISSING_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+class Item(NamedTuple):
+    """`path` is relative to the top of the tree and contains no symlinks; `name` is the path in the destination."""
+
+    path: str
+    name: str
+    status: os.stat_result
+
+
+class Selection(NamedTuple):
+    """One match of a source. With `is_file`, its single item may become the destination itself."""
+
+    root: int
+    items: Sequence[Item]
+    is_file: bool
+
+
+def select_files(
+    root: int, source: str, *, excludes: Sequence[str] = (), keeps_parents: bool = False
+) -> list[Selection]:
+    """Return what a source matches; for a directory, its contents. Raises NotFound if a literal path is missing."""
+    pattern = clean_path(source)
+    if not has_wildcard(pattern) and not _exists(root, pattern):
+        raise NotFound(f'"{pattern}": not found', remedy="Is it in the context or stage, and not in .dockerignore?")
+    paths = list(_matches(root, pattern, any_depth=keeps_parents)) if has_wildcard(pattern) else [pattern]
+    if keeps_parents:
+        # The part before `/./` is left out of the names.
+        before = clean_path(source.partition("/./")[0]).rstrip("/").count("/") if "/./" in source else 0
+        return [_with_parents(root, path, before, excludes) for path in paths]
+    excluded = Patterns(excludes)
+    chosen = []
+    for path in paths:
+        item = _item(root, path, path.rpartition("/")[2])
+        if stat.S_ISDIR(item.status.st_mode):
+            chosen.append(Selection(root, list(_content(root, item.path, "", excludes)), is_file=False))
+        elif not excluded.is_matched(excluded.below(excluded.top, item.name)):
+            chosen.append(Selection(root, [item], is_file=True))
+    return chosen
+
+
+def select_mounted(root: int, path: str) -> Selection:
+    """Return the files that a bind mount of `path` exposes. Raises NotFound."""
+    if not _exists(root, path):
+        raise NotFound(f'"{path}": not found', remedy="Is it in the context or stage, and not in .dockerignore?")
+    item = _item(root, path, "")
+    inside = _content(root, item.path, "", ()) if stat.S_ISDIR(item.status.st_mode) else ()
+    return Selection(root, [item, *inside], is_file=False)
+
+
+def _exists(root: int, path: str, flags: int = 0) -> bool:
+    try:
+        os.close(openat2(root, path, os.O_PATH | os.O_CLOEXEC | flags, resolve=IN_ROOT))
+    except OSError as error:
+        if error.errno not in _MISSING_ERRNOS:
+            raise
+        return False
+    return True
+
+
+def _item(root: int, path: str, name: str) -> Item:
+    """A dangling symlink is selected as itself."""
+    folder, _, last = path.rpartition("/")
+    real = follow_links(root, path) if _exists(root, path) else f"{follow_links(root, folder or '/')}/{last}"
+    real = real.lstrip("/") or "."
+    return Item(real, name, os.lstat(real, dir_fd=root))
+
+
+def _content(root: int, folder: str, prefix: str, excludes: Sequence[str]) -> Iterator[Item]:
+    for path in walk(partial(children, root, folder), without=excludes):
+        status = os.lstat(f"{folder}/{path}", dir_fd=root)
+        if not stat.S_ISSOCK(status.st_mode):
+            yield Item(f"{folder}/{path}", prefix + path, status)
+
+
+def _with_parents(root: int, path: str, before: int, excludes: Sequence[str]) -> Selection:
+    names = [name for name in path.split("/") if name]
+    excluded, items = Patterns(excludes), []
+    state = excluded.top
+    for end in range(before + 1, len(names) + 1):
+        state = excluded.below(state, names[end - 1])
+        items.append(_item(root, "/" + "/".join(names[:end]), "/".join(names[before:end])))
+    if excluded.is_matched(state):
+        return Selection(root, [], is_file=False)
+    last = items[-1] if items else _item(root, path, "")
+    if stat.S_ISDIR(last.status.st_mode):
+        items += _content(root, last.path, last.name and f"{last.name}/", excludes)
+    return Selection(root, items, is_file=False)
+
+
+def _matches(root: int, pattern: str, *, any_depth: bool) -> Iterator[str]:
+    paths = [""]
+    for wanted in pattern.split("/")[1:]:
+        folders = [path for path in paths if _exists(root, f"{path}/", os.O_DIRECTORY)]
+        if wanted == "**" and any_depth:
+            inner = (f"{folder}/{path}" for folder in folders for path in walk(partial(children, root, folder)))
+            paths = list(dict.fromkeys((*folders, *inner)))
+        elif has_wildcard(wanted):
+            named = ((folder, name) for folder in folders for name, _ in children(root, folder, ""))
+            paths = [f"{folder}/{name}" for folder, name in named if name == wanted or matches(name, wanted)]
+        else:
+            paths = [f"{each}/{wanted}" for each in folders if _exists(root, f"{each}/{wanted}", os.O_NOFOLLOW)]
+    yield from filter(None, paths)
+
+
+def digest_of(chosen: Sequence[Selection], *, remembers: bool = False) -> str:
+    """Return a digest of names, kinds, modes, owners, links, attributes and contents; not of times."""
+    hasher = hashlib.sha256()
+    first_names: dict[tuple[int, int], str] = {}
+    for root, items, is_file in chosen:
+        hasher.update(repr((is_file, len(items))).encode())
+        for path, name, status in items:
+            what: object = status.st_rdev
+            if stat.S_ISLNK(status.st_mode):
+                what = os.readlink(path, dir_fd=root)
+            elif stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode):
+                first = first_names.setdefault((status.st_dev, status.st_ino), name) if status.st_nlink > 1 else name
+                what = _file_fingerprint(root, path, status, remembers), first if stat.S_ISREG(status.st_mode) else ""
+            hasher.update(ascii((name, status.st_mode, status.st_uid, status.st_gid, what)).encode())
+    return hasher.hexdigest()
+
+
+def _file_fingerprint(root: int, path: str, status: os.stat_result, remembers: bool) -> object:
+    with closing_descriptor(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=root)) as file:
+        names = os.listxattr(file)
+        attributes = [(name, os.getxattr(file, name)) for name in sorted(filter(is_kept_attribute, names))]
+        if stat.S_ISDIR(status.st_mode):
+            return attributes
+        if remembers and _DIGEST in names:
+            return attributes, os.getxattr(file, _DIGEST)
+        with open(file, "rb", buffering=0, closefd=False) as reading:
+            content = hashlib.file_digest(reading, "sha256").digest()
+        if remembers:
+            with suppress(OSError):  # if there is no space for the attribute, the file is read again next time
+                os.setxattr(file, _DIGEST, content)
+        return attributes, content

@@ -1,0 +1,127 @@
+"""Implementation of the Builder RPCs. Each build is a task of the daemon, cancelled when its client disconnects."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
+from contextlib import aclosing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from pyswarm.agent_runtime.builder.build import Builder
+from pyswarm.agent_runtime.builder.cache import BuildCache
+from pyswarm.agent_runtime.builder.commit import Committer
+from pyswarm.agent_runtime.builder.directories import BuildDirectories
+from pyswarm.agent_runtime.builder.session import BuildSession
+from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.container.update import ContainerUpdater
+from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.store import ImageStore
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.v1 import build_pb2 as pb
+
+log = get_logger(__name__)
+
+_SHUTDOWN_SECONDS = 10.0
+
+
+class BuildHandlers:
+    def __init__(
+        self, directory: Path, parts: RuntimeComponents, adjustments: ContainerUpdater, tasks: asyncio.TaskGroup
+    ) -> None:
+        store = parts.images
+        assert isinstance(store, ImageStore), "images are made in the real store alone"
+        self._directory = directory
+        with _disk_errors("the builder's directory", self._directory):
+            folders = BuildDirectories(directory, SYSTEM_CLOCK)
+        self.cache = BuildCache(store.writer, folders, SYSTEM_CLOCK)
+        self._builder = Builder(store, parts, folders)
+        self._committer = Committer(store, parts, adjustments, folders, SYSTEM_CLOCK)
+        self._tasks = tasks
+        self._running: set[asyncio.Task[None]] = set()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._tasks.create_task(work)
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+        return task
+
+    async def close(self) -> None:
+        """Wait for running builds. Their clients have disconnected by now, so they are only cleaning up."""
+        if self._running:
+            await asyncio.wait(self._running, timeout=_SHUTDOWN_SECONDS)
+        for task in self._running:
+            task.cancel()  # the next daemon cleans up what it leaves
+
+    async def build(self, inputs: AsyncIterator[pb.BuildInput]) -> AsyncGenerator[pb.BuildOutput]:
+        first = await anext(inputs, pb.BuildInput())
+        if not first.HasField("request"):
+            raise InvalidArgument("a build begins with its request", remedy="This is a fault of the calling program.")
+        session = BuildSession(SYSTEM_CLOCK)
+        working = self._spawn(self._work(first.request, session)), self._spawn(_listen(inputs, session))
+        try:
+            while True:
+                output = await session.outputs.get()
+                if isinstance(output, Exception):
+                    raise output
+                yield output
+                if output.HasField("result"):
+                    return
+        finally:
+            session.is_closed = True
+            for task in working:
+                task.cancel()
+
+    async def _work(self, request: pb.BuildRequest, session: BuildSession) -> None:
+        outcome: pb.BuildOutput | Exception
+        try:
+            with _disk_errors("the files of a build", self._directory):
+                outcome = pb.BuildOutput(result=await self._builder.build(request, session))
+        except Exception as error:  # noqa: BLE001 - handed to the caller
+            outcome = error
+        if not session.is_closed:
+            self._spawn(self._collect())
+            await session.outputs.put(outcome)
+
+    async def _collect(self) -> None:
+        try:
+            await self.cache.collect()
+        except (SwarmError, OSError) as error:
+            log.error("build cache garbage collection failed", error=error)
+
+    async def changes(self, container_id: str) -> pb.FileChanges:
+        with _disk_errors("the list of changes", self._directory):
+            return await self._committer.changes(container_id)
+
+    async def export(self, container_id: str) -> AsyncGenerator[bytes]:
+        with _disk_errors("the archive", self._directory):
+            async with aclosing(self._committer.export(container_id)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+
+    async def commit(self, request: pb.CommitContainerRequest) -> pb.BuildResult:
+        with _disk_errors("the image", self._directory):
+            return await self._committer.commit(request)
+
+    async def import_(self, inputs: AsyncIterator[pb.ImportImageInput]) -> pb.BuildResult:
+        first = await anext(inputs, pb.ImportImageInput())
+        with _disk_errors("the image", self._directory):
+            return await self._committer.import_(first, (each.data async for each in inputs))
+
+
+async def _listen(inputs: AsyncIterator[pb.BuildInput], session: BuildSession) -> None:
+    try:
+        async for message in inputs:
+            await session.deliver(message.answer)
+    except (SwarmError, grpc.RpcError, OSError) as error:
+        log.info("the build client's input stream ended early", error=error)
+
+
+@contextmanager
+def _disk_errors(what: str, folder: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise disk_error(error, what, folder) from error

@@ -1,0 +1,90 @@
+"""Turn a directory or a tar archive into a stored layer, and flatten layers into one tar archive.
+
+A layer is held before it gets its final name, so that garbage collection cannot remove it.
+"""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from pyswarm.agent_runtime.builder.files.trees import Tree, link_tree, opened
+from pyswarm.agent_runtime.image.archive.save import rechunked
+from pyswarm.agent_runtime.image.gc.holds import Stack
+from pyswarm.agent_runtime.image.layers.layer_store import diff_id_of
+from pyswarm.agent_runtime.image.layers.overlay_diff import changes
+from pyswarm.agent_runtime.image.layers.pack_layer import TarChunk, packed
+from pyswarm.agent_runtime.image.manifest import chain_ids
+from pyswarm.agent_runtime.image.writer import Hold, ImageWriter
+from pyswarm.agent_runtime.threads import run_to_completion
+
+Write = Callable[[Path], Awaitable[Collection[str] | None]]
+"""Creates an upper directory at a path. If a container wrote it, returns that container's mount points."""
+
+
+class LayerWriter:
+    """Modification times in new layers are clamped to `latest`."""
+
+    def __init__(self, making: ImageWriter, hold: Hold, latest: int | None = None) -> None:
+        self._making = making
+        self._hold = hold
+        self._latest = latest
+
+    async def write(self, below: Stack, write: Write) -> Stack:
+        """Return the stack plus one layer: the directory that `write` created, without copying. Raises OSError,
+        SwarmError.
+        """
+        staged = self._making.layers.begin()
+        try:
+            points = await write(staged.directory)
+
+            def chunks(upper: int) -> Iterator[TarChunk]:
+                changed = changes(upper, self._making.directories(below), points)
+                return packed(upper, changed, latest=self._latest, tidies=True)
+
+            stack = (*below, await run_to_completion(partial(staged.pack, chunks), takes_long=True))
+            # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
+            if not (await self._hold(stack) and self._making.layers.recipes.has(stack[-1])):
+                await run_to_completion(staged.sync, takes_long=True)
+                await run_to_completion(partial(staged.settle, stack[-1], chain_ids(stack)[-1], ()))
+            return stack
+        finally:
+            await run_to_completion(staged.erase, takes_long=True)
+
+    async def rebase(self, layer: Stack, below: Stack) -> Stack:
+        """Return `below` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
+        copied.
+        """
+        stack = (*below, *layer)
+        if await self._hold(stack):
+            return stack
+        staged = self._making.layers.begin()
+        try:
+            source = self._making.directories(layer)[0]
+            await run_to_completion(partial(link_tree, source, staged.directory), takes_long=True)
+            await run_to_completion(partial(staged.commit_linked_copy, chain_ids(stack)), takes_long=True)
+            return stack
+        finally:
+            await run_to_completion(staged.erase, takes_long=True)
+
+    async def unpack(self, below: Stack, archive: Path) -> Stack:
+        """Return the stack plus one layer from a possibly compressed tar archive. Raises BadLayer,
+        ResourceExhausted.
+        """
+        stack = (*below, await run_to_completion(partial(diff_id_of, archive), takes_long=True))
+        await self._hold(stack)
+        *lower, chain = chain_ids(stack)
+        await run_to_completion(partial(self._making.layers.unpack, archive, stack[-1], chain, lower), takes_long=True)
+        return stack
+
+
+async def flattened(layers: Sequence[str], scratch: Path) -> AsyncGenerator[bytes]:
+    """Yield a tar archive of the merged layers, given lowest first. Raises OSError, FailedPrecondition."""
+
+    def archive() -> Iterator[bytes]:
+        with opened(Tree(layers, is_overlay=True), scratch) as root:
+            yield from (chunk.data for chunk in packed(root, changes(root)))
+
+    with closing(rechunked(archive())) as chunks:
+        while chunk := await run_to_completion(partial(next, chunks, b""), takes_long=True):
+            yield chunk

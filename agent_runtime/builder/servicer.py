@@ -1,0 +1,99 @@
+"""gRPC servicer of the Builder service. It imports the builder on the first call, since most nodes never build.
+
+It also cleans up after builds and commits that a killed daemon left behind, without importing the builder.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.container.update import ContainerUpdater
+from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import build_pb2_grpc, runtime_pb2
+
+if TYPE_CHECKING:
+    from pyswarm.agent_runtime.builder.handlers import BuildHandlers
+
+log = get_logger(__name__)
+
+BUILD_LABEL = "pyswarm.build"
+"""Label of the container that runs a RUN step."""
+PAUSED = "paused-"
+"""Prefix of the marker file in the scratch directory that names a container which a commit has paused."""
+
+
+class BuilderService(build_pb2_grpc.BuilderServicer):
+    """`tasks` is the parent of running builds."""
+
+    def __init__(
+        self, directory: Path, parts: RuntimeComponents, adjustments: ContainerUpdater, tasks: asyncio.TaskGroup
+    ) -> None:
+        self._directory = directory
+        self._parts = parts
+        self._adjustments = adjustments
+        self._tasks = tasks
+        containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
+        self._cleanup_task = tasks.create_task(self._clean_up(containers, list(directory.glob("scratch/*"))))
+
+    async def _clean_up(self, containers: list[str], scratches: list[Path]) -> None:
+        try:
+            for mark in (path for path in scratches if path.name.startswith(PAUSED)):
+                with suppress(FailedPrecondition, NotFound):
+                    await self._adjustments.unpause(mark.name.removeprefix(PAUSED))
+                mark.unlink()
+            for container_id in containers:
+                with suppress(NotFound):
+                    await self._parts.containers.remove(container_id, force=True)
+            for folder in filter(Path.is_dir, scratches):
+                await run_to_completion(partial(remove_tree, str(folder)), takes_long=True)
+        except (SwarmError, OSError) as error:
+            log.error("failed to clean up after interrupted builds", error=error)
+
+    @cached_property
+    def _serving(self) -> "BuildHandlers":
+        from pyswarm.agent_runtime.builder.handlers import BuildHandlers
+
+        return BuildHandlers(self._directory, self._parts, self._adjustments, self._tasks)
+
+    async def close(self) -> None:
+        """Stop running builds while their containers can still be removed."""
+        self._cleanup_task.cancel()
+        if "_serving" in vars(self):
+            await self._serving.close()
+
+    async def BuildImage(
+        self, request_iterator: AsyncIterator[pb.BuildInput], context: Any
+    ) -> AsyncIterator[pb.BuildOutput]:
+        async with aclosing(self._serving.build(aiter(request_iterator))) as outputs:
+            async for output in outputs:
+                yield output
+
+    async def ListBuildCache(self, request: pb.ListBuildCacheRequest, context: Any) -> pb.BuildCache:
+        return await self._serving.cache.list_records() if self._directory.exists() else pb.BuildCache()
+
+    async def PruneBuildCache(self, request: pb.PruneBuildCacheRequest, context: Any) -> pb.BuildCache:
+        return await self._serving.cache.prune(request) if self._directory.exists() else pb.BuildCache()
+
+    async def ListChanges(self, request: runtime_pb2.ContainerId, context: Any) -> pb.FileChanges:
+        return await self._serving.changes(request.id)
+
+    async def CommitContainer(self, request: pb.CommitContainerRequest, context: Any) -> pb.BuildResult:
+        return await self._serving.commit(request)
+
+    async def ExportContainer(
+        self, request: runtime_pb2.ContainerId, context: Any
+    ) -> AsyncIterator[runtime_pb2.TarPiece]:
+        async with aclosing(self._serving.export(request.id)) as chunks:
+            async for chunk in chunks:
+                yield runtime_pb2.TarPiece(data=chunk)
+
+    async def ImportImage(self, request_iterator: AsyncIterator[pb.ImportImageInput], context: Any) -> pb.BuildResult:
+        return await self._serving.import_(aiter(request_iterator))

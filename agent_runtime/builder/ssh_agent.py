@@ -1,0 +1,81 @@
+"""SSH agent forwarding: a socket that leads to the client's SSH agent while a build step runs."""
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
+from pyswarm.agent_runtime.builder.session import BuildSession, ClientRequest
+from pyswarm.agent_runtime.image.registry.pull import first_error
+from pyswarm.common.dedicated_task import run_in_dedicated_task
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+
+log = get_logger(__name__)
+
+_MAX_CONNECTIONS = 16
+_CHUNK_BYTES = 1 << 16
+
+
+@asynccontextmanager
+async def forwarded_agent(
+    session: BuildSession, agent: str, path: Path, owner: tuple[int, int], mode: int
+) -> AsyncIterator[None]:
+    with socket.socket(socket.AF_UNIX) as listener:
+        with closing_descriptor(os.open(path.parent, DIRECTORY)) as folder:
+            listener.bind(f"/proc/self/fd/{folder}/{path.name}")  # a socket's path may have 107 bytes
+        os.chown(path, *owner)
+        path.chmod(mode)
+        listener.listen()
+        listener.setblocking(False)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                # When all workers are busy, new connections wait in the listen backlog.
+                serving = [
+                    tasks.create_task(_serve(listener, session, agent, accept_lock))
+                    for accept_lock in [asyncio.Lock()] * _MAX_CONNECTIONS
+                ]
+                yield
+                for task in serving:
+                    task.cancel()
+        except BaseExceptionGroup as failures:
+            raise first_error(failures) from None
+
+
+async def _serve(listener: socket.socket, session: BuildSession, agent: str, accept_lock: asyncio.Lock) -> None:
+    while True:
+        async with accept_lock:
+            connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+        try:
+            with connection:
+                await run_in_dedicated_task(partial(_forward, connection, session, agent), name="ssh-agent")
+        except* (OSError, SwarmError) as failures:
+            log.info("forwarded ssh agent connection failed", agent=agent, error=failures.exceptions[0])
+
+
+async def _forward(connection: socket.socket, session: BuildSession, agent: str) -> None:
+    async with session.open_request(ssh=agent) as question, asyncio.TaskGroup() as both:
+        sending = both.create_task(_send(connection, question))
+        await _receive(connection, question)
+        sending.cancel()
+
+
+async def _send(connection: socket.socket, question: ClientRequest) -> None:
+    try:
+        while data := await asyncio.get_running_loop().sock_recv(connection, _CHUNK_BYTES):
+            await question.send(ssh_data=data)
+    except ConnectionResetError:
+        log.info("build step closed its ssh agent connection")
+    await question.send(ssh_data=b"")
+
+
+async def _receive(connection: socket.socket, question: ClientRequest) -> None:
+    while True:
+        answer = await question.answer(None)  # the agent may be idle for as long as the step runs
+        await asyncio.get_running_loop().sock_sendall(connection, answer.data)
+        if answer.is_last or answer.missing:
+            return

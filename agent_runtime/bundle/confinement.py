@@ -1,0 +1,78 @@
+"""Apply a container's `Confinement` (privileged mode, shared namespaces, AppArmor) to the default spec, as Docker does.
+
+Pure. Devices and the namespaces of other containers are resolved at start: see `container/privileges.py`.
+"""
+
+from msgspec.structs import replace
+
+from pyswarm.agent_runtime.bundle import defaults
+from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Mount, Namespace, Spec
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import OF_CONTAINER, OF_THE_NODE, UNCONFINED, Confinement
+from pyswarm.proto.v1 import types_pb2 as types
+
+_CGROUPS = defaults.CGROUP_V2_MOUNT.destination
+_SHM = defaults.SHARED_MEMORY.destination
+
+
+def apply_confinement(
+    spec: Spec, message: types.Confinement, all_capabilities: frozenset[str], all_cgroups: tuple[str, ...]
+) -> Spec:
+    """Apply `message` to `spec`, which has only the default mounts so far. `all_cgroups` are the names of the v1
+    hierarchies. Raises InvalidArgument.
+    """
+    wanted = from_message(message, Confinement)
+    modes = {
+        "pid": wanted.pid_namespace,
+        "ipc": wanted.ipc_namespace,
+        "uts": wanted.uts_namespace,
+        "cgroup": wanted.cgroup_namespace,
+    }
+    namespaces = tuple(
+        Namespace(each.type, modes[each.type]) if modes.get(each.type, "").startswith(OF_CONTAINER) else each
+        for each in spec.linux.namespaces
+        if modes.get(each.type) != OF_THE_NODE
+    )
+    if wanted.ipc_namespace == OF_THE_NODE:
+        for key in (key for key in spec.linux.sysctl if not key.startswith("net.")):
+            raise InvalidArgument(f"sysctl {key} is not the container's own", remedy="Set it on the machine.")
+    linux, process, mounts = replace(spec.linux, namespaces=namespaces), spec.process, spec.mounts
+    if wanted.privileged:
+        names = tuple(sorted(all_capabilities))
+        process = replace(process, capabilities=Capabilities(bounding=names, effective=names, permitted=names))
+        linux = replace(linux, masked_paths=(), readonly_paths=())
+        mounts = _writable(mounts, all_cgroups)
+    elif wanted.own_paths:
+        linux = replace(linux, masked_paths=wanted.masked_paths, readonly_paths=wanted.read_only_paths)
+    if wanted.apparmor != UNCONFINED:
+        process = replace(process, apparmor_profile=wanted.apparmor)
+    return replace(spec, linux=linux, process=process, mounts=_with_shared_memory(mounts, wanted))
+
+
+def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
+    """A privileged container may write to /sys and create cgroups below its own, in every hierarchy."""
+    remaining = [
+        replace(mount, options=tuple(option for option in mount.options if option != "ro"))
+        for mount in mounts
+        if mount.type != "cgroup"
+    ]
+    if not all_cgroups:
+        return tuple(remaining)
+    cgroup_root = Mount(_CGROUPS, "tmpfs", "tmpfs", ("nosuid", "noexec", "nodev", "mode=755"))
+    return (*remaining, cgroup_root, *(Mount(f"{_CGROUPS}/{name}", "cgroup", name, ("rw",)) for name in all_cgroups))
+
+
+def _with_shared_memory(mounts: tuple[Mount, ...], wanted: Confinement) -> tuple[Mount, ...]:
+    """/dev/shm follows the IPC namespace. A bind mount must come after the kernel's file systems
+    (`initial_mounts.py`).
+    """
+    mode, others = wanted.ipc_namespace, tuple(mount for mount in mounts if mount.destination != _SHM)
+    if mode == "none":
+        return others
+    if mode == OF_THE_NODE or mode.startswith(OF_CONTAINER):
+        return (*others, Mount(_SHM, "bind", _SHM if mode == OF_THE_NODE else mode, ("rbind", "rprivate")))
+    if not wanted.shm_size_bytes:
+        return mounts
+    options = tuple(option for option in defaults.SHARED_MEMORY.options if not option.startswith("size="))
+    return (*others, replace(defaults.SHARED_MEMORY, options=(*options, f"size={wanted.shm_size_bytes}")))

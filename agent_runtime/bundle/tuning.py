@@ -1,0 +1,91 @@
+"""Convert a container's `Tuning` to `linux.resources`, and apply updates to it. Pure.
+
+`cgroup_files.py` maps the resources to the files of each cgroup version.
+"""
+
+from collections.abc import Collection, Mapping
+
+from msgspec.structs import asdict, replace
+
+from pyswarm.agent_runtime.bundle.spec_linux import (
+    BlockIO,
+    CpuLimit,
+    MemoryLimit,
+    Resources,
+    ThrottleDevice,
+    WeightDevice,
+)
+from pyswarm.common.rules import kernel_support
+from pyswarm.common.validation.confinement import numbers_in
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import Tuning
+
+
+def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Resources:
+    """Return the resources besides the limits. `numbers` are major and minor of the block devices, by their paths."""
+
+    def rates(field: str) -> tuple[ThrottleDevice, ...]:
+        limits = ((each.path, getattr(each, field)) for each in tuning.device_limits)
+        return tuple(ThrottleDevice(*numbers[path], rate) for path, rate in limits if rate)
+
+    return Resources(
+        memory=MemoryLimit(
+            reservation=tuning.memory_reservation_bytes,
+            swappiness=int(tuning.swappiness) if tuning.swappiness else None,
+            disable_oom_killer=tuning.oom_kill_disable,
+        ),
+        cpu=CpuLimit(
+            quota=tuning.cpu_quota_us,
+            period=tuning.cpu_period_us,
+            shares=tuning.cpu_shares,
+            realtime_runtime=tuning.cpu_realtime_runtime_us,
+            realtime_period=tuning.cpu_realtime_period_us,
+            cpus=tuning.cpuset_cpus,
+            mems=tuning.cpuset_mems,
+        ),
+        block_io=BlockIO(
+            weight=tuning.blkio_weight,
+            weight_device=tuple(WeightDevice(*numbers[e.path], e.weight) for e in tuning.device_limits if e.weight),
+            throttle_read_bps_device=rates("read_bytes"),
+            throttle_write_bps_device=rates("written_bytes"),
+            throttle_read_iops_device=rates("reads"),
+            throttle_write_iops_device=rates("writes"),
+        ),
+    )
+
+
+def needs_separate_cgroup(tuning: Tuning) -> bool:
+    """Whether it needs cgroup controllers or a parent that the default parent cgroup does not provide."""
+    return bool(
+        tuning.cgroup_parent
+        or tuning.cpuset_cpus
+        or tuning.cpuset_mems
+        or tuning.cpu_realtime_runtime_us
+        or tuning.blkio_weight
+        or tuning.device_limits
+    )
+
+
+def updated(old: Tuning, given: Tuning) -> Tuning:
+    """Return `old` with what is given; as in Docker, 0 leaves a setting as it is. Raises InvalidArgument."""
+    if given.cgroup_parent not in ("", old.cgroup_parent):
+        raise InvalidArgument("a container's cgroup parent cannot be changed", remedy="Make another container.")
+    return replace(old, **{member: value for member, value in asdict(given).items() if value})
+
+
+def check_kernel(tuning: Tuning, lacks: Collection[str], available: Mapping[str, str]) -> None:
+    """Raise InvalidArgument, in Docker's words, for what this machine cannot do. `available`: its cpus and mems."""
+    if (tuning.cpu_realtime_runtime_us or tuning.cpu_realtime_period_us) and kernel_support.REAL_TIME in lacks:
+        raise InvalidArgument(
+            "Your kernel does not support CPU real-time scheduler", remedy="Leave it out: cgroup v2 has none."
+        )
+    for what, called, wanted in (("cpus", "CPUs", tuning.cpuset_cpus), ("mems", "memory nodes", tuning.cpuset_mems)):
+        if wanted and what not in available:
+            raise InvalidArgument(
+                "Your kernel does not support cpuset or the cgroup is not mounted", remedy="Leave the cpuset out."
+            )
+        if wanted and not (numbers_in(wanted) or set()) <= (numbers_in(available[what]) or set()):
+            raise InvalidArgument(
+                f"Requested {called} are not available - requested {wanted}, available: {available[what]}",
+                remedy="Name some of those.",
+            )

@@ -1,0 +1,234 @@
+"""Wire up the components that manage a node's containers, for the daemon and for host shutdown (`shutdown.py`)."""
+
+import asyncio
+import fcntl
+import os
+import resource
+import socket
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
+from pyswarm.agent_runtime.container.adoption import Adoption
+from pyswarm.agent_runtime.container.containers import Containers
+from pyswarm.agent_runtime.container.events import Events
+from pyswarm.agent_runtime.container.exits import ExitHandler
+from pyswarm.agent_runtime.container.images import ImageStore
+from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.container.launch import Launcher
+from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
+from pyswarm.agent_runtime.container.oom_watch import OomWatch
+from pyswarm.agent_runtime.container.prepare import Preparer
+from pyswarm.agent_runtime.container.recovery import discover
+from pyswarm.agent_runtime.container.removal import BackgroundEraser
+from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
+from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
+from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.kernel import mounts, syscalls
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
+from pyswarm.agent_runtime.kernel.cgroups.delegation import find_parent
+from pyswarm.agent_runtime.kernel.cgroups.limits import Limits
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.paths import CgroupPaths
+from pyswarm.agent_runtime.kernel.cgroups.view import CgroupView, make_view
+from pyswarm.agent_runtime.kernel.init_program import INIT_PROGRAM
+from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
+from pyswarm.agent_runtime.kernel.process import machine_identity
+from pyswarm.agent_runtime.kernel.seccomp.filters import SeccompFilters
+from pyswarm.agent_runtime.protection.node_protection import NodeProtection
+from pyswarm.agent_runtime.volume.mounted import MountedVolumes
+from pyswarm.agent_runtime.volume.mounter import KernelMounter
+from pyswarm.agent_runtime.volume.plugins import Plugins
+from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.paths import NodePaths
+
+
+@dataclass(frozen=True)
+class RuntimeComponents:
+    """The adopted containers and the components that manage them."""
+
+    images: ImageStore
+    cgroups: Cgroups
+    state: StateDirectory
+    volumes: Volumes
+    mounted: MountedVolumes
+    exits: ExitWatch
+    ooms: OomWatch
+    spawner: SpawnerClient
+    preparer: Preparer
+    inventory: Inventory
+    locks: ContainerLocks
+    stopping: ContainerStopper
+    containers: Containers
+    protection: NodeProtection
+
+    def close(self) -> None:
+        """Release all resources; containers keep running."""
+        self.containers.close()
+        self.mounted.close()
+        self.spawner.close()
+        self.exits.close()
+        self.ooms.close()
+
+
+async def assemble(
+    paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore], tasks: asyncio.TaskGroup
+) -> RuntimeComponents:
+    """Adopt the containers of this root. Raises FailedPrecondition if a running daemon owns them."""
+    _acquire_daemon_lock(paths)
+    images = open_images()
+    _raise_descriptor_limit()
+    # A container that runs as the same user must not be able to read this process through /proc.
+    syscalls.prctl(n.PR_SET_DUMPABLE, 0)
+    layout = cgroup_layout.detect()
+    place = find_parent(config.cgroup_parent, layout, paths.given_cgroup)
+    cgroups = Cgroups(layout, place.parent, place.given, CgroupPaths(paths.run / "runtime/places"))
+    cgroups.prepare()
+    state = StateDirectory(paths.containers)
+    state.prepare()
+    for point in mounts.mounts_below(state.root):
+        syscalls.unmount(point)
+    paths.logs.mkdir(parents=True, exist_ok=True)
+    inventory = Inventory(SYSTEM_CLOCK)
+    volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events))
+    volumes.prepare()
+    removals = BackgroundEraser(tasks)
+
+    exits = ExitWatch()
+    ooms = OomWatch(cgroups, lambda container_id, kills: endings.on_oom_kill(container_id, kills))
+    spawner = SpawnerClient(
+        paths.run / "runtime",
+        paths.logs / "spawner.log",
+        native=config.native_executor,
+        on_exit=lambda container_id, ended: endings.on_exit(container_id, ended),
+        on_lost=lambda: adoption.on_spawner_lost(),
+    )
+    view = make_view(cgroups.layout, cgroups.parent, paths.run / "runtime/cgroup")
+    protection = NodeProtection(paths, config, cgroups, partial(_configured_limits, inventory))
+    protection.priority.lower_own_oom_score()
+    host = _host_info(cgroups, paths, view)
+    preparer = Preparer(state, cgroups, SeccompFilters(paths.runtime / "seccomp"), volumes, host, view, protection.caps)
+    persistent_volumes = PersistentVolumes(preparer, inventory, private=paths.run / "secrets")
+    locks = ContainerLocks(inventory, tasks)
+    mounted = MountedVolumes(volumes, KernelMounter(), Plugins(str(paths.volumes)), tasks)
+    launcher = Launcher(preparer, mounted, spawner, SYSTEM_CLOCK, tasks)
+    endings = ExitHandler(
+        inventory=inventory,
+        state=state,
+        cgroups=cgroups,
+        launcher=launcher,
+        spawner=spawner,
+        exits=exits,
+        ooms=ooms,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+    )
+    adoption = Adoption(
+        inventory=inventory,
+        endings=endings,
+        state=state,
+        cgroups=cgroups,
+        launcher=launcher,
+        spawner=spawner,
+        persistent_volumes=persistent_volumes,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+    )
+    stopping = ContainerStopper(inventory, locks, cgroups)
+    containers = Containers(
+        inventory=inventory,
+        locks=locks,
+        stopping=stopping,
+        endings=endings,
+        launcher=launcher,
+        preparer=preparer,
+        images=images,
+        removals=removals,
+        persistent_volumes=persistent_volumes,
+        clock=SYSTEM_CLOCK,
+        tasks=tasks,
+    )
+    await spawner.connect()
+    stored = state.load_all()
+    adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
+    mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
+    removals.begin([*state.leftovers(), *volumes.leftovers()])
+    images.protect_layers(inventory.layers)
+    return RuntimeComponents(
+        images,
+        cgroups,
+        state,
+        volumes,
+        mounted,
+        exits,
+        ooms,
+        spawner,
+        preparer,
+        inventory,
+        locks,
+        stopping,
+        containers,
+        protection,
+    )
+
+
+def _configured_limits(inventory: Inventory, container_id: str) -> Limits | None:
+    entry = inventory.find(container_id)
+    return None if entry is None else limits_of(entry.record.current_config.limits)
+
+
+def _volume_event_emitter(events: Events) -> Callable[[str, str, str], None]:
+    """Return a thread-safe emitter of volume events. On the loop's thread it emits at once, to preserve event order."""
+    loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
+
+    def tell(action: str, name: str, driver: str) -> None:
+        if threading.get_ident() == loop_thread:
+            events.emit_for("volume", action, name, {"driver": driver or LOCAL})
+        else:
+            loop.call_soon_threadsafe(tell, action, name, driver)
+
+    return tell
+
+
+def _acquire_daemon_lock(paths: NodePaths) -> None:
+    """Hold a lock until the process exits, so that two daemons never manage the same containers."""
+    paths.runtime.mkdir(parents=True, exist_ok=True)
+    descriptor = os.open(paths.runtime / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise FailedPrecondition(
+            f"another runtime daemon serves {paths.root}", remedy="Stop that one, or use another --root."
+        ) from None
+
+
+def _raise_descriptor_limit() -> None:
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def _host_info(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None) -> HostInfo:
+    return HostInfo(
+        capabilities=own_capabilities("CapBnd"),
+        nofile_hard=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
+        cgroup_parent=cgroups.parent,
+        cgroup_v2=not cgroups.layout.v1,
+        init_program=str(INIT_PROGRAM) if INIT_PROGRAM.exists() else "",
+        containers=str(paths.containers),
+        volumes=str(paths.volumes),
+        oom_score_adj=int(Path("/proc/self/oom_score_adj").read_text()),
+        cgroup_names=(*view.folders, *view.shared) if view else (),
+        all_cgroups=tuple(cgroups.privileged_view),
+        root=str(paths.root),
+        hostname=socket.gethostname,
+    )

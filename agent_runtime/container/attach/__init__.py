@@ -1,0 +1,1 @@
+"""Attach: connect clients to the standard streams and terminal of a container's main process."""

@@ -1,0 +1,231 @@
+"""`container cp`: copy files out of and into containers, running or not.
+
+The kernel resolves every path with the container's root directory as its root, so no symlink can escape
+(CVE-2018-15664). No program of the container is involved.
+"""
+
+import errno
+import os
+import posixpath
+import stat
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from tempfile import TemporaryFile
+from typing import IO
+
+from pyswarm.agent_runtime.bundle import users
+from pyswarm.agent_runtime.container.entry import Entry
+from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.mounts.root_view import view_of_files, view_of_process
+from pyswarm.agent_runtime.container.prepare import Preparer
+from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.image.content import disk_error
+from pyswarm.agent_runtime.image.layers.extract import CopyOptions, extract
+from pyswarm.agent_runtime.image.layers.layer_store import decompressed
+from pyswarm.agent_runtime.image.layers.pack_files import pack
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel import rootfs_files
+from pyswarm.agent_runtime.kernel.calls import close_all
+from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.agent_runtime.volume.mounted import MountedVolumes
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+_CHUNK_BYTES = 1 << 18
+_KERNEL_TREES = ("/proc", "/sys", "/dev")
+"""Virtual file systems, whose content is not copied."""
+
+
+class FileCopier:
+    def __init__(self, locks: ContainerLocks, preparer: Preparer, volumes: MountedVolumes) -> None:
+        self._volumes = volumes
+        self._locks = locks
+        self._preparer = preparer
+
+    async def stat(self, request: pb.FileRequest) -> pb.FileStat:
+        async with self._root(request.id) as root:
+            with _translate_errors(request.id, request.path):
+                return await run_to_completion(partial(_stat, root, request))
+
+    async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
+        """Yield the tar of a file, or of a directory with all that is in it. Raises NotFound, FailedPrecondition."""
+        async with self._root(request.id) as root:
+            chunks = _in_chunks(_packed(root, request))
+            try:
+                with _translate_errors(request.id, request.path):
+                    while chunk := await run_to_completion(partial(next, chunks, b"")):
+                        yield chunk
+            finally:
+                chunks.close()
+
+    async def write(self, request: pb.WriteFilesRequest, chunks: AsyncIterator[bytes]) -> None:
+        """Extract a tar (`request.data`, then `chunks`) into a directory of a container. The whole archive is received
+        before anything is written.
+
+        Raises NotFound, InvalidArgument (not a tar, or it would replace a directory), FailedPrecondition,
+        ResourceExhausted.
+        """
+        container_id, folder = request.id, request.path
+        record = self._locks.record(container_id)
+        with TemporaryFile(dir=self._preparer.state.root) as archive:
+            try:
+                await run_to_completion(partial(archive.write, request.data))
+                async for chunk in chunks:
+                    await run_to_completion(partial(archive.write, chunk))  # a disk write may block
+                archive.seek(0)
+            except OSError as error:
+                raise disk_error(error, "the files", self._preparer.state.root) from error
+            async with self._root(container_id, to_write=True) as root:
+                with _translate_errors(container_id, folder):
+                    await run_to_completion(partial(_unpack, root, record, request, archive))
+
+    @asynccontextmanager
+    async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
+        """Yield a container's root directory. One without processes stays locked meanwhile, so its removal
+        has to wait.
+        """
+        opened: list[int] = []
+        try:
+            async with self._locks.locked(container_id) as entry:
+                root = await _root_of_running(entry, opened)
+                if root is None:
+                    if entry.record.is_alive:
+                        await entry.ended.wait()
+                    async with self._view_of_files(entry, to_write=to_write) as root:
+                        yield root
+                    return
+            yield root
+        finally:
+            await run_to_completion(partial(close_all, opened))
+
+    @asynccontextmanager
+    async def _view_of_files(self, entry: Entry, *, to_write: bool) -> AsyncIterator[int]:
+        """Yield the root directory of a container without processes. It is unmounted before the lock is released,
+        because the next start mounts the same layer.
+        """
+        record = entry.record
+        opened: list[int] = []
+        holds = record.config.restartable and bool(self._volumes.volumes_to_mount(record.config.mounts))
+        if holds:
+            if record.outcome is not None:
+                await entry.cleaned.wait()
+            await self._volumes.hold(record.id, record.config.mounts)
+        try:
+            yield await run_to_completion(partial(view_of_files, self._preparer, record, opened, to_write=to_write))
+        finally:
+            await run_to_completion(partial(close_all, opened))
+            if holds:
+                await self._volumes.release(record.id)
+
+
+async def _root_of_running(entry: Entry, opened: list[int]) -> int | None:
+    """Return the root directory of a container whose first process runs, or waits for its start; None without one."""
+    pidfd = entry.pidfd if entry.held is None else entry.held.pidfd
+    if pidfd is None:
+        return None
+    opened.append(os.dup(pidfd))  # ours is closed when it ends
+    try:
+        return await run_to_completion(partial(view_of_process, opened[0], opened))
+    except ProcessLookupError:
+        return None
+
+
+@contextmanager
+def _translate_errors(container_id: str, path: str) -> Iterator[None]:
+    """Translate file system errors into errors that the caller can act on."""
+    try:
+        yield
+    except BadLayer as error:
+        why = f"cannot copy to {path}: {error.message}"
+        raise InvalidArgument(why, remedy="What came before it has been copied.") from error
+    except (FileNotFoundError, NotADirectoryError) as error:
+        raise NotFound(
+            f"could not find the file {path} in container {container_id}", remedy="Look at what is there."
+        ) from error
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise disk_error(error, path) from error
+        raise FailedPrecondition(
+            f"cannot copy {path}: {os.strerror(error.errno or errno.EIO)}", remedy="It, or its place, may be read-only."
+        ) from error
+
+
+def _open(root: int, path: str, *, follow: bool) -> int:
+    flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
+    return openat2(root, path or ".", flags, resolve=n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS)
+
+
+def _stat(root: int, request: pb.FileRequest) -> pb.FileStat:
+    item = _open(root, request.path, follow=request.follow)
+    try:
+        status = os.fstat(item)
+        link = os.readlink("", dir_fd=item) if stat.S_ISLNK(status.st_mode) else ""
+        return pb.FileStat(
+            mode=status.st_mode,
+            link=_as_text(link),
+            size_bytes=status.st_size,
+            modified_ns=status.st_mtime_ns,
+            name=posixpath.basename(request.path.rstrip("/")) or "/",
+            link_target=_as_text(rootfs_files.follow_links(root, request.path)) if link else "",
+        )
+    finally:
+        os.close(item)
+
+
+def _as_text(path: str) -> str:
+    """A file name may be any bytes, but protobuf strings must be UTF-8."""
+    return os.fsencode(path).decode(errors="replace")
+
+
+def _packed(root: int, request: pb.FileRequest) -> Iterator[bytes]:
+    kernel_devices = _kernel_tree_devices(root)
+    item = _open(root, request.path, follow=request.follow)
+    try:
+        if os.fstat(item).st_dev in kernel_devices:
+            raise FailedPrecondition(f"{request.path} is the kernel's", remedy="Read it with `exec`.")
+        yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices)
+    finally:
+        os.close(item)
+
+
+def _kernel_tree_devices(root: int) -> set[int]:
+    devices = set()
+    for path in _KERNEL_TREES:
+        try:
+            item = _open(root, path, follow=False)
+        except FileNotFoundError:
+            continue
+        devices.add(os.fstat(item).st_dev)
+        os.close(item)
+    return devices - {os.fstat(root).st_dev}
+
+
+def _in_chunks(parts: Iterator[bytes]) -> Generator[bytes]:
+    buffer = bytearray()
+    for part in parts:
+        buffer += part
+        if len(buffer) >= _CHUNK_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+    yield bytes(buffer)
+
+
+def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
+    item = _open(root, f"{request.path}/", follow=True)  # it is there, and a directory
+    os.close(item)
+    copying = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
+    with decompressed(archive) as tar:
+        extract(tar, root, into=request.path, copying=copying)
+
+
+def _user_of(record: ContainerRecord, root: int) -> tuple[int, int] | None:
+    """Return the user and group that a container names, if it does. Raises InvalidArgument."""
+    wanted = record.config.user or record.created.image.get("User")
+    if not wanted:
+        return None
+    passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))
+    user = users.resolve(wanted, passwd, group, ()).user
+    return user.uid, user.gid

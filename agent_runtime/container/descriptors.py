@@ -1,0 +1,116 @@
+"""Open the descriptors that are passed to a start program: mounts, streams, terminal, namespaces. Blocking.
+
+Functions that take a `SyscallBatch` only add their system calls to that batch. The others act at once, and the caller
+closes the result.
+"""
+
+import errno
+import os
+import re
+import struct
+from pathlib import Path
+
+from pyswarm.agent_runtime.bundle import mount_options
+from pyswarm.agent_runtime.bundle.defaults import MAKE_SOURCE, TOP_ONLY
+from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
+from pyswarm.agent_runtime.kernel import mounts, terminals
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.volume import SUBPATH_MARK
+from pyswarm.proto.errors import FailedPrecondition
+
+_INERT = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC
+_WRITABLE, _READ_ONLY = (struct.pack("=4Q", _INERT | more, 0, n.MS_PRIVATE, 0) for more in (0, n.MOUNT_ATTR_RDONLY))
+
+
+def devpts(mount: Mount) -> int:
+    options = mount_options.parse(mount.options)
+    return mounts.new("devpts", options.data, options.attributes.set)
+
+
+def terminal_in(spec: Spec, devpts: int) -> tuple[int, int]:
+    """Return (master, slave) of a new terminal that the container's user owns."""
+    master, slave = terminals.open_pair(devpts)
+    os.fchown(slave, spec.process.user.uid, -1)
+    return master, slave
+
+
+def cgroup_tree(calls: SyscallBatch, source: str, *, is_writable: bool) -> int:
+    """Create a detached mount of a cgroup, or of the directory with the cgroups' mount points."""
+    tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
+    calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, _WRITABLE if is_writable else _READ_ONLY, len(_READ_ONLY))
+    return tree
+
+
+def file_to_write(calls: SyscallBatch, path: str) -> int:
+    return calls.call("openat", n.AT_FDCWD, path.encode(), os.O_WRONLY | os.O_CLOEXEC)
+
+
+def fifo(calls: SyscallBatch, folder: int, name: str, spec: Spec) -> int:
+    """Open a FIFO for the container; its user may open it again, as /dev/stdout."""
+    user = spec.process.user
+    if user.uid or user.gid:
+        calls.call("fchownat", folder, name.encode(), user.uid, user.gid, 0)
+    return calls.call("openat", folder, name.encode(), os.O_RDWR | os.O_CLOEXEC)
+
+
+def network_namespace(path: str) -> int:
+    try:
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError as error:
+        raise FailedPrecondition(
+            f"cannot open the network namespace {path}: {os.strerror(error.errno or 0)}",
+            remedy="Make the namespace before the container is started.",
+        ) from error
+
+
+def bind_source(mount: Mount) -> int:
+    """Return a detached clone of a bind mount's source. Raises FailedPrecondition if the source is missing."""
+    volume, _, subpath = mount.source.partition(SUBPATH_MARK)
+    options = mount_options.parse(mount.options)
+    try:
+        if MAKE_SOURCE in mount.options and not os.path.exists(mount.source):
+            os.makedirs(mount.source, 0o755, exist_ok=True)
+        if subpath:
+            tree = mounts.clone_beneath(volume, subpath)
+        else:
+            tree = mounts.clone_tree(Path(mount.source), recursive="bind" not in options.own)
+    except OSError as error:
+        if subpath:
+            why = "it leads out of the volume" if error.errno == errno.EXDEV else os.strerror(error.errno or 0)
+            raise FailedPrecondition(
+                f"cannot access path {subpath} of the volume on {mount.destination}: {why}",
+                remedy="Make that directory in the volume first.",
+            ) from error
+        why = "this node has no such path" if error.errno == errno.ENOENT else os.strerror(error.errno or 0)
+        raise FailedPrecondition(
+            f"cannot mount {mount.source} on {mount.destination}: {why}",
+            remedy="Make the directory on this node first, or place the service where it exists.",
+        ) from error
+    try:
+        propagation = options.propagation.flag if options.propagation else n.MS_PRIVATE
+        if propagation == n.MS_SHARED:
+            _check_shared(mount.source)
+        is_top_only = TOP_ONLY in mount.options
+        mounts.set_attributes(tree, 0 if is_top_only else options.attributes.set, propagation=propagation)
+        if is_top_only:
+            mounts.change(tree, add=options.attributes.set)
+    except BaseException:
+        os.close(tree)
+        raise
+    return tree
+
+
+def _check_shared(source: str) -> None:
+    """New mounts propagate from a clone back to its source only if the source is shared. Raises FailedPrecondition."""
+    path, point, is_shared = os.path.realpath(source), "", False
+    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
+        words = line.partition(" - ")[0].split()
+        mount_point = re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), words[4])
+        if f"{path}/".startswith(f"{mount_point.rstrip('/')}/") and len(mount_point) >= len(point):
+            point, is_shared = mount_point, any(word.startswith("shared:") for word in words[6:])
+    if not is_shared:
+        raise FailedPrecondition(
+            f"path {source} is mounted on {point} but it is not a shared mount",
+            remedy=f"Make it one on this node: `mount --make-rshared {point}`.",
+        )

@@ -1,0 +1,140 @@
+"""Resolve the host devices that a container gets, with their mounts, variables and cgroup rules. Blocking.
+
+Devices are given by path, by directory, by privileged mode (all of them), or by a device request, which
+`common/specs/cdi.py` resolves. CDI hooks are never executed; NVIDIA's, which link the driver's libraries, are emulated
+here.
+"""
+
+import os
+import posixpath
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+
+from pyswarm.agent_runtime.bundle.runtime_spec import Mount
+from pyswarm.agent_runtime.bundle.spec_linux import Device
+from pyswarm.common.node.device_files import offered_devices
+from pyswarm.common.specs import cdi
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.confinement import Confinement
+
+_EXCLUDED_DEV_ENTRIES = frozenset({"pts", "shm", "fd", "mqueue", ".lxc", ".lxd-mounts", ".udev", "console", "ptmx"})
+"""Entries of the host's /dev that a privileged container does not get, because it has its own."""
+_NVIDIA_HOOKS = ("nvidia-ctk", "nvidia-cdi-hook")
+_NEEDLESS_HOOKS = frozenset({"chmod", "enable-cuda-compat", "disable-device-node-modification"})
+
+
+@dataclass
+class DeviceSet:
+    """`nodes` and `mounts` are by their paths in the container, as `links` are; `rules` are lines of the devices
+    cgroup; `libraries` are directories that the dynamic linker has to search."""
+
+    nodes: dict[str, Device] = field(default_factory=dict)
+    rules: list[str] = field(default_factory=list)
+    mounts: dict[str, Mount] = field(default_factory=dict)
+    env: list[str] = field(default_factory=list)
+    groups: list[int] = field(default_factory=list)
+    links: dict[str, str] = field(default_factory=dict)
+    libraries: list[str] = field(default_factory=list)
+
+    def add(self, node: Device, permissions: str) -> None:
+        self.nodes[node.path] = node
+        if node.type != "p" and permissions != "none":
+            self.rules.append(f"{'b' if node.type == 'b' else 'c'} {node.major}:{node.minor} {permissions or 'rwm'}")
+
+
+def find(wanted: Confinement, root: Path) -> DeviceSet:
+    """Return what a container gets on the node below `root`. Raises FailedPrecondition."""
+    device_set = DeviceSet()
+    for rule in wanted.device_rules:  # a v1 hierarchy takes `a` for every device, whatever numbers follow
+        device_set.rules += [f"{kind}{rule[1:]}" for kind in ("bc" if rule[0] == "a" else rule[0])]
+    if wanted.privileged:
+        device_set.nodes.update({node.path: node for node in _devices_below("/dev", "/dev")})
+    for device in wanted.devices:
+        for node in _devices_at(device.source, device.target or device.source):
+            device_set.add(node, device.permissions)
+    offered = offered_devices(root) if wanted.device_requests else []
+    devices = [device for request in wanted.device_requests for device in cdi.select_devices(request, offered)]
+    for edits in dict.fromkeys((*(each.shared for each in devices), *(each.edits for each in devices))):
+        _apply_cdi_edits(edits, device_set)
+    return device_set
+
+
+def _devices_at(source: str, target: str) -> list[Device]:
+    try:
+        status = os.stat(source)
+        nodes = list(_devices_below(source, target)) if stat.S_ISDIR(status.st_mode) else list(_node(target, status))
+        why = "not a device node"
+    except OSError as error:
+        nodes, why = [], os.strerror(error.errno or 0).lower()
+    if not nodes:
+        raise FailedPrecondition(
+            f'error gathering device information while adding custom device "{source}": {why}',
+            remedy="Name a device of this node, or place the service where it exists.",
+        )
+    return nodes
+
+
+def _devices_below(folder: str, target: str) -> Iterator[Device]:
+    for directory, folders, files in os.walk(folder):
+        folders[:] = sorted(set(folders) - _EXCLUDED_DEV_ENTRIES)
+        for name in sorted(set(files) - _EXCLUDED_DEV_ENTRIES):
+            path = posixpath.join(directory, name)
+            try:
+                status = os.lstat(path)
+            except FileNotFoundError:
+                continue  # unplugged just now
+            yield from _node(posixpath.join(target, posixpath.relpath(path, folder)), status)
+
+
+def _node(path: str, status: os.stat_result) -> Iterator[Device]:
+    kind = "c" if stat.S_ISCHR(status.st_mode) else "b" if stat.S_ISBLK(status.st_mode) else ""
+    if kind:
+        numbers, mode = (os.major(status.st_rdev), os.minor(status.st_rdev)), stat.S_IMODE(status.st_mode)
+        yield Device(posixpath.normpath(path), kind, *numbers, mode, status.st_uid, status.st_gid)
+
+
+def _apply_cdi_edits(edits: cdi.ContainerEdits, device_set: DeviceSet) -> None:
+    device_set.env += edits.env or ()
+    device_set.groups += filter(None, edits.additional_gids or ())
+    for node in edits.device_nodes or ():
+        is_described = node.type == "p" or (node.type in ("b", "c", "u") and node.major)
+        known = Device(node.path, node.type, node.major, node.minor)
+        for base in [known] if is_described else _devices_at(node.host_path or node.path, node.path):
+            mode = base.file_mode if node.file_mode is None else node.file_mode
+            owner = (base.uid if node.uid is None else node.uid, base.gid if node.gid is None else node.gid)
+            device_set.add(Device(base.path, base.type, base.major, base.minor, mode, *owner), node.permissions)
+    for mount in edits.mounts or ():
+        options = mount.options or ()
+        kind = "bind" if {"bind", "rbind"} & set(options) else mount.type or "bind"
+        device_set.mounts[mount.container_path] = Mount(mount.container_path, kind, mount.host_path, options)
+    for hook in edits.hooks or ():
+        _emulate_hook(hook, device_set)
+
+
+def _emulate_hook(hook: cdi.Hook, device_set: DeviceSet) -> None:
+    words = [word for word in (hook.args or ())[1:] if word != "hook"]
+    task = words[0] if words and posixpath.basename(hook.path) in _NVIDIA_HOOKS else ""
+    if task == "create-symlinks":
+        pairs = (value.partition("::") for flag, value in pairwise(words) if flag == "--link")
+        device_set.links.update({link: target for target, _, link in pairs})
+    elif task == "update-ldcache":
+        device_set.libraries += [value for flag, value in pairwise(words) if flag == "--folder"]
+        device_set.links.update(_library_names(device_set))
+    elif task not in _NEEDLESS_HOOKS:
+        raise FailedPrecondition(
+            f"CDI device injection failed: the hook {hook.path} {task} is not supported",
+            remedy="Describe the device without it, by device nodes, mounts and variables.",
+        )
+
+
+def _library_names(device_set: DeviceSet) -> Iterator[tuple[str, str]]:
+    """Yield the links that ldconfig would make: it has made the same beside the libraries on the node."""
+    mounted = {mount.source: mount.destination for mount in device_set.mounts.values() if ".so" in mount.source}
+    for folder in sorted({Path(source).parent for source in mounted}):
+        for link in folder.glob("*.so.*"):
+            inside = mounted.get(str(folder / os.readlink(link))) if link.is_symlink() else None
+            if inside is not None and str(link) not in mounted:
+                yield posixpath.join(posixpath.dirname(inside), link.name), posixpath.basename(inside)

@@ -1,0 +1,1 @@
+"""Exec: start additional processes in a running container and stream their input and output."""

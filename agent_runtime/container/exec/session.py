@@ -1,0 +1,96 @@
+"""An exec session: stream a process's input, output and exit status.
+
+The session lasts as long as the process, not as long as its client. After the client disconnects, output is still read
+and discarded, so a full or broken pipe neither blocks nor kills the process.
+"""
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator
+
+from pyswarm.agent_runtime.container.exec.launcher import ExecProcess
+from pyswarm.agent_runtime.container.exec.streams import ExecStreams
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, parse_signal
+from pyswarm.agent_runtime.kernel.process import exit_code
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+_MAX_QUEUED_CHUNKS = 16
+"""How many chunks of output are queued for the client before the process is blocked."""
+
+
+class ExecSession:
+    """Owns `streams` from now on. `tasks` must outlive it. The process is killed after `timeout_seconds`, if given."""
+
+    def __init__(
+        self,
+        running: ExecProcess,
+        streams: ExecStreams,
+        tasks: asyncio.TaskGroup,
+        *,
+        timeout_seconds: float | None = None,
+    ) -> None:
+        self._running = running
+        self._timeout_seconds = timeout_seconds
+        self._timed_out = False
+        self._streams = streams
+        self._output: asyncio.Queue[pb.ExecOutput] = asyncio.Queue(_MAX_QUEUED_CHUNKS)
+        self._has_client = True
+        self.task = tasks.create_task(self._run())
+
+    async def _run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as pumps:
+                for name in self._streams.outputs:
+                    pumps.create_task(self._pump(name))
+                status = await self._wait_for_exit()
+                self._streams.process_ended()
+            code = LOST_EXIT_CODE if status is None else exit_code(status)
+            error = "its exit status was lost: the spawner died" if status is None else ""
+            end = pb.ExecEnd(exit_code=code, error=error, timed_out=self._timed_out)
+            await self._send(pb.ExecOutput(end=end))
+        finally:
+            self._streams.close()
+
+    async def _wait_for_exit(self) -> int | None:
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                return await asyncio.shield(self._running.ended)
+        except TimeoutError:
+            self._timed_out = True
+            self._running.signal(signal.SIGKILL)
+        return await self._running.ended
+
+    async def _pump(self, name: str) -> None:
+        while data := await self._streams.read(name):
+            await self._send(pb.ExecOutput(stdout=data) if name == "stdout" else pb.ExecOutput(stderr=data))
+
+    async def _send(self, output: pb.ExecOutput) -> None:
+        if self._has_client:
+            await self._output.put(output)
+
+    async def outputs(self) -> AsyncIterator[pb.ExecOutput]:
+        """Yield the process's output, and finally its exit status."""
+        while True:
+            output = await self._output.get()
+            yield output
+            if output.WhichOneof("kind") == "end":
+                return
+
+    def abandon(self) -> None:
+        """The client has disconnected: let the process run on, and discard its output."""
+        self._has_client = False
+        while not self._output.empty():
+            self._output.get_nowait()  # unblocks a pump that waits for space in the queue
+
+    async def feed(self, inputs: AsyncIterator[pb.ExecInput]) -> None:
+        """Forward the client's input to the process, until the client's stream ends."""
+        async for message in inputs:
+            kind = message.WhichOneof("kind")
+            if kind == "data":
+                await self._streams.write(message.data)
+            elif kind == "close" and not self._streams.is_tty:
+                self._streams.close_stdin()
+            elif kind == "resize":
+                self._streams.resize(message.resize.rows, message.resize.columns)
+            elif kind == "signal":
+                self._running.signal(parse_signal(message.signal))

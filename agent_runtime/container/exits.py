@@ -1,0 +1,155 @@
+"""Handle container exits: save the last output and the exit status, wake waiters, clean up.
+
+An exit is handled as soon as it is known, without taking the container's lock. The spawner reports it, or the kernel
+does for a container that has outlived its spawner.
+"""
+
+import asyncio
+import os
+
+from pyswarm.agent_runtime.container.changes import Ended, HasExited, OomKilled
+from pyswarm.agent_runtime.container.entry import Entry
+from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.container.launch import Launcher
+from pyswarm.agent_runtime.container.lifecycle import Action
+from pyswarm.agent_runtime.container.oom_watch import OomWatch
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Exited, ExitRecord
+from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
+from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
+from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.process import exit_code
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+
+log = get_logger(__name__)
+
+
+class ExitHandler:
+    """`tasks` owns the background tasks."""
+
+    def __init__(
+        self,
+        *,
+        inventory: Inventory,
+        state: StateDirectory,
+        cgroups: Cgroups,
+        launcher: Launcher,
+        spawner: SpawnerClient,
+        exits: ExitWatch,
+        ooms: OomWatch,
+        clock: Clock,
+        tasks: asyncio.TaskGroup,
+    ) -> None:
+        self._inventory = inventory
+        self._state = state
+        self._cgroups = cgroups
+        self._launcher = launcher
+        self._spawner = spawner
+        self._exits = exits
+        self._ooms = ooms
+        self._clock = clock
+        self._tasks = tasks
+
+    def on_exit(self, container_id: str, ended: ExitRecord | None) -> None:
+        """The spawner reports a container's exit. It has written the exit record to disk, and mostly passes
+        it as well.
+        """
+        self._on_exit(container_id, Exited(ended))
+
+    def _on_exit(self, container_id: str, exited: Exited) -> None:
+        entry = self._inventory.find(container_id)
+        if entry is None or _is_from_failed_start(entry):
+            self.release(container_id)
+        else:
+            self.follow_up(entry, self._inventory.apply(entry, HasExited(exited)))
+
+    def follow_up(self, entry: Entry, action: Action) -> None:
+        """Carry out the state machine's action after a container has started or exited."""
+        if action is Action.SETTLE:
+            self._tasks.create_task(self._finalize(entry))
+        elif action is Action.WATCH:
+            self._ooms.watch(entry.record.id, reported=entry.record.oom_kills)
+            if entry.record.id not in self._spawner.owned:
+                self.watch_orphan(entry)
+        elif action is Action.RELEASE:
+            self.release(entry.record.id)
+
+    def watch_orphan(self, entry: Entry) -> None:
+        """Watch for the exit of a container whose spawner is gone."""
+        container_id = entry.record.id
+        if entry.pidfd is None or self._state.exit_record(container_id) is not None:
+            self._on_exit(container_id, Exited())
+            return
+        log.info("watching a container without its spawner", container=container_id, pid=entry.record.process)
+        self._exits.watch(entry.pidfd, lambda status: self._on_exit(container_id, Exited(status=status)))
+
+    def release(self, container_id: str) -> None:
+        """Let the spawner forget a container, without waiting for it."""
+        self._tasks.create_task(self._release(container_id))
+
+    async def _release(self, container_id: str) -> None:
+        try:
+            await self._spawner.release(container_id)
+        except SwarmError as error:
+            log.info("failed to release the container: the spawner has died", container=container_id, error=error)
+
+    async def _finalize(self, entry: Entry) -> None:
+        """Save an exited container's last output, exit code and OOM kills, then remove its cgroup."""
+        container_id, exited = entry.record.id, entry.record.exited
+        assert exited is not None, container_id
+        record = exited.record or self._state.exit_record(container_id)
+        status = exited.status if record is None else record.status
+        await entry.drain_output()
+        entry.close_output()
+        self._ooms.forget(container_id)
+        if (kills := self._cgroups.oom_kills(container_id)) > entry.record.oom_kills:
+            self.on_oom_kill(container_id, kills)
+        outcome = ContainerOutcome(
+            exit_code=LOST_EXIT_CODE if status is None else exit_code(status),
+            finished_at=record.finished_at if record else self._clock.now(),
+            oom_killed=entry.record.oom_kills > 0,
+            error=_exit_error(status, record) or entry.stop_reason,
+        )
+        # The record of the spawner is enough where the container is about to be removed.
+        self._end(entry, outcome, write=record is None or not entry.remove_on_exit)
+        await self._launcher.discard_cgroup(container_id)
+        await self._release(container_id)
+        entry.cleaned.set()
+
+    def finish_without_cleanup(self, entry: Entry, outcome: ContainerOutcome) -> None:
+        """Record the end of a container that never ran, or that has nothing left to clean up."""
+        self._end(entry, outcome, write=True)
+        entry.cleaned.set()
+
+    def _end(self, entry: Entry, outcome: ContainerOutcome, *, write: bool) -> None:
+        try:
+            if write:
+                self._state.write_outcome(entry.record.id, outcome)
+        except OSError as error:
+            # It is stopped regardless; after a daemon restart, its exit record shows that again.
+            log.error("failed to write the container's exit status", container=entry.record.id, error=error)
+        if self._inventory.apply(entry, Ended(outcome)) is Action.CLOSE:
+            entry.close()
+
+    def on_oom_kill(self, container_id: str, kills: int) -> None:
+        """The kernel has killed a process of a container for its memory limit, `kills` in all."""
+        entry = self._inventory.entry(container_id)
+        try:
+            self._state.write_oom_kills(container_id, kills)
+        except OSError as error:
+            # The next daemon will report it again.
+            log.error("failed to record an OOM kill", container=container_id, error=error)
+        self._inventory.apply(entry, OomKilled(kills))
+
+
+def _is_from_failed_start(entry: Entry) -> bool:
+    """Whether an exited process belongs to an abandoned start, so that its container may be started again."""
+    return entry.record.config.restartable and entry.record.process is None and not entry.is_starting
+
+
+def _exit_error(status: int | None, record: ExitRecord | None) -> str:
+    if record is not None and record.failure is not None:
+        return f"it could not be started: {os.strerror(record.failure[1])}"
+    return "its exit status was lost: the spawner died and this kernel keeps none" if status is None else ""

@@ -1,0 +1,98 @@
+"""Compute a container's effective mounts: its own, those of `volumes_from`, and its image's volumes. Pure."""
+
+import posixpath
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from pyswarm.agent_runtime.bundle import build
+from pyswarm.agent_runtime.container.mounts.anonymous_volumes import anonymous_volume_name
+from pyswarm.agent_runtime.container.record import ContainerRecord, copy_of
+from pyswarm.agent_runtime.volume.declared import mounts_of
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2 as types
+
+
+class ResolvedMounts(NamedTuple):
+    """A config with all mounts resolved, and the generated names of its anonymous volumes."""
+
+    config: pb.ContainerConfig
+    anonymous: tuple[str, ...]
+
+
+def resolve_mounts(
+    record: ContainerRecord, record_of: Callable[[str], ContainerRecord], *, private: str
+) -> ResolvedMounts:
+    """Return a new container's config with the mounts of `volumes_from` added and, if it `keeps_volumes`, a name for
+    each volume. Other containers' mounts below `private`, their secrets and configs, are not inherited.
+
+    Raises InvalidArgument, and whatever `record_of` raises.
+    """
+    if not record.config.volumes_from and not record.config.keeps_volumes:
+        return ResolvedMounts(record.config, ())
+    config = copy_of(record.config)
+    inherited = {
+        _target(each.mount): each
+        for text in config.volumes_from
+        for each in _mounts_from(text, record_of)
+        if not each.mount.source.startswith(f"{private}/")
+    }
+    # Docker's precedence: an explicit source first, then inherited mounts, then an anonymous volume.
+    own = [each for each in record.config.mounts if not _is_anonymous(each) or _target(each) not in inherited]
+    targets = {_target(each) for each in own}
+    others = [each for target, each in inherited.items() if target not in targets]
+    del config.mounts[:]
+    config.mounts.extend([*own, *(each.mount for each in others)])
+    anonymous = [each.mount.source for each in others if each.anonymous]
+    if config.keeps_volumes:
+        config.mounts.extend(mounts_of(config, record.created.image)[len(config.mounts) :])
+        for mount in filter(_is_anonymous, config.mounts):
+            mount.source = anonymous_volume_name(record.id, mount.target)
+            anonymous.append(mount.source)
+    return ResolvedMounts(config, tuple(anonymous))
+
+
+def _mounts_from(text: str, record_of: Callable[[str], ContainerRecord]) -> Iterator[pb.MountInForce]:
+    container_id, colon, mode = text.partition(":")
+    if colon and mode not in ("ro", "rw"):
+        raise InvalidArgument(
+            f"invalid mode: {mode}", remedy="Take volumes from CONTAINER, CONTAINER:ro or CONTAINER:rw."
+        )
+    other = record_of(container_id)
+    for each in other.mounts:
+        if each.mount.type == types.TMPFS:
+            continue
+        taken = copy_of(each)
+        taken.mount.read_only = each.mount.read_only or mode == "ro"
+        if each.anonymous and each.mount.source not in other.created.anonymous:
+            # It is stored in the other container's directory, and is removed with it.
+            bound = types.Mount(type=types.BIND, source=each.directory, target=each.mount.target)
+            bound.read_only = taken.mount.read_only
+            taken = pb.MountInForce(mount=bound)
+        elif each.mount.type == types.VOLUME:
+            taken.mount.no_copy = True
+        yield taken
+
+
+def describe_mounts(
+    record: ContainerRecord, host: build.HostInfo, driver_of: Callable[[str], str]
+) -> tuple[pb.MountInForce, ...]:
+    """Return all mounts of a container as the API reports them. `driver_of` returns the driver of a named volume."""
+    effective = []
+    for mount in mounts_of(record.config, record.created.image):
+        message = pb.MountInForce(mount=mount, directory=mount.source if mount.type == types.BIND else "")
+        if mount.type == types.VOLUME:
+            message.directory = build.volume_directory(record.id, mount, host)
+            message.anonymous = not mount.source or mount.source in record.created.anonymous
+            message.driver = mount.volume.driver or driver_of(mount.source)
+            message.mount.source = mount.source or anonymous_volume_name(record.id, mount.target)
+        effective.append(message)
+    return tuple(effective)
+
+
+def _is_anonymous(mount: types.Mount) -> bool:
+    return mount.type == types.VOLUME and not mount.source
+
+
+def _target(mount: types.Mount) -> str:
+    return posixpath.normpath(mount.target)

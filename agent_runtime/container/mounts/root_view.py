@@ -1,0 +1,120 @@
+"""Open a container's file system, with its mounts, as its own processes see it. Blocking.
+
+For a running container, its mount namespace is entered. For a stopped one, its layers and mounts are reassembled in a
+private namespace. Both happen in a short-lived thread that does nothing else, because anything it opened or imported by
+path would come from the container (CVE-2019-14271).
+"""
+
+import os
+import posixpath
+import stat
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from pyswarm.agent_runtime.bundle import build
+from pyswarm.agent_runtime.bundle.runtime_spec import Mount
+from pyswarm.agent_runtime.container.descriptors import bind_source
+from pyswarm.agent_runtime.container.prepare import Preparer
+from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.agent_runtime.kernel import mounts, rootfs_files
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unshare
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import FailedPrecondition
+
+log = get_logger(__name__)
+
+_ROOT = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+_IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
+_KERNEL_TREES = ("/dev/", "/proc/", "/sys/")
+_BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
+
+
+def view_of_process(pidfd: int, opened: list[int]) -> int:
+    """Return the root directory of a container's mount namespace, even if its main process has changed its root since.
+
+    Descriptors to close afterwards are added to `opened`. Raises ProcessLookupError if the process has exited.
+    """
+
+    def enter() -> int:
+        unshare(n.CLONE_FS)
+        syscall("setns", pidfd, n.CLONE_NEWNS)
+        return os.open("/", _ROOT)
+
+    return _open_in_thread(enter, opened)
+
+
+def view_of_files(preparer: Preparer, record: ContainerRecord, opened: list[int], *, to_write: bool = False) -> int:
+    """Return the root directory of a container without processes. What is to be closed afterwards goes to `opened`."""
+
+    def assemble() -> int:
+        unshare(n.CLONE_NEWNS)
+        mount("", "/", "", n.MS_REC | n.MS_SLAVE)
+        root = _attached_rootfs(preparer, record, to_write=to_write)
+        for wanted in build.build(record.id, record.config, record.created.image, preparer.host).mounts:
+            if wanted.type == "bind":
+                _attach(wanted, root, create_mount_point=record.config.restartable)
+        if record.config.read_only:
+            mounts.change(root, add=n.MOUNT_ATTR_RDONLY)
+        return root
+
+    return _open_in_thread(assemble, opened)
+
+
+def _open_in_thread(enter: Callable[[], int], opened: list[int]) -> int:
+    def look() -> int:
+        namespaces = os.open("/proc/thread-self/ns", _ROOT)
+        opened.append(namespaces)
+        opened.append(enter())
+        # A namespace's mounts disappear once no process is in it or has it open.
+        opened.append(os.open("mnt", os.O_RDONLY | os.O_CLOEXEC, dir_fd=namespaces))
+        return opened[-2]
+
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(look).result()
+
+
+def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: bool) -> int:
+    folder = preparer.state.path(record.id)
+    root, point = preparer.overlay(record, str(folder), only_to_read=not to_write), folder / "rootfs"
+    point.mkdir(exist_ok=True)
+    syscall("move_mount", root, b"", n.AT_FDCWD, os.fsencode(point), n.MOVE_MOUNT_F_EMPTY_PATH)
+    return root
+
+
+def _attach(wanted: Mount, root: int, *, create_mount_point: bool) -> None:
+    """Attach a bind mount from the host. A source that no longer exists, such as a task's secrets, is skipped.
+
+    `create_mount_point`: the container may never have run, so the mount point may be missing.
+    """
+    try:
+        tree = bind_source(wanted)
+    except FailedPrecondition as error:
+        log.info("leaving out a mount of a container that has ended", target=wanted.destination, error=error)
+        return
+    try:
+        if create_mount_point and not wanted.destination.startswith(_KERNEL_TREES):
+            _create_mount_point(root, wanted.destination, is_directory=stat.S_ISDIR(os.fstat(tree).st_mode))
+        target = openat2(root, wanted.destination, os.O_PATH | os.O_CLOEXEC, resolve=_IN_ROOT)
+        try:
+            syscall("move_mount", tree, b"", target, b"", _BOTH_EMPTY)
+        finally:
+            os.close(target)
+    except FileNotFoundError:
+        return  # it was below something that only its processes had, such as /dev
+    finally:
+        os.close(tree)
+
+
+def _create_mount_point(root: int, path: str, *, is_directory: bool) -> None:
+    folder, name = posixpath.split(rootfs_files.follow_links(root, path))
+    parent = rootfs_files.make_directory(root, folder)
+    try:
+        with suppress(FileExistsError):
+            if is_directory:
+                os.mkdir(name or ".", 0o755, dir_fd=parent)
+            else:
+                os.mknod(name or ".", stat.S_IFREG | 0o644, dir_fd=parent)
+    finally:
+        os.close(parent)

@@ -1,0 +1,166 @@
+"""Apply a container's `Confinement` and `Tuning` on this node: devices, cgroup, seccomp filter. Blocking.
+
+Imported only when a container has either; `prepare.py` does what is the same for all containers.
+"""
+
+import os
+import posixpath
+import stat
+import threading
+from collections.abc import Callable
+from functools import cached_property, lru_cache
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from pyswarm.agent_runtime.bundle import cgroup_files
+from pyswarm.agent_runtime.bundle import tuning as tuned
+from pyswarm.agent_runtime.bundle.build import HostInfo, limits_of
+from pyswarm.agent_runtime.bundle.docker_seccomp import seccomp_of
+from pyswarm.agent_runtime.bundle.runtime_spec import Spec
+from pyswarm.agent_runtime.container import devices as node_devices
+from pyswarm.agent_runtime.container import shared_namespaces
+from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel import rootfs_files
+from pyswarm.agent_runtime.kernel.cgroups import custom
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.process import kernel_version
+from pyswarm.agent_runtime.kernel.seccomp.oci_config import compile_config
+from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
+from pyswarm.common.rules import kernel_support
+from pyswarm.common.validation.confinement import confinement_problems, tuning_problems
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.model.confinement import OF_CONTAINER, UNCONFINED, Confinement, Tuning
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2 as types
+
+_HAS_APPARMOR = Path("/sys/module/apparmor/parameters/enabled")
+_compiling = threading.Lock()
+
+
+class PrivilegeSetup:
+    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostInfo, caps: ContainerCaps | None) -> None:
+        self._cgroups = cgroups
+        self._state = state
+        self._host = host
+        self._caps = caps
+
+    @cached_property
+    def lacks(self) -> frozenset[str]:
+        return custom.missing_features(self._cgroups)
+
+    def check(self, config: pb.ContainerConfig) -> None:
+        """Raise InvalidArgument for a configuration that is invalid or that this host does not support."""
+        wanted = from_message(config.confinement, Confinement)
+        raise_if_any("the container", confinement_problems(wanted))
+        self._check_tuning(from_message(config.tuning, Tuning), config.limits)
+        if wanted.seccomp not in ("", UNCONFINED):
+            seccomp_of(wanted.seccomp, (), n.ARCHITECTURE, kernel_version())
+        is_named = wanted.apparmor not in ("", UNCONFINED)
+        if is_named and not (_HAS_APPARMOR.exists() and _HAS_APPARMOR.read_text().startswith("Y")):
+            raise InvalidArgument(
+                f"the AppArmor profile {wanted.apparmor} cannot be applied: this node has no AppArmor",
+                remedy="Leave the profile out, or boot the node with AppArmor.",
+            )
+
+    def _check_tuning(self, tuning: Tuning, limits: types.Resources) -> None:
+        raise_if_any("the container", tuning_problems(tuning, from_message(limits, Resources)))
+        has_sets = (tuning.cpuset_cpus or tuning.cpuset_mems) and kernel_support.CPUSET not in self.lacks
+        sets = {what: custom.available(self._cgroups, what) for what in ("cpus", "mems") if has_sets}
+        tuned.check_kernel(tuning, self.lacks, sets)
+        custom.parent_for(self._cgroups, tuning.cgroup_parent)
+
+    def make_cgroup(self, container_id: str, config: pb.ContainerConfig) -> node_devices.DeviceSet:
+        """Make a container's cgroup; return the devices that it may use there. Raises SwarmError, OSError."""
+        wanted, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
+        devices, limits = node_devices.find(wanted, Path(self._host.root)), limits_of(config.limits)
+        if wanted.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
+            parent = custom.parent_for(self._cgroups, tuning.cgroup_parent)
+            rules = None if wanted.privileged else devices.rules
+            custom.create_separate(self._cgroups, container_id, parent, limits, rules)
+            if self._caps is not None:
+                self._caps.cap_new(container_id)
+        else:
+            self._cgroups.create(container_id, limits)
+        self.tune(container_id, config.tuning)
+        return devices
+
+    def updated_tuning(self, old: types.Tuning, given: types.Tuning, limits: types.Resources) -> types.Tuning:
+        """Return a container's tuning with an update applied. Raises InvalidArgument."""
+        tuning = tuned.updated(from_message(old, Tuning), from_message(given, Tuning))
+        self._check_tuning(tuning, limits)
+        return to_message(tuning, types.Tuning)
+
+    def tune(self, container_id: str, message: types.Tuning) -> None:
+        """Write a tuning to the container's cgroup. Raises FailedPrecondition."""
+        tuning = kernel_support.without_unsupported(from_message(message, Tuning), self.lacks)
+        resources = tuned.resources_of(tuning, {each.path: _block_device(each.path) for each in tuning.device_limits})
+        files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
+        custom.tune(self._cgroups, container_id, *files)
+
+    def add_devices(self, spec: Spec, devices: node_devices.DeviceSet, rootfs: int) -> Spec:
+        """Return the spec with the devices and their mounts, variables and groups. Their symlinks are created in
+        `rootfs`.
+        """
+        for link, target in devices.links.items():
+            rootfs_files.write_files(rootfs, posixpath.dirname(link), {}, {posixpath.basename(link): target})
+        env = {line.partition("=")[0]: line for line in (*spec.process.env, *devices.env)}
+        if devices.libraries:
+            own = env.get("LD_LIBRARY_PATH", "").partition("=")[2]
+            env["LD_LIBRARY_PATH"] = f"LD_LIBRARY_PATH={':'.join(filter(None, (own, *devices.libraries)))}"
+        user = spec.process.user
+        user = replace(user, additional_gids=tuple(dict.fromkeys((*user.additional_gids, *devices.groups))))
+        return replace(
+            spec,
+            process=replace(spec.process, env=tuple(env.values()), user=user),
+            mounts=(*spec.mounts, *devices.mounts.values()),
+            linux=replace(spec.linux, devices=tuple(devices.nodes.values())),
+        )
+
+    def open_shared(self, spec: Spec, keep: Callable[[int], int]) -> dict[str, int]:
+        """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
+        opened = {
+            f"namespace {each.type}": keep(shared_namespaces.first_process(self._state, each.path, each.type))
+            for each in spec.linux.namespaces
+            if each.path.startswith(OF_CONTAINER)
+        }
+        for at, mount in enumerate(spec.mounts):
+            if mount.source.startswith(OF_CONTAINER):
+                opened[f"mounts[{at}]"] = keep(shared_namespaces.shared_memory(opened["namespace ipc"]))
+        return opened
+
+    def own_cgroups(self, container_id: str) -> dict[str, Path]:
+        """Return the cgroup directories of a container with a separate cgroup, keyed by the names under which it sees
+        them.
+        """
+        place = self._cgroups.path_of(container_id)
+        return {name: top / place for name, top in self._cgroups.privileged_view.items()}
+
+    def filter_for(self, wanted: types.Confinement, capabilities: frozenset[str]) -> bytes:
+        """Return the BPF program of a container that does not use the default filter; empty if it is unconfined."""
+        return b"" if wanted.seccomp in ("", UNCONFINED) else _compiled(wanted.seccomp, capabilities)
+
+
+@lru_cache(maxsize=16)
+def _compiled(text: str, capabilities: frozenset[str]) -> bytes:
+    seccomp = seccomp_of(text, capabilities, n.ARCHITECTURE, kernel_version())
+    try:
+        with _compiling:
+            return b"" if seccomp is None else compile_config(seccomp)
+    except ValueError as error:
+        raise InvalidArgument(f"the seccomp profile is refused: {error}", remedy="Correct the profile.") from error
+
+
+def _block_device(path: str) -> tuple[int, int]:
+    try:
+        status = os.stat(path)
+        why = "" if stat.S_ISBLK(status.st_mode) else "it is no block device"
+    except OSError as error:
+        why = os.strerror(error.errno or 0).lower()
+    if why:
+        raise FailedPrecondition(f"cannot limit the I/O of {path}: {why}", remedy="Name a disk of this node.")
+    return os.major(status.st_rdev), os.minor(status.st_rdev)

@@ -1,0 +1,1 @@
+"""Container statistics: resource usage and process lists, read from cgroups and /proc."""

@@ -1,0 +1,1 @@
+"""Saved images: read and write the archives of `docker save` and OCI image layouts."""

@@ -1,0 +1,64 @@
+"""`image save`: stream images as an archive, reassembling their layers. `layout.py` defines the archive's contents."""
+
+from collections.abc import Generator, Iterable, Iterator, Sequence
+
+from pyswarm.agent_runtime.image.archive.layout import END, ImageToSave, files_of, header_of, padding_of
+from pyswarm.agent_runtime.image.catalogue import Catalogue
+from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.proto.errors import InvalidReference
+
+_CHUNK_BYTES = 1 << 20
+
+
+def save_images(catalogue: Catalogue, layers: LayerStore, wanted: Sequence[str]) -> Iterator[bytes]:
+    """Yield an archive of images, in chunks of any size. Blocks. Raises NotFound, WrongDigest."""
+    names: dict[str, list[str]] = {}
+    for each in wanted:
+        for digest, name in _images_of(catalogue, each):
+            names.setdefault(digest, []).extend([name] if name else [])
+    images: list[ImageToSave] = []
+    chains: dict[str, str] = {}
+    sizes: dict[str, int] = {}
+    for digest, given in names.items():
+        info = catalogue.info(digest)
+        images.append(ImageToSave(catalogue.config_of(digest), info.diff_ids, tuple(sorted(set(given)))))
+        chains.update(zip(info.diff_ids, info.chains, strict=True))
+        sizes.update({diff_id: layers.recipes.sizes(diff_id)[0] for diff_id in info.diff_ids})
+    for file in files_of(images, sizes):
+        yield header_of(file)
+        if file.diff_id:
+            yield from layers.archive(chains[file.diff_id], file.diff_id)
+        else:
+            yield file.content
+        yield padding_of(file)
+    yield END
+
+
+def _images_of(catalogue: Catalogue, wanted: str) -> Iterator[tuple[str, str]]:
+    """Yield pairs of manifest digest and name to save it under. A repository without a tag may match several images."""
+    try:
+        reference = parse_reference(wanted)
+        is_repository = not reference.digest and not wanted.endswith(f":{reference.tag}")
+    except InvalidReference:
+        is_repository = False
+    if is_repository and (tagged := catalogue.references.tagged(reference.name)):
+        for name in tagged:
+            yield catalogue.find(name)[0], name
+        return
+    digest, named = catalogue.find(catalogue.pinned(wanted) or wanted)
+    name, at, _ = named.partition("@")
+    # An image pulled by digest alone has no tag to be saved with.
+    yield digest, name if not at or ":" in name.rpartition("/")[2] else ""
+
+
+def rechunked(parts: Iterable[bytes]) -> Generator[bytes]:
+    """Yield the same bytes in chunks of at least a megabyte, except for the last."""
+    buffer = bytearray()
+    for part in parts:
+        buffer += part
+        if len(buffer) >= _CHUNK_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+    if buffer:
+        yield bytes(buffer)

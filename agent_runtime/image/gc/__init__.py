@@ -1,0 +1,1 @@
+"""Image garbage collection: the eviction policy, the collector, and the monitor of free disk space."""

@@ -1,0 +1,99 @@
+"""Image garbage collection policy: which images to remove from a full disk, and why the others stay. Pure.
+
+Only images that can be fetched again are removed: either the cluster delivered the image for a task, or its registry
+confirms just beforehand that it has this exact image. `gc_tuning.py` carries out the decisions.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+
+UNUSED_SECONDS = 3600.0
+"""An image pulled or run this recently is likely to be needed again, for example by the next step of a script."""
+SLACK_PERCENT = 5
+"""Space is freed to this far below the mark, so that not every pull evicts another image."""
+
+
+class Candidate(Struct, frozen=True):
+    """An image considered for removal. `needed_by` is, for example, "a container". `sources` are its REPOSITORY@DIGEST
+    names in registries. `is_copy`: it was fetched for a task and never tagged here. `refusal`: why its registry did not
+    confirm it.
+    """
+
+    id: str
+    chains: tuple[str, ...]
+    repositories: tuple[str, ...] = ()
+    sources: tuple[str, ...] = ()
+    used_at: float = 0.0
+    needed_by: str = ""
+    is_copy: bool = False
+    refusal: str = ""
+
+
+class DiskUsage(Struct, frozen=True):
+    """Usage of a file system, as `df` counts it: blocks reserved for root are neither used nor free."""
+
+    used_bytes: int
+    free_bytes: int
+
+    def above(self, percent: int) -> int:
+        """Return by how many bytes usage exceeds `percent` of the total."""
+        return max(0, self.used_bytes - (self.used_bytes + self.free_bytes) * percent // 100)
+
+
+class Eviction(Struct, frozen=True):
+    """`frees` is the number of bytes freed by removing the image, once those before it are removed."""
+
+    image: Candidate
+    frees: int
+
+
+def retention_reason(image: Candidate, *, now: float) -> str:
+    """Return why an image must stay, or "" if it may be removed."""
+    if image.needed_by:
+        return f"needed by {image.needed_by}"
+    if not image.is_copy:
+        if not image.sources:
+            return "no registry is known to have it"
+        if not {source.partition("@")[0] for source in image.sources}.issuperset(image.repositories):
+            return "has a name that no registry knows"
+        if image.refusal:
+            return image.refusal
+    return "used within the last hour" if now - image.used_at < UNUSED_SECONDS else ""
+
+
+def eviction_order(images: Sequence[Candidate], layer_bytes: Mapping[str, int], *, now: float) -> list[Eviction]:
+    """Return the removable images, least recently used first.
+
+    An image whose layers all belong to images that stay is left out, since removing it would free nothing.
+    """
+    removable, held = [], set[str]()
+    for image in images:
+        if retention_reason(image, now=now):
+            held.update(image.chains)
+        else:
+            removable.append(image)
+    users = Counter(chain for image in removable for chain in image.chains)
+    evictions = []
+    for image in sorted(removable, key=lambda each: (each.used_at, each.id)):
+        if unheld := [chain for chain in image.chains if chain not in held]:
+            users.subtract(unheld)
+            evictions.append(Eviction(image, sum(layer_bytes.get(chain, 0) for chain in unheld if not users[chain])))
+    return evictions
+
+
+def bytes_to_free(disk: DiskUsage, mark_percent: int) -> int:
+    """Return how many bytes must be freed. A mark of 0 disables collection."""
+    return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
+
+
+def select_evictions(evictions: Sequence[Eviction], wanted_bytes: int) -> list[Eviction]:
+    """Return the shortest prefix that frees `wanted_bytes`, or all evictions if they do not suffice."""
+    selected = []
+    for eviction in evictions:
+        if wanted_bytes <= 0:
+            break
+        selected.append(eviction)
+        wanted_bytes -= eviction.frees
+    return selected

@@ -1,0 +1,326 @@
+"""Extract a layer's tar archive into a directory, with owners, modes, times, attributes and overlayfs whiteouts.
+
+Files copied into a container are extracted the same way, but without whiteouts.
+
+Every path is resolved through `safe_paths.py`, so that `..`, absolute paths, symlinks that point outside and symlinks
+that replace directories cannot touch anything else. `tar_reader.py` reads the archive; `layer_store.py` hashes and
+decompresses it.
+"""
+
+import errno
+import os
+import stat
+import tarfile
+from collections.abc import Sequence
+from contextlib import suppress
+from decimal import Decimal
+from typing import IO, NamedTuple, cast
+
+from pyswarm.agent_runtime.image.layers.file_ops import (
+    change_mode,
+    clear,
+    exists,
+    is_directory,
+    is_whiteout,
+    make_directory,
+    opened_directory,
+    set_opaque,
+)
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer, DirectoryCursor, EntryLocation, parent_of, parts_of
+from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader, content_of, entries, opened_tar
+from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
+
+WHITEOUT = ".wh."
+OPAQUE = ".wh..wh..opq"
+AUFS_METADATA = ".wh..wh."
+
+_PAX_XATTR = "SCHILY.xattr."
+_BAD_ENTRY_ERRNOS = (
+    errno.ENAMETOOLONG,
+    errno.ENOTDIR,
+    errno.EISDIR,
+    errno.EINVAL,
+    errno.ELOOP,
+    errno.EPERM,
+    errno.EEXIST,
+)
+"""Errors with which a file system rejects entries that no file system could hold."""
+
+
+class CopyOptions(NamedTuple):
+    """Options for extracting plain files rather than a layer. With `replaces_kinds`, directories and non-directories
+    may replace each other. `owner` overrides the user and group in the archive.
+    """
+
+    replaces_kinds: bool = False
+    owner: tuple[int, int] | None = None
+
+
+_DEFAULT_COPY_OPTIONS = CopyOptions()
+
+
+def extract(
+    stream: IO[bytes] | TeeReader,
+    directory: int,
+    *,
+    into: str | None = None,
+    recorder: RecipeWriter | None = None,
+    copying: CopyOptions = _DEFAULT_COPY_OPTIONS,
+) -> set[tuple[str, ...]]:
+    """Extract the tar in `stream` under the directory descriptor, which must be readable.
+
+    Return the directories that have no entry of their own; `inherit.py` sets their metadata. With `into`, the archive
+    holds plain files rather than a layer: they are written to that subdirectory according to `copying`, among files
+    that may be in use. `recorder` is given the position of each of a layer's files in the archive.
+
+    Raises BadLayer, and OSError when the disk fails. What was written so far is left in place.
+    """
+    prefix = into.split("/") if into else []
+    try:
+        with opened_tar(stream) as tar, DirectoryCursor(directory) as folders:
+            writer = (
+                _LayerWriter(tar, directory, folders, [], recorder)
+                if into is None
+                else _FileWriter(tar, directory, folders, prefix, copying)
+            )
+            for entry in entries(tar):
+                writer.take(entry)
+            writer.finish()
+            return folders.implied
+    except OSError as error:
+        if error.errno not in _BAD_ENTRY_ERRNOS:
+            raise
+        raise BadLayer(f"the archive has an entry that cannot be made: {error}") from error
+
+
+class _Writer:
+    """Creates what entries describe, replacing whatever is there. `prefix` is their subdirectory."""
+
+    def __init__(
+        self,
+        tar: tarfile.TarFile,
+        directory: int,
+        folders: DirectoryCursor,
+        prefix: list[str],
+        recorder: RecipeWriter | None,
+    ) -> None:
+        self._tar = tar
+        self._directory = directory
+        self._folders = folders
+        self._prefix = prefix
+        self._recorder = recorder
+        self._times: dict[tuple[str, ...], int] = {}
+        """Modification times of directories, in nanoseconds. They are set last, since writing into a directory changes
+        its time.
+        """
+
+    def finish(self) -> None:
+        self._folders.reset()
+        for path in reversed(self._times):
+            # Later entries may have replaced some.
+            with suppress(FileNotFoundError, BadLayer):
+                _set_time(self._directory, list(path), self._times[path])
+
+    def _write_directory(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
+        make_directory(location.parent, location.name)
+        with opened_directory(location.parent, location.name) as made:
+            _set_metadata(entry, made)
+        self._folders.implied.discard(location.path)
+
+    def _clear(self, location: EntryLocation) -> None:
+        if clear(location.parent, location.name):
+            self._folders.reset()
+            if self._recorder is not None:
+                self._recorder.is_stale = True
+
+    def _write_file(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
+        parent, name = location.parent, location.name
+        if entry.isreg():
+            self._write_regular(entry, location)
+            return
+        if entry.islnk():
+            self._link(entry, parent, name)
+            return
+        if entry.issym():
+            os.symlink(entry.linkname, name, dir_fd=parent)
+        elif entry.ischr() or entry.isblk():
+            kind = stat.S_IFCHR if entry.ischr() else stat.S_IFBLK
+            os.mknod(name, kind | 0o600, os.makedev(entry.devmajor, entry.devminor), dir_fd=parent)
+        elif entry.isfifo():
+            os.mkfifo(name, 0o600, dir_fd=parent)
+        else:
+            raise BadLayer(f"{entry.name} is of an unknown kind")
+        os.chown(name, entry.uid, entry.gid, dir_fd=parent, follow_symlinks=False)
+        if not entry.issym():
+            change_mode(parent, name, entry.mode & 0o7777)
+        _set_attributes(entry, f"/proc/self/fd/{parent}/{name}")
+        os.utime(name, ns=_times(entry), dir_fd=parent, follow_symlinks=False)
+
+    def _write_regular(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+        file = os.open(location.name, flags, 0o600, dir_fd=location.parent)
+        try:
+            if self._recorder is not None:
+                _record(entry, location.path, self._recorder)
+            for chunk in content_of(self._tar, entry):
+                written = 0
+                while written < len(chunk):
+                    written += os.write(file, chunk[written:])
+            _set_metadata(entry, file)
+            os.utime(file, ns=_times(entry))
+        finally:
+            os.close(file)
+
+    def _link(self, entry: tarfile.TarInfo, parent: int, name: str) -> None:
+        target = parts_of(entry.linkname)
+        if not target:
+            raise BadLayer(f"{entry.name} is a hard link to nothing")
+        try:
+            with parent_of(self._directory, [*self._prefix, *target], create=False) as (target_parent, target_name):
+                os.link(target_name, name, src_dir_fd=target_parent, dst_dir_fd=parent, follow_symlinks=False)
+        except FileNotFoundError as error:
+            raise BadLayer(f"{entry.name} is a hard link to {entry.linkname}, which is not in the layer") from error
+
+
+class _LayerWriter(_Writer):
+    """Writes an image layer: the last entry of a name wins, and whiteouts hide files of lower layers."""
+
+    def take(self, entry: tarfile.TarInfo) -> None:
+        self._write(entry)
+        if self._recorder is not None:
+            self._recorder.plain(self._tar.offset)
+
+    def _write(self, entry: tarfile.TarInfo) -> None:
+        parts = parts_of(entry.name)
+        if entry.isdir():
+            self._times[tuple(parts)] = _nanoseconds(entry)
+        if not parts:
+            if entry.isdir():
+                _set_metadata(entry, self._directory)
+                self._folders.implied.discard(())
+            return
+        location = self._folders.locate(parts)
+        if location.name == OPAQUE:
+            with opened_directory(location.parent, ".") as hiding:
+                set_opaque(hiding)
+        elif location.name.startswith(AUFS_METADATA):
+            return
+        elif location.name.startswith(WHITEOUT):
+            self._white_out(location)
+        elif entry.isdir():
+            if not is_directory(location.parent, location.name) and not is_whiteout(location.parent, location.name):
+                self._clear(location)
+                location = self._folders.locate(parts)
+            self._write_directory(entry, location)
+        else:
+            try:
+                self._write_file(entry, location)
+            except FileExistsError:
+                self._clear(location)
+                self._write_file(entry, self._folders.locate(parts))
+
+    def finish(self) -> None:
+        super().finish()
+        # Metadata of the old AUFS storage driver. The files in it only served as hard link targets.
+        for name in os.listdir(self._directory):
+            if name.startswith(AUFS_METADATA):
+                self._clear(EntryLocation(self._directory, name, (name,)))
+
+    def _white_out(self, location: EntryLocation) -> None:
+        """Hide what lower layers have under a name; what this layer has there stays (OCI image-spec, layer.md)."""
+        name = location.name.removeprefix(WHITEOUT)
+        if name in ("", ".", ".."):
+            raise BadLayer("a whiteout in the layer names nothing")
+        if is_directory(location.parent, name):
+            with opened_directory(location.parent, name) as hiding:
+                set_opaque(hiding)
+            self._folders.implied.discard((*location.path[:-1], name))
+            return
+        with suppress(FileExistsError):
+            os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=location.parent)
+
+
+class _FileWriter(_Writer):
+    """Writes files into a container, which may be running and changing them concurrently."""
+
+    def __init__(
+        self, tar: tarfile.TarFile, directory: int, folders: DirectoryCursor, prefix: list[str], copying: CopyOptions
+    ) -> None:
+        super().__init__(tar, directory, folders, prefix, None)
+        self._copying = copying
+
+    def take(self, entry: tarfile.TarInfo) -> None:
+        named = parts_of(entry.name)
+        if not named:
+            return  # the destination itself is left unchanged
+        parts = [*self._prefix, *named]
+        if entry.isdir():
+            self._times[tuple(parts)] = _nanoseconds(entry)
+        self._folders.reset()
+        location = self._folders.locate(parts)
+        if self._copying.owner is not None:
+            entry.uid, entry.gid = self._copying.owner
+        if self._copying.replaces_kinds and entry.isdir() != is_directory(location.parent, location.name):
+            clear(location.parent, location.name)
+        if entry.isdir():
+            if exists(location.parent, location.name) and not is_directory(location.parent, location.name):
+                raise BadLayer(f'cannot overwrite non-directory "{location.name}" with a directory')
+            self._write_directory(entry, location)
+            return
+        if is_directory(location.parent, location.name):
+            raise BadLayer(f'cannot overwrite directory "{location.name}" with a non-directory')
+        clear(location.parent, location.name)
+        self._write_file(entry, location)
+
+
+def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: RecipeWriter) -> None:
+    """Record where a file's content is in the archive. A sparse file has only its data extents there."""
+    start = entry.offset_data
+    extents = cast("Sequence[tuple[int, int]] | None", entry.sparse)
+    for offset, size in extents or ((0, entry.size),):
+        recorder.extent(start, size, path, offset)
+        start += size
+
+
+def _set_metadata(entry: tarfile.TarInfo, descriptor: int) -> None:
+    """Set a file's owner, mode and extended attributes, in this order: each would undo part of the next."""
+    os.fchown(descriptor, entry.uid, entry.gid)
+    os.fchmod(descriptor, entry.mode & 0o7777)
+    _set_attributes(entry, descriptor)
+
+
+def _set_attributes(entry: tarfile.TarInfo, file: int | str) -> None:
+    for key, value in entry.pax_headers.items():
+        attribute = key.removeprefix(_PAX_XATTR)
+        # An image must not control the overlay driver other than through whiteouts.
+        if attribute == key or attribute.startswith("trusted.overlay."):
+            continue
+        try:
+            data = value.encode("utf-8", "surrogateescape")
+            os.setxattr(file, attribute, data, follow_symlinks=isinstance(file, int))
+        except OSError as error:
+            # Not every file system keeps all attributes, nor every kind of file; capabilities must not be lost.
+            if error.errno not in (errno.ENOTSUP, errno.EPERM) or attribute == "security.capability":
+                raise
+
+
+def _nanoseconds(entry: tarfile.TarInfo) -> int:
+    """Return an entry's modification time. tarfile's float is too coarse for nanoseconds at current dates."""
+    try:
+        return int(Decimal(entry.pax_headers.get("mtime", entry.mtime)) * 10**9)
+    except ArithmeticError as error:
+        raise BadLayer(f"{entry.name} has an invalid modification time") from error
+
+
+def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
+    mtime_ns = _nanoseconds(entry)
+    return mtime_ns, mtime_ns
+
+
+def _set_time(directory: int, parts: list[str], mtime_ns: int) -> None:
+    if not parts:
+        os.utime(directory, ns=(mtime_ns, mtime_ns))
+        return
+    with parent_of(directory, parts, create=False) as (parent, name):
+        if is_directory(parent, name):
+            os.utime(name, ns=(mtime_ns, mtime_ns), dir_fd=parent, follow_symlinks=False)

@@ -1,0 +1,313 @@
+"""Store of unpacked layers, keyed by chain id. A layer is staged in a temporary directory and renamed once it is
+verified.
+"""
+
+import bz2
+import errno
+import hashlib
+import io
+import lzma
+import os
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import IO, cast
+
+import zstandard
+
+from pyswarm.agent_runtime.image.content import WrongDigest, disk_error, sync_directory
+from pyswarm.agent_runtime.image.layers.extract import extract
+from pyswarm.agent_runtime.image.layers.inherit import inherit
+from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader
+from pyswarm.agent_runtime.image.layers.tar_split import RecipeStore, damaged
+from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter, rebuild_recipe
+from pyswarm.agent_runtime.image.manifest import check_digest
+from pyswarm.agent_runtime.kernel.syscalls import syncfs
+from pyswarm.agent_runtime.kernel.trees import remove_tree
+
+_GZIP, _ZSTD, _BZIP2, _XZ = b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\x00"
+_CHUNK, _COMPRESSED_CHUNK = 1 << 18, 1 << 16
+
+
+class LayerStore:
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self.recipes = RecipeStore(directory.with_name("recipes"))
+        # Left by interrupted pulls and removals.
+        for path in directory.glob(".new-*"):
+            remove_partial(path)
+
+    def path(self, chain_id: str) -> Path:
+        return self._directory / check_digest(chain_id).removeprefix("sha256:")
+
+    def has(self, chain_id: str) -> bool:
+        return self.path(chain_id).is_dir()
+
+    def begin(self) -> "StagedLayer":
+        """Return a new staged layer. Call `extract`, then `commit`, and always `erase`."""
+        return StagedLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
+
+    def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
+        """Unpack a layer's archive above the layers `below`, the lowest first. Blocks: call it in a thread.
+
+        Raises BadLayer, WrongDigest; leaves nothing then.
+        """
+        if self.has(chain_id) and self.recipes.has(diff_id):
+            return
+        staged = self.begin()
+        try:
+            staged.extract(blob, diff_id)
+            staged.settle(diff_id, chain_id, below)
+        finally:
+            staged.erase()
+
+    def size(self, chain_id: str, diff_id: str) -> int:
+        """Return the total size of a layer's files. Blocks: without a recipe it stats every file."""
+        if self.recipes.has(diff_id):
+            return self.recipes.sizes(diff_id)[1]
+        return sum(
+            os.lstat(os.path.join(folder, name)).st_size
+            for folder, _, names in os.walk(self.path(chain_id))
+            for name in names
+        )
+
+    def archive(self, chain_id: str, diff_id: str) -> Iterator[bytes]:
+        """Yield the archive that a layer was unpacked from. Blocks: call it in a thread.
+
+        Raises NotFound if it was unpacked by a version that wrote no recipes. Raises WrongDigest, at the latest after
+        the last chunk, if data on disk is corrupt.
+        """
+        digest = hashlib.sha256()
+        for chunk in self.recipes.archive(diff_id, self.path(chain_id)):
+            digest.update(chunk)
+            yield chunk
+        if "sha256:" + digest.hexdigest() != diff_id:
+            raise damaged(diff_id, "its files have changed")
+
+    def remove(self, chain_id: str) -> None:
+        """Delete a layer. Blocks: call it in a thread."""
+        staging = self._directory / f".new-{os.urandom(8).hex()}"
+        try:
+            # Rename first: if the daemon is killed while deleting, a partial layer must not keep a valid name.
+            self.path(chain_id).rename(staging)
+        except FileNotFoundError:
+            return
+        sync_directory(self._directory)
+        remove_partial(staging)
+
+    def chain_ids(self) -> set[str]:
+        return {f"sha256:{path.name}" for path in self._directory.iterdir() if not path.name.startswith(".")}
+
+
+class StagedLayer:
+    """A layer in a temporary directory. Its methods block: call them in threads.
+
+    The layers of a stack are extracted concurrently and committed in order: see `inherit.py`.
+    """
+
+    def __init__(self, store: LayerStore, staging: Path) -> None:
+        self._store = store
+        self._staging = staging
+        self._recipe = store.recipes.new()
+        self._implied: Collection[tuple[str, ...]] = ()
+
+    @property
+    def directory(self) -> Path:
+        """The directory for its files, which does not exist yet."""
+        return self._staging
+
+    def pack(self, chunks: Callable[[int], Iterable[tuple[bytes, str, int]]]) -> str:
+        """Use instead of `extract` when the files are already in `directory`, and return the diff id.
+
+        `chunks` yields their archive, as `pack_layer.packed` does. Call `sync` afterwards. Raises OSError.
+        """
+        digest, at = hashlib.sha256(), 0
+        with _opened(self._staging) as descriptor, self._recipe.open("wb") as out:
+            recorder = RecipeWriter(out)
+            for data, file, size in chunks(descriptor):
+                digest.update(data)
+                at += len(data)
+                recorder.feed(data)
+                recorder.extent(at, size, (file,))
+                recorder.plain(at)
+            recorder.finish()
+        return "sha256:" + digest.hexdigest()
+
+    def sync(self) -> None:
+        """Raises OSError."""
+        with _opened(self._staging) as descriptor:
+            syncfs(descriptor)
+
+    def extract(self, blob: Path, diff_id: str, *, checks_first: bool = False) -> None:
+        """Extract an archive. Raises BadLayer, WrongDigest, ResourceExhausted.
+
+        Use `checks_first` when no digest covers the compressed archive: a few kB could unpack to a full disk, so
+        nothing is written until all of it has been hashed.
+        """
+        try:
+            if checks_first:
+                _check(diff_id_of(blob), diff_id)
+            self._staging.mkdir()
+            self._staging.chmod(0o755)  # the container's root directory must not depend on the daemon's umask
+            with _opened(self._staging) as descriptor:
+                with blob.open("rb") as file, self._recipe.open("wb") as out:
+                    recorder = RecipeWriter(out)
+                    self._implied = _extract(file, descriptor, recorder, "" if checks_first else diff_id)
+                if recorder.is_stale:
+                    with blob.open("rb") as file, decompressed(file) as source, self._recipe.open("wb") as out:
+                        rebuild_recipe(source, descriptor, out)
+                # A layer under its final name is assumed complete, also after a power failure.
+                syncfs(descriptor)
+        except OSError as error:
+            raise disk_error(error, "a layer", self._staging.parent) from error
+
+    def settle(self, diff_id: str, chain_id: str, below: Sequence[str]) -> None:
+        """Rename the layer into place. The layers `below`, lowest first, must be committed. Raises ResourceExhausted.
+
+        If the layer already exists, from a version that wrote no recipes, it gets what it lacks: its recipe, and the
+        directory metadata inherited from lower layers.
+        """
+        is_there = self._store.has(chain_id)
+        try:
+            with _opened(self._store.path(chain_id) if is_there else self._staging) as descriptor:
+                if inherit(descriptor, self._implied, [str(self._store.path(each)) for each in below]):
+                    syncfs(descriptor)
+            self._recipe.rename(self._store.recipes.path(diff_id))
+            if not is_there:
+                self._rename_into_place(chain_id)
+        except OSError as error:
+            raise disk_error(error, "a layer", self._staging.parent) from error
+
+    def commit_linked_copy(self, chains: Sequence[str]) -> None:
+        """Commit `directory` under the last of `chains`. It holds the files of a stored layer that has a recipe and an
+        entry for every directory but the root. Raises OSError.
+        """
+        with _opened(self._staging) as descriptor:
+            inherit(descriptor, [()], [str(self._store.path(each)) for each in chains[:-1]])
+            syncfs(descriptor)
+        self._rename_into_place(chains[-1])
+
+    def _rename_into_place(self, chain_id: str) -> None:
+        try:
+            self._staging.rename(self._store.path(chain_id))
+        except OSError as error:
+            # A load that runs concurrently with a pull may have stored it first.
+            if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
+                raise
+
+    def erase(self) -> None:
+        """Remove whatever was not committed."""
+        self._recipe.unlink(missing_ok=True)
+        remove_partial(self._staging)
+
+
+@contextmanager
+def _opened(directory: Path) -> Iterator[int]:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def remove_partial(path: Path) -> None:
+    """Remove a temporary directory if it exists. On failure, the next daemon tries again."""
+    with suppress(OSError):
+        remove_tree(str(path))
+
+
+def diff_id_of(archive: Path) -> str:
+    """Return the digest of what is inside an archive, compressed or not. Blocks. Raises BadLayer, OSError."""
+    digest = hashlib.sha256()
+    with archive.open("rb") as file, decompressed(file) as source:
+        TeeReader(source, digest.update).drain()
+    return f"sha256:{digest.hexdigest()}"
+
+
+def _check(actual: str, diff_id: str) -> None:
+    if actual != diff_id:
+        raise WrongDigest(f"a layer unpacks to {actual} instead of {diff_id}")
+
+
+def _extract(file: IO[bytes], directory: int, recorder: RecipeWriter, diff_id: str) -> Collection[tuple[str, ...]]:
+    """Extract an archive, compressed or not, and check it if a `diff_id` is given; return what `extract` returns."""
+    digest = hashlib.sha256()
+
+    def show(data: bytes) -> None:
+        digest.update(data)
+        recorder.feed(data)
+
+    with decompressed(file) as source:
+        reader = TeeReader(source, show if diff_id else recorder.feed)
+        implied = extract(reader, directory, recorder=recorder)
+        reader.drain()
+    recorder.finish()
+    if diff_id:
+        _check("sha256:" + digest.hexdigest(), diff_id)
+    return implied
+
+
+@contextmanager
+def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
+    """Yield a file's decompressed content, or the file itself if it is not compressed.
+
+    Registries use gzip and zstd; users also compress saved images with bzip2 and xz. Raises BadLayer.
+    """
+    head = file.read(max(map(len, (_GZIP, _ZSTD, _BZIP2, _XZ))))
+    file.seek(0)
+    try:
+        if head.startswith(_GZIP):
+            yield io.BufferedReader(_GzipReader(file), _CHUNK)
+        elif head.startswith(_ZSTD):
+            yield zstandard.ZstdDecompressor().stream_reader(file, read_across_frames=True)
+        elif head.startswith(_BZIP2):
+            with bz2.BZ2File(file) as source:
+                yield source
+        elif head.startswith(_XZ):
+            with lzma.LZMAFile(file) as source:
+                yield source
+        else:
+            yield file
+    except (zstandard.ZstdError, lzma.LZMAError, EOFError) as error:
+        raise BadLayer(f"the archive's compression is broken: {error}") from error
+    except OSError as error:
+        if error.errno is not None:
+            raise
+        # bzip2 reports invalid data as an OSError without an errno.
+        raise BadLayer(f"the archive's compression is broken: {error}") from error
+
+
+class _GzipReader(io.RawIOBase):
+    """The content of a gzip file of any number of members. ISA-L takes half of zlib's time."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        from isal import igzip_lib
+
+        self._file = file
+        self._begin = partial(igzip_lib.IgzipDecompressor, flag=igzip_lib.DECOMP_GZIP)
+        self._broken = cast("type[Exception]", igzip_lib.IsalError)
+        self._inflater = self._begin()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
+        while True:
+            data = b""
+            if self._inflater.eof:
+                data = self._inflater.unused_data or self._file.read(_COMPRESSED_CHUNK)
+                if not data:
+                    return 0
+                self._inflater = self._begin()
+            elif self._inflater.needs_input and not (data := self._file.read(_COMPRESSED_CHUNK)):
+                raise BadLayer("the layer's archive is cut off")
+            try:
+                out = self._inflater.decompress(data, len(buffer))
+            except self._broken as error:
+                raise BadLayer(f"the archive's compression is broken: {error}") from error
+            if out:
+                buffer[: len(out)] = out
+                return len(out)

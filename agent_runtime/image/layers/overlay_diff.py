@@ -1,0 +1,142 @@
+"""Diff an overlay's upper directory against its lower layers: added, changed and deleted files. Blocking.
+
+The upper directory may belong to a running container, so it is walked by descriptors and no symlink is followed.
+`pack_layer.py` turns the result into a layer.
+"""
+
+import enum
+import os
+import stat
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from pyswarm.agent_runtime.bundle.etc_files import LINKS
+from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
+from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX
+from pyswarm.proto.errors import FailedPrecondition
+
+OPAQUE_MARK = "trusted.overlay.opaque"
+_RUNTIME_FILES = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
+
+
+class ChangeKind(enum.IntEnum):
+    """The first three have Docker's numbers."""
+
+    CHANGED = 0
+    ADDED = 1
+    DELETED = 2
+    HIDDEN = 3
+    """Deleted without a whiteout of its own: a directory above it is opaque."""
+    IGNORED = 4
+    """In the upper directory but never in an image: files that the runtime created, and sockets."""
+
+
+class Change(NamedTuple):
+    """`path` has no leading slash."""
+
+    path: str
+    kind: ChangeKind
+    is_opaque: bool = False
+
+
+def changes(upper: int, below: Sequence[str] = (), points: Collection[str] | None = None) -> list[Change]:
+    """Return the changes in a directory, sorted by bytes, with each directory before its contents.
+
+    `below` are the lower layers, lowest first. `points` are its container's mount points, or None if it does not belong
+    to a container. Raises OSError, FailedPrecondition.
+    """
+    walk = _Walk(points)
+    with opened_directory(upper, ".") as top:
+        walk.content(top, "", below[::-1], is_hiding=False)
+    return walk.changes
+
+
+class _Walk:
+    def __init__(self, points: Collection[str] | None) -> None:
+        self.changes: list[Change] = []
+        self._links = {f"etc/{name}": target for name, target in LINKS.items()} if points is not None else {}
+        self._runtime_paths = (
+            {point.strip("/") for point in (*points, *_RUNTIME_FILES)} if points is not None else set()
+        )
+        self._runtime_ancestors = {
+            "/".join(path.split("/")[:n]) for path in self._runtime_paths for n in range(1, path.count("/") + 2)
+        }
+
+    def content(self, folder: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
+        """`below` is the same directory in each lower layer where it is visible, uppermost first."""
+        if path.count("/") >= DEPTH_MAX:
+            raise FailedPrecondition(f"directories lie more than {DEPTH_MAX} deep", remedy="No layer can hold them.")
+        names = set(os.listdir(folder))
+        hidden = {*_visible_names(below)} - names if is_hiding else set()
+        for name in sorted(names | hidden, key=os.fsencode):
+            if name in hidden:
+                self.changes.append(Change(path + name, ChangeKind.HIDDEN))
+                continue
+            # A container that runs may have removed or replaced it meanwhile.
+            with suppress(FileNotFoundError, NotADirectoryError):
+                self._take(folder, name, path + name, below, is_hiding)
+
+    def _take(self, folder: int, name: str, path: str, below: Sequence[str], is_hiding: bool) -> None:
+        status = os.stat(name, dir_fd=folder, follow_symlinks=False)
+        former, directories = _lookup(below, name)
+        kind = ChangeKind.ADDED if former is None else ChangeKind.CHANGED
+        if not stat.S_ISDIR(status.st_mode):
+            is_runtime_link = kind is ChangeKind.ADDED and stat.S_ISLNK(status.st_mode) and path in self._links
+            if _is_whiteout(status):
+                kind = ChangeKind.IGNORED if former is None else ChangeKind.DELETED
+            elif (
+                stat.S_ISSOCK(status.st_mode)
+                or path in self._runtime_paths
+                or (is_runtime_link and os.readlink(name, dir_fd=folder) == self._links[path])
+            ):
+                kind = ChangeKind.IGNORED
+            self.changes.append(Change(path, kind))
+            return
+        at = len(self.changes)
+        with opened_directory(folder, name) as inner:
+            # Some kernels mark every new directory opaque. Ignore that where it hides nothing, or identical files would
+            # give different layers.
+            is_opaque = bool(directories) and not is_hiding and _is_opaque(inner)
+            self.changes.append(Change(path, kind, is_opaque))
+            self.content(inner, f"{path}/", directories, is_hiding=is_hiding or is_opaque)
+        if path in self._runtime_ancestors and not is_opaque and not (is_hiding and former):
+            untouched = (0, 0, stat.S_IFDIR | 0o755) if former is None else _owner_and_mode(former)
+            is_as_made = _owner_and_mode(status) == untouched or (former is None and path in self._runtime_paths)
+            if is_as_made and all(each.kind is ChangeKind.IGNORED for each in self.changes[at + 1 :]):
+                self.changes[at] = Change(path, ChangeKind.IGNORED)
+
+
+def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, list[str]]:
+    """Return the status of a name in the merged layers, and the directories that are merged under it."""
+    first, directories = None, []
+    for folder in below:
+        path = f"{folder}/{name}"
+        try:
+            status = os.lstat(path)
+        except FileNotFoundError:
+            continue
+        if first is None and not _is_whiteout(status):
+            first = status
+        if not stat.S_ISDIR(status.st_mode):
+            break
+        directories.append(path)
+        if _is_opaque(path):
+            break
+    return first, directories
+
+
+def _visible_names(below: Sequence[str]) -> Iterator[str]:
+    return (name for name in {n for folder in below for n in os.listdir(folder)} if _lookup(below, name)[0])
+
+
+def _is_whiteout(status: os.stat_result) -> bool:
+    return stat.S_ISCHR(status.st_mode) and status.st_rdev == 0
+
+
+def _is_opaque(directory: int | str) -> bool:
+    return OPAQUE_MARK in os.listxattr(directory) and os.getxattr(directory, OPAQUE_MARK) == b"y"
+
+
+def _owner_and_mode(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_uid, status.st_gid, status.st_mode

@@ -1,0 +1,1 @@
+"""Registry client: the OCI distribution protocol, authentication, proxies, retries, pull and push."""

@@ -1,0 +1,66 @@
+"""Query a registry without pulling: the tags of a repository, and the platforms of an image."""
+
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import quote
+
+from pyswarm.agent_runtime.image.manifest import (
+    INDEX_TYPES,
+    MANIFEST_TYPES,
+    digest_of,
+    is_index,
+    read_json,
+    read_manifest,
+)
+from pyswarm.agent_runtime.image.registry.client import Registry
+from pyswarm.agent_runtime.image.registry.pull import CONFIG_BYTES_MAX
+from pyswarm.common.values.image_reference import ImageReference
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+TAGS_MAX = 10_000
+
+
+async def describe_image(registry: Registry, wanted: ImageReference) -> pb.RemoteImage:
+    """Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
+    data = await registry.manifest(wanted.digest or wanted.tag)
+    document = read_json(data, f"the manifest of {wanted}")
+    if is_index(document):
+        entries = document.get("manifests")
+        platforms = (
+            [each.get("platform") for each in entries if isinstance(each, dict)] if type(entries) is list else []
+        )
+    else:
+        config = read_manifest(data, str(wanted)).config
+        config_data = bytearray()
+        async for chunk in registry.blob(config):
+            config_data += chunk
+            if len(config_data) > CONFIG_BYTES_MAX:
+                raise InvalidArgument(f"the config of {wanted} has more than {CONFIG_BYTES_MAX} bytes")
+        platforms = [read_json(bytes(config_data), f"the config of {wanted}")]
+    return pb.RemoteImage(
+        digest=digest_of(data),
+        media_type=str(document.get("mediaType") or (INDEX_TYPES if is_index(document) else MANIFEST_TYPES)[0]),
+        size_bytes=len(data),
+        platforms=[_platform(each) for each in platforms if isinstance(each, dict)],
+    )
+
+
+def _platform(platform: Mapping[str, Any]) -> str:
+    return "/".join(str(platform.get(part) or "") for part in ("os", "architecture", "variant")).removesuffix("/")
+
+
+async def tags(registry: Registry, wanted: ImageReference) -> list[str]:
+    """Return a repository's tags. Raises NotFound, PermissionDenied, Unavailable, InvalidArgument."""
+    all_tags: dict[str, None] = {}
+    after = ""
+    while True:
+        page, has_more = await registry.document(f"{wanted.repository}/tags/list{after}", f"the tags of {wanted.name}")
+        listed = page.get("tags")
+        fresh = [tag for tag in listed if isinstance(tag, str) and tag not in all_tags] if type(listed) is list else []
+        all_tags |= dict.fromkeys(fresh)
+        if len(all_tags) > TAGS_MAX:
+            raise InvalidArgument(f"{wanted.name} has more than {TAGS_MAX} tags", remedy="Pull those that you need.")
+        if not (has_more and fresh):
+            return list(all_tags)
+        after = f"?last={quote(fresh[-1], safe='')}"

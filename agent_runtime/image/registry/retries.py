@@ -1,0 +1,96 @@
+"""Retry policy for registry requests: back off after transient failures, and honour Retry-After."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from email.utils import parsedate_to_datetime
+
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.errors import SwarmError, Unavailable
+
+RETRY = Backoff(first_seconds=0.2, cap_seconds=2.0)
+ATTEMPTS = 5
+GIVE_UP_SECONDS = 10.0
+"""How long after its first failure a request is retried while no data arrives."""
+AMPLE_BYTES = 8 * 1024 * 1024
+"""Receiving this much of a blob resets the count of failures."""
+BUSY_SECONDS_MAX = 300.0
+"""Total time that a request waits for a registry that sends Retry-After."""
+
+StatusCallback = Callable[[str], None]
+
+
+def retry_after_seconds(headers: Mapping[str, str]) -> float | None:
+    """Parse `Retry-After`, given in seconds or as a date on the registry's clock. Return None if it is missing or
+    invalid.
+    """
+    value = headers.get("Retry-After", "").strip()
+    if value.isdecimal() and len(value) < 10:
+        return float(value)
+    try:
+        return max(0.0, (_parse_http_date(value) - _parse_http_date(headers.get("Date", ""))).total_seconds())
+    except (TypeError, ValueError):
+        return None
+
+
+def _parse_http_date(text: str) -> datetime:
+    return parsedate_to_datetime(text)
+
+
+class RateLimits:
+    """The time until which this node must not contact each registry. An earlier request could prolong the
+    rate limit.
+    """
+
+    def __init__(self) -> None:
+        self._until: dict[str, float] = {}
+
+    def block(self, host: str, seconds: float) -> None:
+        self._until[host] = max(self._until.get(host, 0.0), asyncio.get_running_loop().time() + seconds)
+
+    async def wait(self, host: str, on_status: StatusCallback) -> None:
+        """Wait until a registry may be asked again."""
+        while (left := self._until.get(host, 0.0) - asyncio.get_running_loop().time()) > 0:
+            on_status(f"Waiting {left:.0f} s: {host} has too many requests")
+            await asyncio.sleep(left)
+        self._until.pop(host, None)
+
+
+class Retries:
+    """Retry budget of one request: a few attempts within a bounded time."""
+
+    def __init__(self) -> None:
+        self._attempt = 0
+        self._received_bytes = 0
+        self._deadline: float | None = None
+        self._rate_limited_seconds = 0.0
+
+    def note_progress(self, count: int) -> None:
+        """Reset the deadline. Reset the attempts only after ample data: a registry could send one byte per attempt."""
+        self._deadline = None
+        self._received_bytes += count
+        if self._received_bytes >= AMPLE_BYTES:
+            self._attempt = self._received_bytes = 0
+
+    def note_retry_after(self, host: str, seconds: float) -> None:
+        """Account for a Retry-After wait. Raises Unavailable if the total is too long."""
+        self._rate_limited_seconds += seconds
+        self._deadline = None
+        if self._rate_limited_seconds > BUSY_SECONDS_MAX:
+            raise Unavailable(
+                f"{host} has too many requests, and wants to be asked again in {seconds:.0f} s",
+                remedy="Try again then. With a login many registries allow more: `pyswarm login`.",
+            )
+
+    async def wait_after(self, error: SwarmError) -> None:
+        """Wait before the next attempt, or raise `error` if the budget is used up."""
+        now = asyncio.get_running_loop().time()
+        if self._deadline is None:
+            # Count from the first failure, not from the last byte: a stall may have taken longer to detect.
+            self._deadline = now + GIVE_UP_SECONDS
+        self._attempt += 1
+        delay = RETRY.delay_seconds(self._attempt, SYSTEM_ENTROPY.uniform(0, 1))
+        if self._attempt >= ATTEMPTS or now + delay > self._deadline:
+            raise error
+        await asyncio.sleep(delay)

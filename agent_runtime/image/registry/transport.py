@@ -1,0 +1,198 @@
+"""HTTP transport for registries: DNS, proxies, certificates, redirects, and which hosts may use plain HTTP.
+
+The registry protocol itself is in `client.py`.
+"""
+
+import asyncio
+import ipaddress
+import os
+import re
+import socket
+import ssl
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from yarl import URL
+
+from pyswarm.agent_runtime.image.registry.proxies import proxy_for
+from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
+from pyswarm.agent_runtime.image.registry.retries import RateLimits
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
+
+CONNECT_SECONDS = 5.0
+RESPONSE_SECONDS = 300.0
+"""Timeout until a response begins. A pull-through cache may first have to fetch a whole layer from upstream."""
+METADATA_SECONDS = 30.0
+"""Timeout until a response with a manifest or a token begins, and again until it is complete."""
+STALL_SECONDS = 30.0
+STALL_BYTES = 16 * 1024
+"""A body of which fewer bytes arrive in that time counts as stalled."""
+REDIRECTS_MAX = 10
+_REDIRECTS = {301, 302, 303, 307, 308}
+_KEEPALIVE = (
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 10),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10), (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
+)  # fmt: skip
+"""A request that waits for minutes must notice within one that the peer is gone."""
+
+
+Body = AsyncIterator[bytes] | bytes | dict[str, str] | None
+"""A request body: a stream of unknown length, bytes, or a form."""
+
+
+class ResponseTimeout(TimeoutError):
+    """A server accepted the connection and did not begin to answer in time."""
+
+
+class HttpTransport:
+    """One per daemon."""
+
+    def __init__(
+        self,
+        *,
+        insecure: Sequence[str] = (),
+        certificates: Sequence[Path] = (),
+        environment: Mapping[str, str] = os.environ,
+    ) -> None:
+        """`insecure` lists the hosts that use plain HTTP. `certificates` are directories like Docker's `certs.d`, with
+        a subdirectory per registry; the first match is used.
+        """
+        self._insecure = tuple(insecure)
+        self._certificates = tuple(certificates)
+        self._environment = environment
+        self._resolver = ThreadPerNameResolver()
+        self.rate_limits = RateLimits()
+
+    def uses_plain_http(self, host: str) -> bool:
+        return uses_plain_http(host, self._insecure)
+
+    def session(self) -> aiohttp.ClientSession:
+        """Return a session for `request`. The caller must close it."""
+        connector = aiohttp.TCPConnector(resolver=self._resolver, socket_factory=_keepalive_socket)
+        # Stalls of the body are timed by its reader. `connect` would also count time spent waiting for other
+        # connections.
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
+        return aiohttp.ClientSession(connector=connector, timeout=timeout, auto_decompress=False)
+
+    @asynccontextmanager
+    async def ask(
+        self,
+        session: aiohttp.ClientSession,
+        method: str,
+        address: str,
+        *,
+        headers: Mapping[str, str],
+        authorization: str = "",
+        data: Body = None,
+        is_metadata: bool = False,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Yield the response to a request, following redirects. `authorization` is only sent to the first host.
+
+        Raises PermissionDenied for a redirect from TLS to plain HTTP, FailedPrecondition for unreadable certificates,
+        ResponseTimeout, and what aiohttp raises.
+        """
+        # Registries redirect to signed URLs, and quoting one again could invalidate its signature.
+        url = start = URL(address, encoded=True)
+        for _ in range(REDIRECTS_MAX):
+            self.check_transport(start, url)
+            auth_header = {"Authorization": authorization} if authorization and url.origin() == start.origin() else {}
+            async with _response_timeout(METADATA_SECONDS if is_metadata else RESPONSE_SECONDS) as limit:
+                response = await session.request(
+                    method,
+                    url,
+                    headers={**headers, **auth_header},
+                    data=_extending_deadline(data, limit) if isinstance(data, AsyncIterator) else data,
+                    allow_redirects=False,
+                    proxy=proxy_for(str(url), self._environment),
+                    ssl=self._tls(url),
+                )
+            async with response:
+                if response.status not in _REDIRECTS or "Location" not in response.headers or method != "GET":
+                    yield response
+                    return
+                url = url.join(URL(response.headers["Location"], encoded=True))
+        raise aiohttp.ClientError(f"it leads from one address to the next, more than {REDIRECTS_MAX} times")
+
+    def check_transport(self, start: URL, url: URL) -> None:
+        """Reject a redirect from TLS to plain HTTP. Raises PermissionDenied."""
+        if start.scheme == "https" and url.scheme != "https" and not self.uses_plain_http(url.host or ""):
+            raise PermissionDenied(
+                f"registry {start.host} leads to {url.host} without TLS",
+                remedy="List that host under insecure-registries in config.toml if it is to be trusted.",
+            )
+
+    def _tls(self, url: URL) -> ssl.SSLContext | bool:
+        """Return the certificates to use for a host: the machine's, unless it has its own."""
+        if url.scheme == "https":
+            for folder in self._certificates:
+                for name in (f"{url.host}:{url.port}", url.host or ""):
+                    if (folder / name).is_dir():
+                        return _context(folder / name)
+        return True
+
+
+@asynccontextmanager
+async def _response_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
+    try:
+        async with asyncio.timeout(seconds) as limit:
+            yield limit
+    except TimeoutError as error:
+        if limit.expired():
+            raise ResponseTimeout(f"no answer within {seconds:g} s") from error
+        raise
+
+
+def _context(folder: Path) -> ssl.SSLContext:
+    """Trust `*.crt` in addition to the system's CAs, and use each `NAME.cert` with `NAME.key` as a client
+    certificate.
+    """
+    context = ssl.create_default_context()
+    file = folder
+    try:
+        for file in sorted(folder.glob("*.crt")):
+            context.load_verify_locations(file)
+        for file in sorted(folder.glob("*.cert")):
+            context.load_cert_chain(file, file.with_suffix(".key"))
+    except OSError as error:  # `ssl.SSLError` is one
+        raise FailedPrecondition(
+            f"the certificate {file} cannot be used: {error}",
+            remedy="Give certificates as PEM: *.crt to trust, NAME.cert with NAME.key to show.",
+        ) from error
+    return context
+
+
+async def _extending_deadline(body: AsyncIterator[bytes], limit: asyncio.Timeout) -> AsyncIterator[bytes]:
+    """Restart the response timeout with each chunk that is sent."""
+    async for chunk in body:
+        limit.reschedule(asyncio.get_running_loop().time() + RESPONSE_SECONDS)
+        yield chunk
+
+
+def _keepalive_socket(address: Any) -> socket.socket:
+    sock = socket.socket(*address[:3])
+    for option in _KEEPALIVE:
+        sock.setsockopt(*option)
+    return sock
+
+
+def uses_plain_http(host: str, insecure: Sequence[str]) -> bool:
+    """Return whether a registry uses plain HTTP: it is loopback, or the administrator allowed it."""
+    name = re.sub(r":\d+$", "", host)
+    if name == "localhost" or host in insecure or name in insecure:
+        return True
+    try:
+        address = ipaddress.ip_address(name.strip("[]"))
+    except ValueError:
+        return False
+    if address.is_loopback:
+        return True
+    for allowed in insecure:
+        try:
+            if address in ipaddress.ip_network(allowed, strict=False):
+                return True
+        except ValueError:
+            continue
+    return False

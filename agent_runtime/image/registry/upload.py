@@ -1,0 +1,113 @@
+"""Upload blobs and manifests to a repository: the write half of the distribution protocol."""
+
+from collections.abc import AsyncIterator, Callable
+from urllib.parse import quote
+
+from pyswarm.agent_runtime.image.manifest import digest_of
+from pyswarm.agent_runtime.image.registry.client import Registry
+from pyswarm.agent_runtime.image.registry.retries import Retries
+from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
+
+_BYTES = {"Content-Type": "application/octet-stream"}
+
+
+class Upload:
+    def __init__(self, registry: Registry, repository: str) -> None:
+        self._registry = registry
+        self._repository = repository
+
+    async def has(self, digest: str) -> bool:
+        """Whether the repository has a blob. Raises PermissionDenied, Unavailable."""
+        try:
+            # Registries that store blobs elsewhere redirect there, which implies that the blob exists.
+            async with self._registry.request(
+                "HEAD", f"{self._repository}/blobs/{digest}", _named(digest), Retries(), good=(200, 302, 303, 307, 308)
+            ):
+                return True
+        except NotFound:
+            return False
+
+    async def mount(self, digest: str, repository: str) -> bool:
+        """Mount a blob from another repository of the registry. Return False if it is missing there or the registry
+        declines.
+        """
+        location = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
+        async with self._registry.request("POST", location, _named(digest), Retries(), good=(201, 202)) as response:
+            mounted, begun = response.status == 201, response.headers.get("Location", "")
+        if not mounted and begun:
+            await self._cancel(begun)
+        return mounted
+
+    async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], what: str) -> None:
+        """Upload a blob. `digest` is called after everything is sent. A broken upload restarts from the beginning.
+
+        Raises PermissionDenied, Unavailable, and what `body` raises.
+        """
+        retries, failures = Retries(), list[SwarmError]()
+
+        async def watched() -> AsyncIterator[bytes]:
+            # The HTTP client would only report that the body ended early.
+            try:
+                async for chunk in body():
+                    yield chunk
+            except SwarmError as error:
+                failures.append(error)
+                raise
+
+        while True:
+            begin = f"{self._repository}/blobs/uploads/"
+            async with self._registry.request("POST", begin, what, retries, good=(202,)) as response:
+                location = response.headers["Location"]
+            # It is unknown how much of a failed part arrived, so `request` must not resend it to the same location.
+            try:
+                async with self._registry.request(
+                    "PATCH", location, what, NoRetries(), headers=_BYTES, body=watched, good=(202, 204)
+                ) as response:
+                    location = response.headers.get("Location", location)
+                end = f"{location}{'&' if '?' in location else '?'}digest={quote(digest())}"
+                async with self._registry.request("PUT", end, what, NoRetries(), headers=_BYTES, good=(201, 204)):
+                    return
+            except (NotFound, Unavailable) as error:  # an upload that is not known any more may have been carried out
+                if failures:
+                    raise failures[0] from error
+                await retries.wait_after(error)
+
+    async def small_blob(self, data: bytes) -> None:
+        """Upload a blob if the repository lacks it."""
+
+        async def body() -> AsyncIterator[bytes]:
+            yield data
+
+        digest = digest_of(data)
+        if not await self.has(digest):
+            await self.blob(body, lambda: digest, _named(digest))
+
+    async def manifest(self, data: bytes, media_type: str, tag: str) -> None:
+        """Give the repository a manifest under a tag. All that it names must be there."""
+        location, headers = f"{self._repository}/manifests/{tag}", {"Content-Type": media_type}
+        async with self._registry.request(
+            "PUT", location, f"the manifest of {self._repository}:{tag}", Retries(), headers=headers, body=lambda: data,
+            good=(200, 201, 202),
+        ):  # fmt: skip
+            return
+
+    async def _cancel(self, location: str) -> None:
+        """Cancel an upload that is not needed. Registries would otherwise keep it for days."""
+        try:
+            async with self._registry.request(
+                "DELETE", location, "the end of an upload", NoRetries(), good=(200, 202, 204)
+            ):
+                return
+        except (NotFound, Unavailable):
+            return
+
+
+class NoRetries(Retries):
+    """For requests that must not be sent twice to the same location."""
+
+    async def wait_after(self, error: Exception) -> None:
+        raise error
+
+
+def _named(digest: str) -> str:
+    return f"blob {digest[:19]}…"

@@ -1,0 +1,157 @@
+"""Custom cgroups, which few containers need: a separate parent, extra devices, cpusets, block I/O, real time. Blocking.
+
+`manager.py` only knows such a container's path (`paths.py`), so other containers pay nothing for these features.
+"""
+
+import errno
+import math
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.agent_runtime.kernel import small_files
+from pyswarm.agent_runtime.kernel.cgroups import device_filter
+from pyswarm.agent_runtime.kernel.cgroups.limits import DEVICES_ALLOWED_ONLY, Limits, Setting
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
+from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
+from pyswarm.common.rules import kernel_support
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+
+
+def parent_for(cgroups: Cgroups, wanted: str) -> str:
+    """Return the parent cgroup of a container with a separate cgroup (pure). Raises InvalidArgument.
+
+    An absolute path or a systemd slice is relative to the hierarchy's root; any other name is relative to our own
+    parent for such containers.
+    """
+    if wanted.endswith(".slice") and "/" not in wanted:
+        words = wanted.removesuffix(".slice").split("-")
+        return "/".join(f"{'-'.join(words[: at + 1])}.slice" for at in range(len(words)))
+    parent = wanted.strip("/") if wanted.startswith("/") else f"{cgroups.separate_parent}/{wanted}".rstrip("/")
+    if parent.startswith(f"{cgroups.parent}/"):
+        raise InvalidArgument(f"cgroup parent {wanted} is among the containers' own", remedy="Name another one.")
+    return cgroups.separate_parent if parent == cgroups.parent else parent
+
+
+def create_separate(cgroups: Cgroups, name: str, parent: str, limits: Limits, devices: Sequence[str] | None) -> None:
+    """Create a container's cgroup below `parent`. It may use the default devices plus `devices` (rules in the syntax of
+    the devices cgroup), or all if that is None. Raises OSError.
+    """
+    with cgroups.paths.lock:
+        cgroups.paths.put(name, f"{parent}/{name}")
+        for root in cgroups.layout.joined:
+            (root / parent).mkdir(parents=True, exist_ok=True)
+        if cgroups.layout.unified:
+            cgroups.enable_controllers(parent)
+        cgroups.create(name, limits)
+        _make_optional(cgroups, name)
+    if "devices" in cgroups.layout.v1:
+        folder = cgroups.layout.v1["devices"] / parent / name
+        allowed = [Setting("devices", "devices.allow", rule) for rule in (("a",) if devices is None else devices)]
+        for setting in allowed if devices is None else (*DEVICES_ALLOWED_ONLY, *allowed):
+            small_files.write_kernel_file(folder / setting.file, setting.value.encode())
+    elif devices is not None and cgroups.layout.unified and not in_user_namespace():
+        rules = (*device_filter.DEFAULT_RULES, *map(device_filter.parse_allow_rule, devices))
+        device_filter.attach(cgroups.layout.unified / parent / name, rules)
+
+
+def tune(cgroups: Cgroups, name: str, v1: Iterable[Setting], v2: Iterable[Setting]) -> None:
+    """Write each setting where its controller is. Raises FailedPrecondition, which names what the kernel refuses."""
+    tops = cgroups.layout.v1 | cgroups.optional
+    settings = [(tops[each.controller], each) for each in v1 if each.controller in tops]
+    if cgroups.layout.unified:
+        elsewhere = {*tops, *(["io"] if "blkio" in tops else ())}
+        settings += [(cgroups.layout.unified, each) for each in v2 if each.controller not in elsewhere]
+    for root, setting in settings:
+        try:
+            _make_ready(cgroups, name, root, setting)
+            small_files.write_kernel_file(root / cgroups.path_of(name) / setting.file, setting.value.encode())
+        except OSError as error:
+            raise FailedPrecondition(
+                f"the kernel refuses {setting.value!r} for {setting.file} of the container: {error.strerror}",
+                remedy="Correct that setting, or leave it out. Block I/O is limited for whole disks, not partitions.",
+            ) from error
+
+
+def _make_ready(cgroups: Cgroups, name: str, root: Path, setting: Setting) -> None:
+    folder = root / cgroups.path_of(name)
+    if setting.file == "cpu.rt_runtime_us":
+        _grant_real_time(cgroups, root, folder, int(setting.value))
+    elif setting.controller == "cpuset" and root == cgroups.layout.unified:
+        cgroups.enable_controllers(str(folder.parent.relative_to(root)), ("cpuset",))
+    elif root in cgroups.optional.values() and name not in cgroups.paths.known:
+        # A running container that has not needed these hierarchies so far.
+        with cgroups.paths.lock:
+            cgroups.paths.put(name, cgroups.path_of(name))
+            _make_optional(cgroups, name)
+        moved: set[int] = set()
+        while left := cgroups.processes(name) - moved:  # they may fork meanwhile
+            for pid in left:
+                for each in cgroups.optional.values():
+                    with suppress(ProcessLookupError):
+                        small_files.write_kernel_file(each / cgroups.path_of(name) / "cgroup.procs", str(pid).encode())
+            moved |= left
+
+
+def _make_optional(cgroups: Cgroups, name: str) -> None:
+    place = Path(cgroups.path_of(name))
+    for controller, root in cgroups.optional.items():
+        for folder in reversed((place, *place.parents[:-1])):
+            (root / folder).mkdir(exist_ok=True)
+            if controller == "cpuset":
+                inherit_cpus(root / folder)
+
+
+def _grant_real_time(cgroups: Cgroups, root: Path, folder: Path, runtime_us: int) -> None:
+    """A cgroup's real-time budget cannot exceed its parent's, so raise our parent's as needed. A foreign parent is left
+    alone.
+    """
+
+    def number(of: Path, what: str) -> int:
+        return int((of / f"cpu.rt_{what}_us").read_text())
+
+    parent = folder.parent
+    if parent not in (root / cgroups.separate_parent, root / cgroups.parent):
+        return
+    with cgroups.paths.lock:
+        share = runtime_us / number(folder, "period")
+        for other in parent.iterdir():
+            with suppress(FileNotFoundError):  # it has ended
+                if other.is_dir() and other != folder:
+                    share += number(other, "runtime") / number(other, "period")
+        needed = max(math.ceil(share * number(parent, "period")), number(parent, "runtime"))
+        small_files.write_kernel_file(parent / "cpu.rt_runtime_us", str(needed).encode())
+
+
+def missing_features(cgroups: Cgroups) -> frozenset[str]:
+    """Return the features that this kernel lacks, as named in `common/rules/kernel_support.py`."""
+    tops, unified = cgroups.layout.v1 | cgroups.optional, cgroups.layout.unified
+    own = None if unified is None else unified / cgroups.parent
+
+    def has(controller: str, v1_file: str, v2_file: str = "") -> bool:
+        if controller in tops:
+            root = tops[controller]  # which may lack a file that all below it have
+            return (root / v1_file).exists() or any(root.glob(f"*/{v1_file}"))
+        return own is not None and bool(v2_file) and (own / v2_file).exists()
+
+    above = "" if unified is None else (unified / cgroups.given / "cgroup.controllers").read_text()
+    able = {
+        kernel_support.SWAP: has("memory", "memory.memsw.limit_in_bytes", "memory.swap.max"),
+        kernel_support.SWAPPINESS: has("memory", "memory.swappiness"),
+        kernel_support.OOM_KILL_DISABLE: has("memory", "memory.oom_control"),
+        kernel_support.BLKIO_WEIGHT: has("blkio", "blkio.bfq.weight", "io.weight"),
+        kernel_support.BLKIO_RATES: has("blkio", "blkio.throttle.read_bps_device", "io.max"),
+        kernel_support.REAL_TIME: has("cpu", "cpu.rt_runtime_us"),
+        kernel_support.CPUSET: "cpuset" in tops or "cpuset" in above.split(),
+    }
+    return frozenset(name for name, is_able in able.items() if not is_able)
+
+
+def available(cgroups: Cgroups, what: str) -> str:
+    """Return the machine's `cpus` or `mems`, as a list of ranges."""
+    v1, unified = cgroups.optional.get("cpuset"), cgroups.layout.unified
+    if v1 is None and unified is None:
+        raise OSError(errno.ENOENT, "no cpuset controller")
+    file = v1 / f"cpuset.{what}" if v1 else Path(unified or "", cgroups.given, f"cpuset.{what}.effective")
+    return file.read_text().strip()

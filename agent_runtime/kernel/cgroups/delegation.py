@@ -1,0 +1,50 @@
+"""cgroup delegation: where systemd runs the node, put containers' cgroups below one that it delegates.
+
+systemd requires a single writer per cgroup, and only itself directly below the root (see its CGROUP_DELEGATION.md). The
+unit `pyswarm-cgroup.service` obtains a delegated cgroup that outlives the daemons, as containers do, and writes its
+path to a file.
+"""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
+
+
+@dataclass(frozen=True)
+class CgroupParent:
+    """`parent` holds the containers' cgroups. `given` is the prefix of it that another manager created; we must not
+    write to anything above that.
+    """
+
+    parent: str
+    given: str = ""
+
+
+def find_parent(configured: str, layout: Layout, delegation_file: Path) -> CgroupParent:
+    """Return the parent cgroup of this node's containers. `delegation_file` is written by the unit, if it runs."""
+    given = _delegated_cgroup(delegation_file.read_text()) if delegation_file.exists() else ""
+    if layout.unified and not (layout.unified / given).is_dir():
+        given = ""
+    existing = [top / configured for top in layout.hierarchies if (top / configured).is_dir()]
+    occupied = any(entry.is_dir() for folder in existing for entry in folder.iterdir())
+    return choose_parent(configured, given, is_occupied=occupied)
+
+
+def choose_parent(configured: str, given: str, *, is_occupied: bool) -> CgroupParent:
+    """Choose the parent (pure). All containers share one: while containers from before the unit exist, new ones join
+    their parent. An explicitly configured parent is always used.
+    """
+    if not given or is_occupied or configured != DEFAULT_SETTINGS.cgroup_parent:
+        return CgroupParent(configured)
+    return CgroupParent(f"{given}/{configured}", given)
+
+
+def _delegated_cgroup(text: str) -> str:
+    """Return the cgroup in a copy of /proc/self/cgroup, relative: that of v2, or of systemd's own hierarchy."""
+    for line in text.splitlines():
+        _, kind, path = line.split(":", 2)
+        if kind in ("", "name=systemd"):
+            return path.strip("/")
+    return ""

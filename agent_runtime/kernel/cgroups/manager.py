@@ -1,0 +1,469 @@
+"""Create, limit, freeze, kill and remove containers' cgroups, on v1, v2 and hybrid hosts.
+
+Every container has one directory, named by its ID, under our parent cgroup in each hierarchy, never under the cgroup
+that the daemon happens to run in. The few that must be elsewhere are recorded in `paths` and created by `custom.py`.
+"""
+
+import errno
+import os
+import select
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import cached_property, lru_cache
+from itertools import groupby
+from pathlib import Path
+
+from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel import small_files
+from pyswarm.agent_runtime.kernel.calls import SyscallBatch
+from pyswarm.agent_runtime.kernel.cgroups import device_filter
+from pyswarm.agent_runtime.kernel.cgroups.layout import V2_CONTROLLERS, V2_OBSERVED, Layout
+from pyswarm.agent_runtime.kernel.cgroups.limits import (
+    DEVICES_ALLOWED,
+    DEVICES_ALLOWED_ONLY,
+    KERNEL_DEFAULTS,
+    Limits,
+    Setting,
+    counter,
+    v1_changes,
+    v1_settings,
+    v2_changes,
+    v2_settings,
+)
+from pyswarm.agent_runtime.kernel.cgroups.paths import CgroupPaths
+from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
+from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
+from pyswarm.proto.errors import FailedPrecondition
+
+_REMOVE_SECONDS = 5.0
+_FREEZE_SECONDS = 10.0
+_FIRST_PAUSE_SECONDS = 0.0005
+
+_FileWrite = tuple[bytes, bytes, tuple[bytes, ...], bool]
+"""The parent's directory in a hierarchy, a file in a container's cgroup, the values to write, and whether the file may
+be missing.
+"""
+
+
+@dataclass(frozen=True)
+class Cgroups:
+    """All containers' cgroups under `parent`, a relative path such as `pyswarm`. Up to `given`, another cgroup manager
+    enables the controllers (delegation.py).
+    """
+
+    layout: Layout
+    parent: str
+    given: str = ""
+    paths: CgroupPaths = field(default_factory=CgroupPaths, compare=False)
+
+    @property
+    def separate_parent(self) -> str:
+        """The parent of containers that need devices which the common parent denies. It exists only while they do."""
+        return f"{self.parent}.apart"
+
+    @property
+    def daemons(self) -> str:
+        """The cgroup of the node's daemons, where no service manager has given them one."""
+        return f"{self.parent}.daemons"
+
+    @cached_property
+    def optional(self) -> dict[str, Path]:
+        """The v1 hierarchies in which only containers with a recorded path have a directory."""
+        tops = {"cpuset": self.layout.cpuset, "blkio": self.layout.blkio}
+        return {controller: top for controller, top in tops.items() if top is not None}
+
+    @cached_property
+    def privileged_view(self) -> dict[str, Path]:
+        """Every hierarchy under each name that programs look for; empty on a host with only v2."""
+        tops = self.layout.v1 | self.optional
+        return tops | {top.name: top for top in (*tops.values(), self.layout.unified) if top is not None and tops}
+
+    def path_of(self, name: str) -> str:
+        """Return a container's cgroup, relative to a hierarchy's root."""
+        return self.paths.known.get(name) or f"{self.parent}/{name}"
+
+    def from_parent(self, name: str) -> str:
+        """Return a container's cgroup relative to the parent, which for nearly all is just its name."""
+        place = self.paths.known.get(name)
+        return name if place is None else os.path.relpath(place, self.parent)
+
+    def prepare(self) -> None:
+        """Create the parent in every hierarchy and enable its v2 controllers. Call once at start."""
+        if Path(self.parent).is_absolute() or ".." in Path(self.parent).parts or not Path(self.parent).parts:
+            raise FailedPrecondition(
+                f"cgroup-parent {self.parent!r} is not a relative path",
+                remedy='Write a name such as cgroup-parent = "pyswarm" in config.toml.',
+            )
+        for top in self.layout.hierarchies:
+            (top / self.parent).mkdir(parents=True, exist_ok=True)
+        if self.layout.cpuset:
+            for folder in reversed((Path(self.parent), *Path(self.parent).parents[:-1])):
+                inherit_cpus(self.layout.cpuset / folder)
+        if self.layout.unified:
+            self.enable_controllers(self.parent)
+        if "devices" in self.layout.v1:
+            self._restrict_devices(self.layout.v1["devices"] / self.parent)
+        elif self.layout.unified and not in_user_namespace():  # no device can be created in a user namespace
+            _filter_devices(self.layout.unified / self.parent)
+
+    def _restrict_devices(self, folder: Path) -> None:
+        """Restrict the parent to the default devices. Children inherit the rules, so they need not be
+        written for each.
+        """
+        try:
+            for setting in DEVICES_ALLOWED_ONLY:
+                small_files.write_kernel_file(folder / setting.file, setting.value.encode())
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            # The parent already has children, from an older version. Until they are gone, rules are written per
+            # container.
+
+    @cached_property
+    def _inherits_devices(self) -> bool:
+        devices = self.layout.v1.get("devices")
+        return devices is not None and set(DEVICES_ALLOWED) == {
+            line.decode() for line in small_files.read(devices / self.parent / "devices.list").splitlines()
+        }
+
+    @cached_property
+    def _parents(self) -> tuple[bytes, ...]:
+        """The parent's directory in every hierarchy that containers join, with a slash at its end."""
+        return tuple(os.fsencode(f"{top / self.parent}/") for top in self.layout.joined)
+
+    def enable_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
+        """Enable v2 controllers on `parent` and all its ancestors; children have only those that their
+        parent enables.
+        """
+        top, wanted = self.layout.unified, [name for name in controllers if name not in self.layout.v1]
+        if not wanted or top is None:
+            return
+        there = (top / "cgroup.controllers").read_text().split()
+        wanted += [name for name in V2_OBSERVED if name in there]
+        given = self.given if Path(parent).is_relative_to(self.given) else ""
+        folder = top / given
+        for part in (*Path(parent).relative_to(given).parts, None):
+            control = folder / "cgroup.subtree_control"
+            enabled = control.read_text().split()
+            for name in wanted:
+                if name not in enabled:
+                    _enable_controller(folder, name, is_top=folder == top)
+            if part is not None:
+                folder /= part
+
+    def create(self, name: str, limits: Limits) -> None:
+        """Make the container's cgroup with its limits, replacing an empty one left behind. Raises OSError."""
+        folders, encoded = SyscallBatch(), self.from_parent(name).encode()
+        made = [
+            folders.call("mkdirat", n.AT_FDCWD, parent + encoded, 0o755, tolerated=errno.EEXIST)
+            for parent in self._parents
+        ]
+        results = folders.make()
+        are_new = not any(results[each] for each in made)
+        files = SyscallBatch()
+        for parent, file, words, is_optional in self._files_of(limits, are_new):
+            files.write_file(n.AT_FDCWD, b"%b%b/%b" % (parent, encoded, file), *words, optional=is_optional)
+        files.make()
+
+    @cached_property
+    def _files_of(self) -> Callable[[Limits, bool], tuple[_FileWrite, ...]]:
+        """Cached: the writes for given limits, for new or reused cgroups. The containers of a service have the same
+        ones.
+        """
+        return lru_cache(maxsize=64)(self._decide_files)
+
+    def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_FileWrite, ...]:
+        settings = v1_settings(limits) if self.layout.v1 else []
+        if self.layout.unified:
+            settings += [s for s in v2_settings(limits) if s.controller not in self.layout.v1]
+        if are_new:
+            settings = [s for s in settings if s not in KERNEL_DEFAULTS]
+            if self._inherits_devices:
+                settings = [s for s in settings if s.controller != "devices"]
+        writes: list[_FileWrite] = []
+        for _, same_file in groupby(settings, lambda each: (each.controller, each.file)):
+            first, *more = same_file
+            if (top := self._top_of(first)) is not None:
+                words = tuple(each.value.encode() for each in (first, *more))
+                parent = os.fsencode(f"{top / self.parent}/")
+                writes.append((parent, first.file.encode(), words, first.optional))
+        return tuple(writes)
+
+    def update(self, name: str, old: Limits, new: Limits) -> None:
+        """Change the limits of a container's cgroup. Raises OSError."""
+        for setting in v1_changes(old, new):
+            if setting.controller in self.layout.v1:
+                self._write(name, setting)
+        for setting in v2_changes(old, new):
+            if setting.controller not in self.layout.v1:
+                self._write(name, setting)
+
+    def _write(self, name: str, setting: Setting) -> None:
+        top = self._top_of(setting)
+        if top is None:
+            return
+        try:
+            small_files.write_kernel_file(top / self.path_of(name) / setting.file, setting.value.encode())
+        except FileNotFoundError:
+            if not setting.optional:
+                raise
+
+    def _top_of(self, setting: Setting) -> Path | None:
+        """Return the mount point of the hierarchy that a setting is for; None if there is none."""
+        top = self.layout.v1.get(setting.controller)
+        return top if top is not None or self._only_in_v1(setting) else self.layout.unified
+
+    def _only_in_v1(self, setting: Setting) -> bool:
+        """Return whether this setting was written for a v1 hierarchy that is absent (or lives in v2 now)."""
+        return setting in v1_settings(Limits()) and setting.controller not in V2_CONTROLLERS
+
+    def _folders(self, name: str) -> list[Path]:
+        return [top / self.path_of(name) for top in self._tops_of(name)]
+
+    def _tops_of(self, name: str) -> tuple[Path, ...]:
+        more = self.optional.values() if name in self.paths.known else ()
+        return tuple(dict.fromkeys((*self.layout.hierarchies, *more)))
+
+    def attach_files(self, name: str) -> list[str]:
+        """Return the files a process with one thread writes `0` to in order to join the container's v1 cgroups."""
+        # Not cgroup.procs, whose global lock has to wait for all CPUs.
+        if name in self.paths.known:
+            return [f"{top / self.path_of(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
+        return [*(f"{parent}{name}/tasks" for parent in self._v1_parents), *self._shared_tasks]
+
+    @cached_property
+    def _shared_tasks(self) -> tuple[str, ...]:
+        """The `tasks` file of the cpuset that all containers share: see `mounts/root_view.py`."""
+        return (f"{self.layout.cpuset / self.parent}/tasks",) if self.layout.cpuset else ()
+
+    @cached_property
+    def _v1_parents(self) -> tuple[str, ...]:
+        return tuple(f"{top / self.parent}/" for top in dict.fromkeys(self.layout.v1.values()))
+
+    def clone_target(self, name: str) -> Path | None:
+        """Return the cgroup v2 directory that the container's first process is to be cloned into, if there is one."""
+        return self.layout.unified / self.path_of(name) if self.layout.unified else None
+
+    def processes(self, name: str) -> set[int]:
+        """Return the pids in the container's cgroup, as our pid namespace sees them."""
+        pids: set[int] = set()
+        for folder in self._folders(name):
+            try:
+                pids.update(int(line) for line in small_files.read(folder / "cgroup.procs").split())
+            except OSError as error:
+                if error.errno not in (errno.ENOENT, errno.ENODEV):
+                    raise
+        return pids - {0}
+
+    def oom_file(self, name: str) -> Path:
+        """Return the file that counts the container's processes killed for its memory limit."""
+        parent, file = self._oom_file
+        return Path(f"{parent}{self.from_parent(name)}/{file}")
+
+    @cached_property
+    def _oom_file(self) -> tuple[str, str]:
+        """The parent's directory, and the name of the file in a container's own."""
+        memory = self.layout.v1.get("memory")
+        if memory is not None:
+            return f"{memory / self.parent}/", "memory.oom_control"
+        assert self.layout.unified is not None, "memory is required of one of the two"
+        return f"{self.layout.unified / self.parent}/", "memory.events"
+
+    def oom_kills(self, name: str) -> int:
+        """Return how often the kernel killed a process of the container for its memory limit; 0 if it is gone."""
+        parent, file = self._oom_file
+        try:
+            return counter(small_files.read(f"{parent}{self.from_parent(name)}/{file}").decode(), "oom_kill")
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.ENODEV):
+                return 0
+            raise
+
+    def notify_of_oom(self, name: str) -> int:
+        """Return an eventfd, the caller's to close, that a v1 hierarchy signals when the container's memory runs out,
+        and when the cgroup is removed. Raises OSError; FileNotFoundError when it is gone."""
+        folder = self.oom_file(name).parent
+        notified = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        try:
+            with _removed_is_not_found(), self.oom_file(name).open() as control:
+                (folder / "cgroup.event_control").write_text(f"{notified} {control.fileno()}")
+        except BaseException:
+            os.close(notified)
+            raise
+        return notified
+
+    def kill(self, name: str) -> None:
+        """SIGKILL every process in the container's cgroup."""
+        if self.layout.unified:
+            try:
+                with _removed_is_not_found():
+                    small_files.write_kernel_file(self.layout.unified / self.path_of(name) / "cgroup.kill", b"1")
+                    return  # every process in the v1 cgroups was cloned into this one
+            except FileNotFoundError:
+                pass  # Linux before 5.14: one by one, below
+        for pid in self.processes(name):
+            try:
+                os.kill(pid, 9)
+            except ProcessLookupError:
+                continue
+
+    def freeze(self, name: str, *, frozen: bool) -> None:
+        """Stop or resume every process of the container; returns when all have.
+
+        Raises FileNotFoundError when the cgroup is gone, OSError, TimeoutError.
+        """
+        with _removed_is_not_found():
+            if self.layout.unified:
+                _freeze_v2(self.layout.unified / self.path_of(name), frozen=frozen)
+            else:
+                _freeze_v1(self.layout.v1["freezer"] / self.path_of(name), frozen=frozen)
+
+    def is_frozen(self, name: str) -> bool:
+        """Return whether the container's cgroup is set to frozen; False if it is gone."""
+        if self.layout.unified:
+            path = self.layout.unified / self.path_of(name) / "cgroup.freeze"
+        else:
+            path = self.layout.v1["freezer"] / self.path_of(name) / "freezer.self_freezing"
+        try:
+            return path.read_text().strip() == "1"
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.ENODEV):
+                return False
+            raise
+
+    def remove(self, name: str) -> None:
+        """Remove the container's cgroup with those it has made below. Its processes must be dead or dying.
+
+        Blocks briefly; raises OSError.
+        """
+        for folder in self._folders(name):
+            _remove_folder(folder, time.monotonic() + _REMOVE_SECONDS)
+        if name in self.paths.known:
+            self._remove_separate_parents(name)
+
+    def _remove_separate_parents(self, name: str) -> None:
+        """Remove our parent directories that existed only for this container. A parent given by absolute path stays."""
+        with self.paths.lock:
+            ours = [
+                folder for folder in Path(self.path_of(name)).parents if folder.is_relative_to(self.separate_parent)
+            ]
+            empty = [top / folder for top in self._tops_of(name) for folder in ours]
+            if self.layout.blkio is not None:
+                empty.append(self.layout.blkio / self.parent)
+            for folder in empty:
+                try:
+                    folder.rmdir()
+                except OSError as error:
+                    if error.errno not in (errno.ENOENT, errno.EBUSY, errno.ENOTEMPTY):
+                        raise
+            self.paths.forget(name)
+
+    def try_remove(self, name: str) -> bool:
+        """Remove the container's cgroup; return whether it is gone, which it is not if a process is in it. Does not
+        wait; raises OSError."""
+        if name in self.paths.known:
+            return False
+        folders, encoded = SyscallBatch(), name.encode()
+        for parent in self._parents:
+            folders.call("unlinkat", n.AT_FDCWD, parent + encoded, n.AT_REMOVEDIR, tolerated=errno.ENOENT)
+        try:
+            folders.make()
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return False
+        return True
+
+    def names(self) -> set[str]:
+        """Return the containers that have a cgroup in any hierarchy."""
+        names = set(self.paths.known)
+        for top in self.layout.hierarchies:
+            with os.scandir(top / self.parent) as entries:
+                names.update(entry.name for entry in entries if entry.is_dir())
+        return names
+
+
+def _enable_controller(folder: Path, controller: str, *, is_top: bool) -> None:
+    """Enable a controller for the children of a v2 cgroup. Raises OSError."""
+    try:
+        (folder / "cgroup.subtree_control").write_text(f"+{controller}")
+    except OSError as error:
+        if error.errno != errno.EBUSY or not is_top:
+            raise
+        # Our root cgroup is that of a container that we run in, and a cgroup with processes cannot enable controllers.
+        # Move the processes to a leaf, as Docker-in-Docker images do.
+        leaf = folder / "init"
+        leaf.mkdir(exist_ok=True)
+        for pid in (folder / "cgroup.procs").read_text().split():
+            with suppress(ProcessLookupError):
+                (leaf / "cgroup.procs").write_text(pid)
+        (folder / "cgroup.subtree_control").write_text(f"+{controller}")
+
+
+def _filter_devices(parent: Path) -> None:
+    """Restrict a v2 cgroup and all its descendants, including existing ones, to the default devices."""
+    try:
+        device_filter.attach(parent, device_filter.DEFAULT_RULES)
+    except OSError as error:
+        raise FailedPrecondition(
+            f"containers cannot be kept from the machine's devices: {error.strerror}",
+            remedy="Use a kernel with CONFIG_CGROUP_BPF, as those of all distributions are.",
+        ) from error
+
+
+@contextmanager
+def _removed_is_not_found() -> Iterator[None]:
+    """A file that was opened just before its cgroup was removed fails with ENODEV; raise FileNotFoundError instead."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno == errno.ENODEV:
+            raise FileNotFoundError(errno.ENOENT, "the cgroup was removed") from error
+        raise
+
+
+def _remove_folder(folder: Path, deadline: float) -> None:
+    pause = _FIRST_PAUSE_SECONDS
+    while True:
+        try:
+            os.rmdir(folder)
+            return
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            if error.errno != errno.EBUSY or time.monotonic() > deadline:
+                raise
+        with os.scandir(folder) as entries:
+            below = [Path(entry.path) for entry in entries if entry.is_dir()]
+        for each in below:
+            _remove_folder(each, deadline)
+        # A v1 hierarchy has no event for "the last dying task has left".
+        time.sleep(pause)
+        pause = min(pause * 2, 0.05)
+
+
+def _freeze_v2(folder: Path, *, frozen: bool) -> None:
+    deadline = time.monotonic() + _FREEZE_SECONDS
+    with (folder / "cgroup.events").open() as events:
+        poll = select.poll()
+        poll.register(events, select.POLLPRI)
+        (folder / "cgroup.freeze").write_text("1" if frozen else "0")
+        while counter(events.read(), "frozen") != frozen:
+            if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
+                raise TimeoutError(f"the processes did not stop within {_FREEZE_SECONDS:.0f} s")
+            events.seek(0)
+
+
+def _freeze_v1(folder: Path, *, frozen: bool) -> None:
+    deadline = time.monotonic() + _FREEZE_SECONDS
+    wanted, pause = "FROZEN" if frozen else "THAWED", _FIRST_PAUSE_SECONDS
+    state = folder / "freezer.state"
+    state.write_text(wanted)
+    # A v1 hierarchy has no event for this either.
+    while state.read_text().strip() != wanted:
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the processes did not stop within {_FREEZE_SECONDS:.0f} s")
+        time.sleep(pause)
+        pause = min(pause * 2, 0.05)

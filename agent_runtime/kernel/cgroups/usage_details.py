@@ -1,0 +1,128 @@
+"""Detailed resource usage of one container: by CPU, memory type, network interface and block device.
+
+The totals, which are read for many containers at a time, are in `usage.py`. Missing files are ignored.
+"""
+
+import os
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
+from pyswarm.agent_runtime.kernel.many_files import read_files
+
+_TICK_NANOSECONDS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+_FILES = {
+    "cpuacct.usage_percpu": "cpuacct",
+    "cpu.stat": "cpu",
+    "memory.stat": "memory",
+    "memory.max_usage_in_bytes": "memory",
+    "memory.failcnt": "memory",
+    "memory.peak": "memory",
+    "memory.events": "memory",
+    "io.stat": "io",
+    "blkio.throttle.io_service_bytes_recursive": "blkio",
+    "blkio.throttle.io_serviced_recursive": "blkio",
+}
+"""Those of both cgroup versions, each with its controller."""
+_MACHINE, _NETWORK = "stat", "net/dev"
+
+
+class Interface(NamedTuple):
+    name: str
+    received_bytes: int
+    received_packets: int
+    received_errors: int
+    received_dropped: int
+    sent_bytes: int
+    sent_packets: int
+    sent_errors: int
+    sent_dropped: int
+
+
+class Device(NamedTuple):
+    major: int
+    minor: int
+    read_bytes: int
+    written_bytes: int
+    reads: int
+    writes: int
+
+
+class Details(NamedTuple):
+    """The fields of `StatsDetails` in `runtime.proto`."""
+
+    machine_cpu_ns: int
+    online_cpus: int
+    cpu_ns_by_cpu: list[int]
+    periods: int
+    memory_peak_bytes: int
+    memory_failures: int
+    memory: dict[str, int]
+    interfaces: list[Interface]
+    devices: list[Device]
+
+
+def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
+    """Return the details of the container `name`, with the interfaces of the process `pid`, if any. Raises OSError."""
+    tops = {file: cgroups.layout.v1.get(controller, cgroups.layout.unified) for file, controller in _FILES.items()}
+    paths = {file: f"{top}/{cgroups.path_of(name)}/{file}" for file, top in tops.items() if top is not None}
+    paths[_MACHINE] = "/proc/stat"
+    if pid is not None:
+        paths[_NETWORK] = f"/proc/{pid}/net/dev"
+    texts = zip(paths, read_files(list(paths.values())), strict=True)
+    return parse_details({file: text.decode(errors="replace") for file, text in texts if text is not None})
+
+
+def parse_details(texts: Mapping[str, str]) -> Details:
+    """Parse the contents of the files, keyed by file name."""
+    processors = [line.split() for line in texts.get(_MACHINE, "").splitlines() if line.startswith("cpu")]
+    return Details(
+        # From user to softirq, as Docker adds them up: its clients divide by that.
+        machine_cpu_ns=sum(map(int, processors[0][1:8])) * _TICK_NANOSECONDS if processors else 0,
+        online_cpus=len(processors[1:]),
+        cpu_ns_by_cpu=[int(word) for word in texts.get("cpuacct.usage_percpu", "").split()],
+        periods=_counters(texts.get("cpu.stat", "")).get("nr_periods", 0),
+        memory_peak_bytes=int(texts.get("memory.max_usage_in_bytes") or texts.get("memory.peak") or 0),
+        memory_failures=int(texts.get("memory.failcnt") or _counters(texts.get("memory.events", "")).get("max", 0)),
+        memory=_counters(texts.get("memory.stat", "")),
+        interfaces=_interfaces(texts.get(_NETWORK, "")),
+        devices=_devices_v2(texts.get("io.stat", "")) or _devices_v1(texts),
+    )
+
+
+def _counters(text: str) -> dict[str, int]:
+    pairs = (line.partition(" ") for line in text.splitlines())
+    return {name: int(value) for name, _, value in pairs if value.isdecimal()}
+
+
+def _interfaces(text: str) -> list[Interface]:
+    interfaces = []
+    for line in text.splitlines():
+        name, colon, rest = line.partition(":")
+        if colon and name.strip() != "lo":
+            counts = [int(word) for word in rest.split()]
+            interfaces.append(Interface(name.strip(), *counts[:4], *counts[8:12]))
+    return interfaces
+
+
+def _devices_v2(text: str) -> list[Device]:
+    devices = []
+    for numbers, *words in map(str.split, text.splitlines()):
+        counts = dict(word.split("=", 1) for word in words if "=" in word)
+        devices.append(_device(numbers, [int(counts.get(name, 0)) for name in ("rbytes", "wbytes", "rios", "wios")]))
+    return devices
+
+
+def _devices_v1(texts: Mapping[str, str]) -> list[Device]:
+    counts: defaultdict[str, list[int]] = defaultdict(lambda: [0] * 4)
+    for first, file in ((0, "io_service_bytes"), (2, "io_serviced")):
+        for words in map(str.split, texts.get(f"blkio.throttle.{file}_recursive", "").splitlines()):
+            if words[1] in ("Read", "Write"):
+                counts[words[0]][first + (words[1] == "Write")] = int(words[2])
+    return [_device(numbers, each) for numbers, each in counts.items()]
+
+
+def _device(numbers: str, counts: list[int]) -> Device:
+    major, minor = numbers.split(":")
+    return Device(int(major), int(minor), *counts)

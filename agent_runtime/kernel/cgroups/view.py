@@ -1,0 +1,57 @@
+"""A container's view of its v1 cgroups: read-only below /sys/fs/cgroup, as in Docker.
+
+Programs size themselves by these files. Some, such as Java, ignore them unless memory, cpu, cpuacct and cpuset are all
+mounted, each showing the program's cgroup. Ordinary containers have no cpuset of their own: they all share their
+parent's, which has every CPU.
+
+Nothing can be created in sysfs's fs/cgroup, so a directory of ours with the mount points is mounted there first.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyswarm.agent_runtime.kernel.cgroups.layout import Layout
+
+_SHOWN = ("memory", "cpu", "cpuacct", "pids")
+
+
+@dataclass(frozen=True)
+class CgroupView:
+    """`mount_points` is our directory of mount points. By mount point name, `folders` has the parent of the containers'
+    cgroups, and `shared` the cgroups that are the same for all containers.
+    """
+
+    mount_points: Path
+    folders: Mapping[str, Path]
+    shared: Mapping[str, Path]
+
+    def source(self, place: str, container_id: str) -> str:
+        """Return the directory that a container sees at the mount point `name`; "" is the directory of mount points."""
+        if not place:
+            return str(self.mount_points)
+        return str(self.shared[place] if place in self.shared else self.folders[place] / container_id)
+
+
+def make_view(layout: Layout, parent: str, mount_points: Path) -> CgroupView | None:
+    """Create the directory of mount points; return None on a host with only cgroup v2."""
+    if not layout.v1:
+        return None
+    tops = {name: top for name, top in layout.v1.items() if name in _SHOWN}
+    shared = {} if layout.cpuset is None else {layout.cpuset.name: layout.cpuset / parent}
+    if layout.unified is not None and len(tops) < len(_SHOWN):
+        tops["unified"] = layout.unified  # which has the limits that are missing there
+    folders = {top.name: top / parent for top in tops.values()}
+    for name in (*folders, *shared):
+        (mount_points / name).mkdir(parents=True, exist_ok=True)
+    for controller, top in tops.items():
+        if controller != top.name and not (mount_points / controller).is_symlink():
+            (mount_points / controller).symlink_to(top.name)  # cpu -> cpu,cpuacct
+    return CgroupView(mount_points, folders, shared)
+
+
+def inherit_cpus(folder: Path) -> None:
+    """Give a new v1 cpuset its parent's CPUs and memory nodes; no process can join an empty one."""
+    for name in ("cpuset.cpus", "cpuset.mems"):
+        if not (folder / name).read_text().strip():
+            (folder / name).write_text((folder.parent / name).read_text().strip())

@@ -1,0 +1,1 @@
+"""Seccomp: the default profile, and compiling profiles to BPF filters, with a cache on disk."""

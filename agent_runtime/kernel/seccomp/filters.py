@@ -1,0 +1,149 @@
+"""Compile the default seccomp profile to BPF, and cache the result.
+
+Resolving system call numbers with libseccomp takes some milliseconds. Compiled filters are therefore cached in memory
+and on disk under a digest of the profile, so that a container pays only for loading one into the kernel.
+"""
+
+import hashlib
+import os
+import struct
+import threading
+from collections.abc import Iterable, Iterator
+from functools import cache
+from itertools import groupby
+from pathlib import Path
+
+import msgspec
+import pyseccomp
+
+from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
+from pyswarm.agent_runtime.kernel.seccomp.bpf import (
+    ALLOW,
+    X86_64,
+    Code,
+    Table,
+    errno_action,
+    only_if,
+    return_action,
+    write_filter,
+)
+from pyswarm.agent_runtime.kernel.seccomp.default_profile import ENOSYS, EPERM, Profile, profile
+
+_INSTRUCTION = struct.Struct("=HBBI")
+_LOAD_WORD = 0x20
+_JUMP_EQUAL, _JUMP_GREATER = 0x15, 0x25
+_RETURN = 0x06
+_AUDIT_ARCHITECTURE = {"x86_64": X86_64, "aarch64": 0xC00000B7}
+_OF_32_BITS = {"x86_64": (pyseccomp.Arch.X86, 0x40000003), "aarch64": (pyseccomp.Arch.ARM, 0x40000028)}
+"""The 32-bit architecture that the host also runs, as libseccomp and the kernel identify it."""
+_X32_BIT = 0x3FFFFFFF
+_DIRECT_ON_X86 = {
+    "recvmmsg": 337, "sendmmsg": 345, "socket": 359, "socketpair": 360, "bind": 361, "connect": 362, "listen": 363,
+    "accept4": 364, "getsockopt": 365, "setsockopt": 366, "getsockname": 367, "getpeername": 368, "sendto": 369,
+    "sendmsg": 370, "recvfrom": 371, "recvmsg": 372, "shutdown": 373, "semget": 393, "semctl": 394, "shmget": 395,
+    "shmctl": 396, "shmat": 397, "shmdt": 398, "msgget": 399, "msgsnd": 400, "msgrcv": 401, "msgctl": 402,
+}  # fmt: skip
+"""Calls that the library takes for parts of `socketcall` and `ipc` there (asm/unistd_32.h)."""
+_NEWEST_CHECKED = 1024
+_COMPILER_VERSION = 3
+"""Part of the cache key, so that filters compiled by another version of this code are not used."""
+
+
+class SeccompFilters:
+    """Compiled filters by capability set; `directory` caches them across restarts."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._compiled: dict[frozenset[str], bytes] = {}
+        # Containers are prepared in threads, and libseccomp is not thread-safe.
+        self._compiling = threading.Lock()
+
+    def filter_for(self, capabilities: frozenset[str]) -> bytes:
+        """Return the BPF program for a container with these capabilities, as the kernel takes it."""
+        with self._compiling:
+            if capabilities not in self._compiled:
+                self._compiled[capabilities] = self._load(profile(capabilities, ARCHITECTURE))
+            return self._compiled[capabilities]
+
+    def _load(self, wanted: Profile) -> bytes:
+        # The library's version matters too: a newer one knows more calls.
+        key = hashlib.sha256(
+            msgspec.json.encode([_COMPILER_VERSION, wanted, ARCHITECTURE, newest_known_call()])
+        ).hexdigest()
+        path = self._directory / f"{key}.bpf"
+        try:
+            blob = path.read_bytes()
+        except FileNotFoundError:
+            blob = b""
+        if blob and len(blob) % _INSTRUCTION.size == 0:
+            return blob
+        blob = compile_profile(wanted)
+        self._directory.mkdir(parents=True, exist_ok=True)
+        temporary = path.with_suffix(f".{os.getpid()}")
+        temporary.write_bytes(blob)
+        temporary.rename(path)
+        return blob
+
+
+def compile_profile(wanted: Profile) -> bytes:
+    """Return the profile as BPF. The library is only asked for the numbers of calls: its own filters are longer."""
+    tables = [(pyseccomp.Arch.NATIVE, _AUDIT_ARCHITECTURE[ARCHITECTURE]), _OF_32_BITS[ARCHITECTURE]]
+    return write_filter(
+        [Table(machine, _actions(wanted, names), newest_known_call(names)) for names, machine in tables],
+        denied=return_action(errno_action(EPERM)),
+        unknown=return_action(errno_action(ENOSYS)),
+    )
+
+
+def _actions(wanted: Profile, architecture: int) -> dict[int, Code]:
+    """Return the action for each system call of an architecture that the profile names."""
+    known = dict.fromkeys(_numbers(wanted.allow, architecture), return_action(ALLOW))
+    known |= dict.fromkeys(_numbers(wanted.not_implemented, architecture), return_action(errno_action(ENOSYS)))
+    for (call, argument), rules in groupby(wanted.rules, lambda rule: (rule.call, rule.argument)):
+        accepted = [(rule.mask, rule.value) for rule in rules]
+        code = only_if(argument, accepted, return_action(errno_action(EPERM)))
+        conditional = dict.fromkeys(_numbers([call], architecture), code)
+        assert known.keys().isdisjoint(conditional), f"{call} has conditions on one argument, or none"
+        known |= conditional
+    return known
+
+
+def _numbers(names: Iterable[str], architecture: int) -> Iterator[int]:
+    """Yield the numbers of calls that the library and an architecture have; newer ones are answered with ENOSYS."""
+    direct = _DIRECT_ON_X86 if architecture == pyseccomp.Arch.X86 else {}
+    for name in names:
+        try:
+            number = direct.get(name) or pyseccomp.resolve_syscall(architecture, name)
+        except ValueError:
+            continue
+        if number >= 0:  # below: a call of other architectures
+            yield number
+
+
+@cache
+def newest_known_call(architecture: int = pyseccomp.Arch.NATIVE) -> int:
+    """Return the highest number libseccomp has a name for on an architecture."""
+    return next(number for number in range(_NEWEST_CHECKED, 0, -1) if _has_name(architecture, number))
+
+
+def _has_name(architecture: int, number: int) -> bool:
+    try:
+        pyseccomp.resolve_syscall(architecture, number)
+    except ValueError:
+        return False
+    return True
+
+
+def enosys_for_unknown_calls(newest: int) -> bytes:
+    """Return instructions that answer ENOSYS to native calls with a number above `newest` and pass on all others."""
+    return b"".join(
+        _INSTRUCTION.pack(*fields)
+        for fields in (
+            (_LOAD_WORD, 0, 0, 4),  # seccomp_data.arch
+            (_JUMP_EQUAL, 0, 4, _AUDIT_ARCHITECTURE[ARCHITECTURE]),
+            (_LOAD_WORD, 0, 0, 0),  # seccomp_data.nr
+            (_JUMP_GREATER, 2, 0, _X32_BIT),
+            (_JUMP_GREATER, 0, 1, newest),
+            (_RETURN, 0, 0, 0x00050000 | ENOSYS),
+        )
+    )

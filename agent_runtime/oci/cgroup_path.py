@@ -1,0 +1,87 @@
+"""Choose the cgroup path of a `pyswarm-oci` container, which in a user namespace may have no cgroup at all.
+
+In a user namespace only a delegated cgroup v2 subtree can be used: the parent of our own cgroup, if we may write to it,
+as systemd arranges for a user's units; or the absolute path in config.json. Without one, the container runs in its
+creator's cgroup and nothing can be limited.
+"""
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from pyswarm.agent_runtime.bundle import cgroup_files
+from pyswarm.agent_runtime.bundle.spec_linux import Resources
+from pyswarm.agent_runtime.bundle.validate import InvalidConfig
+from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
+from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
+from pyswarm.agent_runtime.oci.cgroup import OWN_PARENT, ContainerCgroup, path_of
+from pyswarm.proto.errors import InvalidArgument
+
+NONE = ""
+
+
+def place(wanted: str, container_id: str, resources: Resources) -> str:
+    """Return the path of a container's cgroup in every hierarchy, or NONE. Raises InvalidConfig."""
+    if not in_user_namespace():
+        return path_of(wanted, container_id)
+    layout = cgroup_layout.detect(cgroup_layout.V1_EVERY_CONTROLLER)
+    if not layout.v1 and layout.unified is not None:
+        path = path_of(wanted, container_id)
+        if not wanted.startswith("/"):
+            own = own_path(Path("/proc/self/cgroup").read_text().splitlines())
+            path = f"{os.path.dirname(own)}/{path}".lstrip("/")
+        if _may_make(layout.unified / path):
+            return path
+    if limits := asked_for(resources):
+        raise InvalidConfig(
+            "linux.resources",
+            f"no cgroup is delegated to this user, nothing can be limited ({', '.join(limits)}): leave it out, or run "
+            "on cgroup v2 in a unit of the user's own: systemd-run --user --scope -p Delegate=yes",
+        )
+    return NONE
+
+
+def joined(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -> dict[str, Path]:
+    """Return the directories that another process of a container is to join, as `ContainerCgroup.folders` does.
+
+    `wanted` names cgroups below the container's own: `PATH`, or `CONTROLLER[,CONTROLLER]:PATH` in v1 hierarchies.
+    Raises InvalidArgument.
+    """
+    folders, layout = cgroup.folders(), cgroup.cgroups.layout
+    if layout.unified and not wanted and (folders[""] / "cgroup.subtree_control").read_text().strip():
+        # The container has created child cgroups, as systemd does, so its own cannot hold processes. Join that of its
+        # main process.
+        path = own_path(Path(f"/proc/{first_process}/cgroup").read_text().splitlines())
+        folders[""] = layout.unified / path.lstrip("/")
+    for text in wanted:
+        names, _, path = text.rpartition(":")
+        tops = (
+            {layout.v1[name].name if name in layout.v1 else name for name in names.split(",")} if names else {*folders}
+        )
+        if ".." in path.split("/") or not tops <= folders.keys():
+            raise InvalidArgument(f"--cgroup {text}: no cgroup of the container", remedy="Name one below its own.")
+        for top in tops:
+            folders[top] /= path.lstrip("/")
+    return folders
+
+
+def own_path(lines: Iterable[str]) -> str:
+    """Return the path of a process's v2 cgroup from the lines of its /proc/PID/cgroup. Pure."""
+    return next((line.removeprefix("0::") for line in lines if line.startswith("0::")), "/")
+
+
+def asked_for(resources: Resources) -> list[str]:
+    """Return the files of all limits but those for devices, which an ordinary user cannot make anyway. Pure."""
+    files = [*cgroup_files.v2_files(resources), *cgroup_files.v1_files(resources)]
+    return sorted({setting.file for setting in files if setting.controller != "devices"})
+
+
+def _may_make(folder: Path) -> bool:
+    """Whether a directory could be made, and processes moved from here to there."""
+    parent = folder.parent
+    while not parent.exists():
+        parent = parent.parent
+    return os.access(parent, os.W_OK) and os.access(parent / "cgroup.procs", os.W_OK)
+
+
+__all__ = ["NONE", "OWN_PARENT", "asked_for", "joined", "own_path", "place"]

@@ -1,0 +1,68 @@
+"""Drain this node: ask the managers to move its tasks elsewhere. Uses the node's certificate, so workers can too."""
+
+import asyncio
+from collections.abc import Callable
+
+import grpc.aio
+
+from pyswarm.cli.client.join import is_unknown_call
+from pyswarm.common.node.instance import is_refused_as_duplicate
+from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+from pyswarm.proto.v1 import dispatcher_pb2_grpc
+
+LOOK_SECONDS = 0.25
+CALL_SECONDS = 3.0
+
+UNHEARD_SECONDS = 10.0
+"""How long to retry when no manager answers: enough for a few elections. Without managers, no task moves anyway."""
+
+
+async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, say: Callable[[str], None]) -> str:
+    """Return "" once no task is left here, or else the reason for giving up. `seconds` defaults to the
+    node's timeout.
+    """
+    if is_refused_as_duplicate(paths):
+        return "this machine runs a copy of another node's disk, and the tasks are that node's"
+    pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
+    now = asyncio.get_running_loop().time
+    last_response_at, left, problem = now(), 0, "no manager answers"
+    ends_at = None if seconds is None else now() + seconds
+
+    async def ask(channel: grpc.aio.Channel) -> pb.DrainResponse:
+        request = pb.DrainRequest(seconds=None if ends_at is None else max(0.0, ends_at - now()))
+        answer: pb.DrainResponse = await dispatcher_pb2_grpc.DispatcherStub(channel).Drain(
+            request, timeout=CALL_SECONDS
+        )
+        return answer
+
+    try:
+        async with asyncio.timeout_at(ends_at):
+            while now() - last_response_at < UNHEARD_SECONDS:
+                try:
+                    answer = await pool.call(ask)
+                except (Unavailable, NotLeader) as error:
+                    problem = error.message
+                else:
+                    if not answer.tasks:
+                        return ""
+                    if answer.tasks != left:
+                        say(f"tasks left on this node: {answer.tasks}")
+                    last_response_at, left = now(), answer.tasks
+                    problem = f"timed out; tasks left: {left}"
+                    if answer.seconds_left <= 0:
+                        break
+                await asyncio.sleep(LOOK_SECONDS)
+    except TimeoutError:
+        return problem
+    except SwarmError as error:
+        return (
+            "the managers are too old to drain a node at its own request" if is_unknown_call(error) else error.message
+        )
+    finally:
+        await pool.close()
+    return problem

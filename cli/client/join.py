@@ -1,0 +1,107 @@
+"""Join a cluster through the first reachable of several managers, retrying until a deadline."""
+
+import asyncio
+import random
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.settings import Settings
+from pyswarm.common.backoff import Backoff
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
+
+SILENCE_SECONDS = 300.0
+"""Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
+
+KNOCK_SECONDS = 3.0
+"""Allows for a retransmitted SYN, which TCP sends after one second."""
+
+PAUSES = Backoff(first_seconds=0.5, cap_seconds=5.0)
+
+_ALREADY = "This node is already part of a cluster"
+
+
+def is_node_already(error: FailedPrecondition) -> bool:
+    """Whether pyswarmd refused `init` or `join` because the node is in a cluster. All versions use the same message."""
+    return error.message.startswith(_ALREADY)
+
+
+def is_unknown_call(error: SwarmError) -> bool:
+    """Whether a manager rejected a call because its version does not have that method."""
+    return isinstance(error, PermissionDenied) and error.message.endswith("it is open to nobody")
+
+
+async def must_be_recent(settings: Settings) -> None:
+    """Raise FailedPrecondition if pyswarmd is release 7de8cba, which silently ignores unknown options."""
+    if "labels" not in await ask(settings, "status", timeout_seconds=SILENCE_SECONDS):
+        raise FailedPrecondition(
+            "the pyswarmd that runs is older than this command, and does not know all of its flags",
+            remedy="Restart it: `systemctl restart pyswarmd`.",
+        )
+
+
+async def join_any(
+    settings: Settings,
+    remotes: Sequence[str],
+    options: Mapping[str, Any],
+    *,
+    wait_seconds: float,
+    say: Callable[[str], None],
+) -> str:
+    """Return the role in which this node joined. An attempt that is in progress at the deadline is allowed to finish.
+
+    Raises Unavailable with each manager's last error. Errors that a retry cannot fix, such as a wrong token, are raised
+    immediately.
+    """
+    now = asyncio.get_running_loop().time
+    ends_at, rounds = now() + wait_seconds, 0
+    reasons: dict[str, Unavailable] = {}
+    while True:
+        reachable = await _listening(remotes) if len(remotes) > 1 or rounds else remotes
+        # If none is reachable, try one anyway: pyswarmd words the error, and checks whether this node has already
+        # joined.
+        for remote in reachable or ([] if rounds else remotes[:1]):
+            try:
+                response = await ask(
+                    settings, "join", timeout_seconds=SILENCE_SECONDS, say=say, remote=remote, **options
+                )
+                return str(response["role"])
+            except Unavailable as error:
+                if len(remotes) == 1 and not wait_seconds:
+                    raise
+                if remote not in reasons or reasons[remote].message != error.message:
+                    say(error.message)
+                reasons[remote] = error
+        if now() >= ends_at:
+            raise _join_failed(remotes, reasons, wait_seconds)
+        if not rounds:
+            say(f"waiting for a manager, for {ends_at - now():.0f} s at most")
+        await asyncio.sleep(min(PAUSES.delay_seconds(rounds, random.random()), ends_at - now()))
+        rounds += 1
+
+
+def _join_failed(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_seconds: float) -> Unavailable:
+    within = f" within {wait_seconds:g} s" if wait_seconds else ""
+    lines = [f"  {each}: {reasons[each].message if each in reasons else 'takes no connection'}" for each in remotes]
+    return Unavailable(
+        "\n".join([f"could not join through any manager{within}:", *lines]),
+        remedy=f"Run `pyswarm doctor {remotes[0]}` to check connectivity.",
+    )
+
+
+async def _listening(remotes: Sequence[str]) -> list[str]:
+    """Return the managers that accept a connection. A join attempt costs a process, and ten seconds if it times out."""
+    results = await asyncio.gather(*map(_listens, remotes))
+    return [remote for remote, listens in zip(remotes, results, strict=True) if listens]
+
+
+async def _listens(remote: str) -> bool:
+    host, _, port = remote.rpartition(":")
+    with suppress(OSError, UnicodeError, OverflowError):
+        async with asyncio.timeout(KNOCK_SECONDS):
+            # Join requests go to the cluster port plus one.
+            _, writer = await asyncio.open_connection(host.strip("[]"), int(port) + 1)
+        writer.close()
+        return True
+    return False

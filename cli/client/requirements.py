@@ -1,0 +1,50 @@
+"""Pre-flight check: ask the managers which services require something that their nodes lack or do not allow."""
+
+from collections.abc import Sequence
+from typing import cast
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.common.specs.privileges import privileges_of
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
+
+TIMEOUT_SECONDS = 5.0
+"""The managers wait 3 s for unresponsive nodes."""
+_FITTING_SECONDS = 30.0
+
+
+async def unmet_needs(
+    control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool = False
+) -> Sequence[str]:
+    """Return warnings, or none if the call fails.
+
+    An older manager does not have this method. Any other failure also affects the caller's next call, which reports it.
+    """
+    relevant = [spec for spec in specs if _may_need(spec)]
+    if not relevant:
+        return ()
+    stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
+    request = needs_pb2.ListUnmetNeedsRequest(
+        services=[to_message(spec, types_pb2.ServiceSpec) for spec in relevant], only_volumes=only_volumes
+    )
+    try:
+        return (await stub.ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
+    except SwarmError:
+        return ()
+
+
+async def passed_over(
+    control: ControlClient, specs: Sequence[ServiceSpec]
+) -> tuple[dict[str, tuple[str, ...]], list[str]]:
+    """Return the keys that will be ignored, by service, and the warnings about them. Raises SwarmError."""
+    stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
+    request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
+    services = (await stub.ListPassedOver(request, timeout=_FITTING_SECONDS)).services
+    return {each.service: tuple(each.keys) for each in services}, [each.warning for each in services]
+
+
+def _may_need(spec: ServiceSpec) -> bool:
+    template = spec.task_template
+    return bool(template.container_spec.mounts or template.log_driver.name or privileges_of(template.container_spec))

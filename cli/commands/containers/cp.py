@@ -1,0 +1,163 @@
+"""`pyswarm container cp`: copy files between this node and a container, running or not.
+
+This module applies Docker's rules for the destination: whether the target is a directory, a file or missing, and
+whether the source ends with `/.`. The runtime reads and writes the container's files.
+"""
+
+import os
+import posixpath
+import stat
+import subprocess
+import sys
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory, TemporaryFile
+
+import click
+
+from pyswarm.cli.client.containers import ContainersClient, connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+
+_LINKS_MAX = 40
+
+
+@click.command(
+    "cp",
+    cls=Command,
+    help=(
+        "Copy files/folders between a container and the local filesystem. Use - to read or write a tar archive "
+        "on the standard streams."
+    ),
+)
+@click.option("-a", "--archive", is_flag=True, help="Archive mode: preserve uid/gid when copying to this node, too")
+@click.option("-L", "--follow-link", is_flag=True, help="Always follow a symbolic link in the source path")
+@click.option("-q", "--quiet", is_flag=True, expose_value=False, help="No effect: nothing is printed anyway")
+@click.argument("source", metavar="[CONTAINER:]SOURCE")
+@click.argument("target", metavar="[CONTAINER:]TARGET")
+@pass_settings
+def copy(settings: Settings, archive: bool, follow_link: bool, source: str, target: str) -> None:
+    (from_container, from_path), (to_container, to_path) = _split_argument(source), _split_argument(target)
+    if from_container and to_container:
+        raise InvalidArgument("copying between containers is not supported", remedy="Copy to this node first.")
+    if not from_container and not to_container:
+        raise InvalidArgument("one of the two must be in a container", remedy="Write CONTAINER:/path for it.")
+
+    async def copy_it() -> None:
+        async with connect_containers(settings) as client:
+            container = _Container(client, await client.find(from_container or to_container))
+            if from_container:
+                await container.fetch(from_path, to_path, follow=follow_link, keeps_owners=archive)
+            else:
+                await container.send(from_path, to_path, follow=follow_link)
+
+    run(copy_it())
+
+
+def _split_argument(text: str) -> tuple[str, str]:
+    """Return (container, path); the container is "" for a local path. A local path with a colon starts with
+    `/` or `.`.
+    """
+    container, colon, path = text.partition(":")
+    is_local = not colon or text.startswith(("/", "."))
+    return ("", text) if is_local else (container, f"/{path.lstrip('/')}")
+
+
+class _Container:
+    def __init__(self, client: ContainersClient, container_id: str) -> None:
+        self._client = client
+        self._id = container_id
+
+    async def fetch(self, source: str, target: str, *, follow: bool, keeps_owners: bool) -> None:
+        """Copy out of the container: into the target if it is a directory, or else to the target's name."""
+        archive = self._client.read_files(self._id, source, follow=follow)
+        if target == "-":
+            async for chunk in archive:
+                sys.stdout.buffer.write(chunk)
+            return
+        source_stat = await self._client.stat_file(self._id, source, follow=follow)
+        if source_stat is None:
+            raise self._missing(source)
+        is_directory = stat.S_ISDIR(source_stat.mode)
+        name = posixpath.basename(source.rstrip("/")) or "."
+        destination = Path(os.path.realpath(target))
+        if is_directory and name == "." and destination.parent.is_dir() and not destination.exists():
+            destination.mkdir()
+        if destination.is_dir():
+            await _unpack(archive, source, destination, keeps_owners=keeps_owners)
+            return
+        _check_target(
+            target,
+            exists=destination.exists(),
+            has_parent=destination.parent.is_dir(),
+            source_is_directory=is_directory,
+        )
+        with TemporaryDirectory(dir=destination.parent, prefix=".pyswarm-cp-") as temporary:
+            await _unpack(archive, source, Path(temporary), keeps_owners=keeps_owners)
+            (Path(temporary) / name).replace(destination)
+
+    async def send(self, source: str, target: str, *, follow: bool) -> None:
+        """Copy into the container: into the target if it is a directory, or else to the target's name.
+
+        Files keep their numeric uid and gid. Docker does the same, contrary to its manual.
+        """
+        if source == "-":
+            await self._client.write_files(self._id, target, sys.stdin.buffer)
+            return
+        real = os.path.realpath(source) if follow else source
+        is_directory = stat.S_ISDIR(os.lstat(real).st_mode)
+        path, mode = await self._resolve_links(target)
+        if mode is not None and stat.S_ISDIR(mode):
+            folder = path
+            name = "." if os.path.basename(source) == "." else os.path.basename(os.path.abspath(source)) or "."
+        else:
+            folder, name = posixpath.split(path.rstrip("/"))
+            has_parent = await self._client.stat_file(self._id, folder, follow=True) is not None
+            _check_target(target, exists=mode is not None, has_parent=has_parent, source_is_directory=is_directory)
+        with TemporaryFile() as packed:
+            with tarfile.open(fileobj=packed, mode="w") as archive:
+                archive.add(real, arcname=name)
+            packed.seek(0)
+            await self._client.write_files(self._id, folder, packed)
+
+    async def _resolve_links(self, path: str) -> tuple[str, int | None]:
+        """Follow symbolic links; return the final path and its mode, or None if it does not exist."""
+        for _ in range(_LINKS_MAX):
+            file_stat = await self._client.stat_file(self._id, path, follow=False)
+            if file_stat is None or not file_stat.link:
+                return path, None if file_stat is None else file_stat.mode
+            path = posixpath.join(posixpath.dirname(path.rstrip("/")), file_stat.link)
+        raise InvalidArgument(f"too many levels of symbolic links at {path}", remedy="Name the file itself.")
+
+    def _missing(self, path: str) -> NotFound:
+        return NotFound(
+            f"could not find the file {path} in container {self._id}", remedy="Check the path in the container."
+        )
+
+
+def _check_target(target: str, *, exists: bool, has_parent: bool, source_is_directory: bool) -> None:
+    """Reject a target that is not a directory and that the source cannot create or replace."""
+    if exists and source_is_directory:
+        raise InvalidArgument(f"cannot copy a directory to the file {target}", remedy="Name a directory.")
+    if exists and target.endswith("/"):
+        raise InvalidArgument(f"not a directory: {target}", remedy="Leave out the last slash.")
+    if not has_parent or (target.endswith("/") and not source_is_directory):
+        missing = target if has_parent else posixpath.dirname(target.rstrip("/"))
+        raise NotFound(f"no such directory: {missing}", remedy="Make it first.")
+
+
+async def _unpack(archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool) -> None:
+    # GNU tar creates links last, so an archive cannot write through a link that it contains.
+    owners = "--same-owner" if keeps_owners else "--no-same-owner"
+    command = ("tar", "-xf", "-", "-C", str(folder), "--numeric-owner", owners)
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as unpacking:  # noqa: ASYNC220 - nothing else waits
+        assert unpacking.stdin is not None, "it was asked for"
+        with suppress(BrokenPipeError), unpacking.stdin as incoming:  # tar prints its own error if it stops reading
+            async for chunk in archive:
+                incoming.write(chunk)
+    if unpacking.returncode:
+        raise FailedPrecondition(f"cannot write all of {source} to {folder}", remedy="See tar's error above.")

@@ -1,0 +1,89 @@
+"""Find a container, waiting for it if its task is on this node but is still pulling its image or starting."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from pyswarm.cli.client.containers import ContainersClient
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.container_lookup import TaskNotHere
+from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.common.node.accepted_tasks import AcceptedTask, read_accepted_tasks
+from pyswarm.common.rules.reference_resolution import (
+    resolve,
+    task_candidate,
+)
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
+
+WAITING_SECONDS_MAX = 600.0
+"""Allows for a large image on a slow link."""
+POLL_SECONDS = 0.2
+"""The agent has no socket on which to report a failed task, so its journal is polled."""
+
+
+class FoundContainer(NamedTuple):
+    id: str
+    was_awaited: bool
+    """It had not started when it was looked for."""
+
+
+async def find_when_started(settings: Settings, client: ContainersClient, name: str) -> FoundContainer:
+    """Return a container, waiting for it to start if it belongs to a pending task.
+
+    Raises NotFound immediately for an unknown name, FailedPrecondition if the task ends without starting, and
+    Unavailable on timeout.
+    """
+    try:
+        container = await client.get(name)
+    except NotFound as error:
+        tasks = read_accepted_tasks(settings.paths)
+        task_id = error.task_id if isinstance(error, TaskNotHere) else _accepted_id(name, tasks)
+        if task_id not in tasks:
+            raise
+    else:
+        is_created = ContainerView(container).state == "created"
+        if not is_created or container.config.restartable:
+            return FoundContainer(container.id, was_awaited=is_created)
+        task_id, tasks = container.id, read_accepted_tasks(settings.paths)
+    if task_id in tasks:
+        await _until_started(settings, client, tasks[task_id])
+    return FoundContainer(task_id, was_awaited=True)
+
+
+def _accepted_id(name: str, tasks: Mapping[str, AcceptedTask]) -> str:
+    candidates = [task_candidate(each.task, None, None, former_name=each.service_name) for each in tasks.values()]
+    match = resolve(name, candidates)
+    return match.id if match else ""
+
+
+async def _until_started(settings: Settings, client: ContainersClient, first: AcceptedTask) -> None:
+    loop = asyncio.get_running_loop()
+    deadline, task_id, has_notified = loop.time() + WAITING_SECONDS_MAX, first.task.id, False
+    accepted: AcceptedTask | None = first
+    # Read the journal before querying the runtime: a task that ran in between then shows up as a container.
+    while not await client.has_started(task_id):
+        if accepted is None or not accepted.is_pending:
+            raise _never_started(first.name, accepted)
+        if loop.time() >= deadline:
+            raise Unavailable(
+                f"task {first.name} has not started within {WAITING_SECONDS_MAX:g} s", remedy=_why_remedy(task_id)
+            )
+        if not has_notified:
+            has_notified = True
+            echo_stderr(f"Waiting for task {first.name} to start.")
+        await asyncio.sleep(POLL_SECONDS)
+        accepted = read_accepted_tasks(settings.paths).get(task_id)
+
+
+def _never_started(name: str, accepted: AcceptedTask | None) -> SwarmError:
+    if accepted is None:
+        return NotFound(f"task {name} was removed before it started", remedy="`pyswarm service ps` lists the others.")
+    why = f": {accepted.status.err}" if accepted.status.err else ""
+    return FailedPrecondition(
+        f"task {name} has no running container, and gets none{why}", remedy=_why_remedy(accepted.task.id)
+    )
+
+
+def _why_remedy(task_id: str) -> str:
+    return f"For details, run `pyswarm why {task_id}` on a manager."

@@ -1,0 +1,126 @@
+"""`pyswarm restart`, `rename`, `port` and `container update`: change a container, or list its ports."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import click
+
+from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.standalone import connect_own
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, stop_options
+from pyswarm.cli.flags.run.options import LIMITS, with_options
+from pyswarm.cli.flags.run.spec import update_body
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.containers import published_at
+from pyswarm.common.docker_api.container_body.limits import restart_of, tuning_of, updated_limits
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.resources import PIDS_MAX, Resources
+
+_TASK_UPDATABLE_FIELDS: Final = {"NanoCpus", "Memory", "PidsLimit"}
+"""What can be updated directly on a task's container. Its service controls the rest."""
+
+
+@click.command(cls=Command, help="Restart one or more containers.")
+@stop_options
+@click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
+@pass_settings
+def restart(settings: Settings, seconds: int | None, signal: str, names: Sequence[str]) -> None:
+    async def restart_and_echo(name: str) -> None:
+        container_id = await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
+        async with connect_own(settings) as standalone:
+            await standalone.restart(container_id, seconds, signal)
+        click.echo(name)
+
+    echo_each_failure(run(collect_failures(names, restart_and_echo)))
+
+
+@click.command(cls=Command, help="Rename a container.")
+@click.argument("name", metavar="CONTAINER")
+@click.argument("new_name", metavar="NEW_NAME")
+@pass_settings
+def rename(settings: Settings, name: str, new_name: str) -> None:
+    async def rename_it() -> None:
+        container_id = await standalone_id(settings, name, "a service of another name")
+        async with connect_own(settings) as standalone:
+            await standalone.rename(container_id, new_name)
+
+    run(rename_it())
+
+
+@click.command(cls=Command, help="List port mappings or a specific mapping for the container.")
+@click.argument("name", metavar="CONTAINER")
+@click.argument("wanted", metavar="[PORT[/PROTOCOL]]", default="")
+@pass_settings
+def port(settings: Settings, name: str, wanted: str) -> None:
+    async def find() -> list[tuple[str, str]]:
+        async with connect_containers(settings) as client, connect_own(settings) as standalone:
+            container_id, records = await client.find(name), await standalone.records()
+        return [
+            pair
+            for one in (*records.containers, *records.tasks)
+            if one.id == container_id
+            for pair in published_at(one)
+        ]
+
+    ports = run(find())
+    key = wanted if "/" in wanted else f"{wanted}/tcp"
+    lines = [at for inner, at in ports if inner == key] if wanted else [f"{inner} -> {at}" for inner, at in ports]
+    if wanted and not lines:
+        raise NotFound(f"no public port '{key}' published for {name}", remedy=f"`pyswarm port {name}` lists them.")
+    for line in lines:
+        click.echo(line)
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Update the resource limits of one or more containers, running or not. For a task's container, 0 "
+        "removes a limit."
+    ),
+)
+@with_options(LIMITS)
+@click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
+@pass_settings
+def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
+    body = update_body(flags)
+    if not body:
+        raise InvalidArgument("there is nothing to change", remedy="Give --cpus, --memory or --pids-limit.")
+    if not -1 <= body.get("PidsLimit", 0) <= PIDS_MAX:
+        raise click.BadParameter(f"must be between -1 and {PIDS_MAX}", param_hint="--pids-limit")
+    fields = JsonObject(body)
+
+    async def update_and_echo(name: str) -> None:
+        async with connect_containers(settings) as client:
+            container = await client.get(name)
+            if container.config.restartable:
+                limits = updated_limits(fields, from_message(container.limits, Resources))
+                async with connect_own(settings) as standalone:
+                    await standalone.update(container.id, limits, tuning_of(fields), restart_of(fields))
+            elif body.keys() - _TASK_UPDATABLE_FIELDS:
+                raise FailedPrecondition(
+                    f"{name} is a task's container: --cpus, --memory and --pids-limit are all that can be changed",
+                    remedy="Its service decides the rest: `pyswarm service update`.",
+                )
+            else:
+                pids = max(0, body["PidsLimit"]) if "PidsLimit" in body else None
+                await client.update(
+                    container.id, nano_cpus=body.get("NanoCpus"), memory_bytes=body.get("Memory"), pids=pids
+                )
+        click.echo(name)
+
+    echo_each_failure(run(collect_failures(names, update_and_echo)))
+
+
+async def standalone_id(settings: Settings, name: str, instead: str) -> str:
+    """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `instead`."""
+    async with connect_containers(settings) as client:
+        container = await client.get(name)
+    if not container.config.restartable:
+        raise FailedPrecondition(
+            f"{name} is a task's container, which runs once under its name", remedy=f"Use {instead}."
+        )
+    return container.id

@@ -1,0 +1,112 @@
+"""`pyswarm container stats` and `top`: resource usage and processes of this node's containers."""
+
+import asyncio
+import contextlib
+import pwd
+import sys
+from collections.abc import Mapping, Sequence
+
+import click
+
+from pyswarm.cli.client.containers import ContainersClient, connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
+from pyswarm.cli.output import write_raw
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.container_stats import (
+    PRESSURE_COLUMNS,
+    STATS_COLUMNS,
+    TOP_COLUMNS,
+    stats_rows,
+    top_rows,
+)
+from pyswarm.cli.view.table import render_list
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+_INTERVAL_SECONDS = 1.0
+_CLEAR = "\x1b[H\x1b[2J"
+
+
+@click.command(
+    cls=Command,
+    help="Display a live stream of resource usage statistics for the running or the named containers, until Ctrl-C.",
+)
+@click.option("-a", "--all", "show_all", is_flag=True, help="Show all containers (default shows just running)")
+@click.option("--no-stream", is_flag=True, help="Disable streaming: print one sample, measured over one second")
+@click.option(
+    "--pressure",
+    is_flag=True,
+    help="Also show the share of the last 10 seconds in which some / all processes stalled (PSI)",
+)
+@format_option
+@no_trunc_option
+@click.argument("names", metavar="[CONTAINER...]", nargs=-1)
+@pass_settings
+def stats(
+    settings: Settings,
+    show_all: bool,
+    no_stream: bool,
+    pressure: bool,
+    format_: str,
+    no_trunc: bool,
+    names: Sequence[str],
+) -> None:
+    # A custom format may use the pressure fields, too.
+    with_pressure = pressure or format_ not in ("", "table")
+    columns = (*STATS_COLUMNS, *(PRESSURE_COLUMNS if pressure else ()))
+
+    def show(
+        before: Sequence[pb.ContainerStats], after: Sequence[pb.ContainerStats], names_by_id: Mapping[str, str]
+    ) -> None:
+        if not no_stream and sys.stdout.isatty():
+            write_raw(sys.stdout, _CLEAR)
+        echo_list(stats_rows(before, after, names_by_id, no_trunc=no_trunc), columns, format_=format_, quiet=False)
+
+    async def watch() -> None:
+        async with connect_containers(settings) as client:
+            before = await _read(client, names, show_all=show_all, pressure=False)
+            while True:
+                # A rate needs two samples, so sleep between them.
+                await asyncio.sleep(_INTERVAL_SECONDS)
+                after = await _read(client, names, show_all=show_all, pressure=with_pressure)
+                show(before, after, {container.id: container.name for container in await client.containers()})
+                before = after
+                if no_stream:
+                    return
+
+    run(watch())
+
+
+async def _read(
+    client: ContainersClient, names: Sequence[str], *, show_all: bool, pressure: bool
+) -> list[pb.ContainerStats]:
+    if names or not show_all:
+        return await client.stats([await client.find(name) for name in names], pressure=pressure)
+    while ids := [container.id for container in await client.containers()]:
+        with contextlib.suppress(NotFound):  # one of them has been removed since
+            return await client.stats(ids, pressure=pressure)
+    return []
+
+
+@click.command(
+    cls=Command, help="Display the running processes of a container.", context_settings={"ignore_unknown_options": True}
+)
+@click.argument("name", metavar="CONTAINER")
+@click.argument("options", metavar="", nargs=-1)
+@pass_settings
+def top(settings: Settings, name: str, options: Sequence[str]) -> None:
+    if options not in ((), ("-ef",)):
+        raise InvalidArgument(
+            f"ps options are not supported: {' '.join(options)}",
+            remedy="Leave them out: the columns are those of `ps -ef`.",
+        )
+
+    async def find() -> list[pb.ProcessRow]:
+        async with connect_containers(settings) as client:
+            return await client.top(name)
+
+    users = {entry.pw_uid: entry.pw_name for entry in pwd.getpwall()}
+    click.echo(render_list(top_rows(run(find()), users, now=SYSTEM_CLOCK.now()), TOP_COLUMNS))

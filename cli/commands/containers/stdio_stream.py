@@ -1,0 +1,99 @@
+"""Stream to and from a process in a container: input, output, terminal resizes, signals and detach keys."""
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+
+from pyswarm.cli.client.terminal import caught_signals, resizes, standard_input
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.common.printable import escape_message
+from pyswarm.common.values.detach_keys import DetachKeys
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+_QUEUE_SIZE = 16
+
+Call = Callable[[AsyncIterator[pb.ExecInput]], AsyncIterator[pb.ExecOutput]]
+
+
+class _Detached(Exception):
+    """The detach keys were typed."""
+
+
+async def stream_stdio(
+    call: Call,
+    first: pb.ExecInput,
+    *,
+    reads_input: bool,
+    sends_size: bool,
+    keys: DetachKeys | None,
+    signals: Sequence[int] = (),
+) -> int:
+    """Send `first`, then standard input, and print the output. Return the exit code, or 0 after detaching.
+
+    The `signals` that this process receives are forwarded.
+    """
+    inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_QUEUE_SIZE)
+    await inputs.put(first)
+    # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
+    code, failure = 0, None
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            senders = [tasks.create_task(_send_input(inputs, keys))] if reads_input else []
+            senders += [tasks.create_task(_send_sizes(inputs))] if sends_size else []
+            senders += [tasks.create_task(_send_signals(inputs, signals))] if signals else []
+            try:
+                code = await _print_output(call, inputs)
+            except SwarmError as error:
+                failure = error
+            for sender in senders:
+                sender.cancel()
+    except* _Detached:
+        code = 0
+    if failure is not None:
+        raise failure
+    return code
+
+
+async def _print_output(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
+    """Print the process's output and return its exit code."""
+
+    async def requests() -> AsyncIterator[pb.ExecInput]:
+        while True:
+            yield await inputs.get()
+
+    is_running = False
+    async for output in call(requests()):
+        is_running = True
+        kind = output.WhichOneof("kind")
+        if kind == "end":
+            if output.end.error:
+                echo_stderr(f"Error: {escape_message(output.end.error)}")
+            return output.end.exit_code
+        if kind in ("stdout", "stderr"):
+            out = sys.stdout.buffer if kind == "stdout" else sys.stderr.buffer
+            out.write(output.stdout or output.stderr)
+            out.flush()
+    if not is_running:
+        raise Unavailable("the runtime ended the call without an answer", remedy="Try again.")
+    return 0
+
+
+async def _send_input(inputs: asyncio.Queue[pb.ExecInput], keys: DetachKeys | None) -> None:
+    async for typed in standard_input():
+        data, is_detaching = keys.feed(typed) if keys else (typed, False)
+        if data:
+            await inputs.put(pb.ExecInput(data=data))
+        if is_detaching:
+            raise _Detached
+    await inputs.put(pb.ExecInput(close=True))
+
+
+async def _send_sizes(inputs: asyncio.Queue[pb.ExecInput]) -> None:
+    async for rows, columns in resizes():
+        await inputs.put(pb.ExecInput(resize=pb.TerminalSize(rows=rows, columns=columns)))
+
+
+async def _send_signals(inputs: asyncio.Queue[pb.ExecInput], signals: Sequence[int]) -> None:
+    async for number in caught_signals(signals):
+        await inputs.put(pb.ExecInput(signal=str(number)))

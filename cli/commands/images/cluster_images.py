@@ -1,0 +1,78 @@
+"""`image push|ls|rm --cluster`: images stored in the cluster itself, which need no registry."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import click
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.runtime import runtime_channel
+from pyswarm.cli.commands.shared import collect_failures
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.image_offers import ImageOffers
+from pyswarm.common.node.node_record import read_node_record
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2_grpc
+
+PUSH_TIMEOUT_SECONDS = 90.0
+"""Timeout for the image holders, plus two seconds per megabyte. A failed holder has been replaced by then."""
+
+
+@asynccontextmanager
+async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterator[ImageOffers]:
+    """Yield the images that this node can offer the cluster, through any manager. Raises Unavailable."""
+    node = read_node_record(settings.paths.node_file)
+    async with runtime_channel(Settings(settings.paths)) as runtime:
+        yield ImageOffers(runtime=runtime, manager=client.channel, node_id=node.node_id if node is not None else "")
+
+
+async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None:
+    """Wait until all image holders have the image. Raises Unavailable on timeout; the holders keep trying."""
+    async with connect(settings) as client, image_offers(settings, client) as offers:
+        image, reported = await offers.push(name), set[str]()
+        try:
+            async with asyncio.timeout(PUSH_TIMEOUT_SECONDS + 2 * image.size_bytes / 1e6):
+                async for update in _stub(client.channel).WatchClusterImage(
+                    pb.WatchClusterImageRequest(reference=image.reference)
+                ):
+                    image = update
+                    for holder in image.keepers:
+                        if holder.has_it and holder.node_id not in reported and not quiet:
+                            reported.add(holder.node_id)
+                            click.echo(f"{holder.name}: Kept")
+                    if not _pending_holders(image):
+                        break
+        except TimeoutError as error:
+            raise Unavailable(
+                f"the cluster keeps {name}, but it has not come to {', '.join(_pending_holders(image))} yet",
+                remedy="Nodes must reach each other on TCP 7947. `pyswarm image ls --cluster` shows when it has.",
+            ) from error
+    click.echo(image.reference)
+
+
+async def cluster_images(settings: Settings) -> Sequence[pb.KeptImage]:
+    async with connect(settings) as client:
+        return (await _stub(client.channel).ListClusterImages(pb.ListClusterImagesRequest())).images
+
+
+async def remove_from_cluster(settings: Settings, names: Sequence[str]) -> list[SwarmError]:
+    async with connect(settings) as client:
+
+        async def remove(name: str) -> None:
+            removed = await _stub(client.channel).RemoveClusterImage(pb.RemoveClusterImageRequest(name=name))
+            for image in removed.images:
+                click.echo(f"No longer kept: {image.reference}")
+
+        return await collect_failures(names, remove)
+
+
+def _pending_holders(image: pb.KeptImage) -> list[str]:
+    return [holder.name for holder in image.keepers if not holder.has_it and not holder.is_down]
+
+
+def _stub(channel: Any) -> "layers_pb2_grpc.ClusterImagesAsyncStub":
+    stub: layers_pb2_grpc.ClusterImagesAsyncStub = layers_pb2_grpc.ClusterImagesStub(channel)
+    return stub

@@ -1,0 +1,133 @@
+"""`container diff`, `commit` and `export`, and `image import`: convert between containers, tar archives and images."""
+
+import json
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, BinaryIO, cast
+
+import click
+
+from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.docker_api.build import committed_config
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.rpc.client import open_unix_channel
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
+
+_changes_option = click.option(
+    "-c",
+    "--change",
+    "changes",
+    multiple=True,
+    metavar="INSTRUCTION",
+    help="Apply a Dockerfile instruction, such as ENV or CMD",
+)
+
+
+def _builder(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
+    return cast("build_pb2_grpc.BuilderAsyncStub", build_pb2_grpc.BuilderStub(channel))
+
+
+async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container:
+    async with connect_containers(settings) as containers:
+        return await containers.get(name)
+
+
+@click.command(
+    cls=Command, help="Inspect changes to a container's filesystem: added (A), changed (C) and deleted (D) files."
+)
+@click.argument("container")
+@pass_settings
+def diff(settings: Settings, container: str) -> None:
+    async def listed() -> pb.FileChanges:
+        message = await _get_container(settings, container)
+        async with runtime_channel(settings) as channel:
+            return await _builder(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
+
+    for change in run(listed()).changes:
+        path = change.path.decode(errors="surrogateescape")
+        click.echo(f"{'CAD'[change.kind]} {escape_line(path)}")
+
+
+@click.command(cls=Command, help="Create a new image from a container's changes. Mounts are not included.")
+@click.option("-a", "--author", default="", metavar="TEXT", help="Author of the image")
+@_changes_option
+@click.option("-m", "--message", default="", metavar="TEXT", help="Commit message")
+@click.option("-p", "--pause/--no-pause", default=True, help="Pause the container during commit (default true)")
+@click.argument("container")
+@click.argument("name", metavar="[REPOSITORY[:TAG]]", default="")
+@pass_settings
+def commit(
+    settings: Settings, author: str, changes: Sequence[str], message: str, pause: bool, container: str, name: str
+) -> None:
+    request = pb.CommitContainerRequest(name=name, author=author, comment=message, changes=changes, no_pause=not pause)
+
+    async def committed() -> pb.BuildResult:
+        found = await _get_container(settings, container)
+        request.id = found.id
+        if found.config.restartable:
+            async with open_unix_channel(settings.paths.worker_socket) as channel:
+                local = local_pb2_grpc.LocalStub(channel)
+                wanted = local_pb2.OwnContainerName(container=found.id)
+                standalone = await local.GetOwnContainer(wanted, timeout=CALL_TIMEOUT_SECONDS)
+            request.config_json = json.dumps(committed_config(standalone.spec)).encode()
+        async with runtime_channel(settings) as channel:
+            return await _builder(channel).CommitContainer(request)
+
+    click.echo(run(committed()).image_id)
+
+
+@click.command(cls=Command, help="Export a container's filesystem as a tar archive. Mounts are not included.")
+@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file, instead of STDOUT")
+@click.argument("container")
+@pass_settings
+def export(settings: Settings, file: str | None, container: str) -> None:
+    async def export_to(archive: BinaryIO) -> None:
+        message = await _get_container(settings, container)
+        async with runtime_channel(settings) as channel:
+            async for chunk in _builder(channel).ExportContainer(runtime_pb2.ContainerId(id=message.id)):
+                archive.write(chunk.data)
+        archive.flush()
+
+    if file is None and sys.stdout.isatty():
+        raise InvalidArgument(
+            "refusing to write an archive to a terminal", remedy="Name a file: -o FILE, or redirect it."
+        )
+    with ExitStack() as opened:
+        run(export_to(sys.stdout.buffer if file is None else opened.enter_context(open_atomic(Path(file)))))
+
+
+@click.command(
+    "import", cls=Command, help="Import a tarball, which may be compressed, to create an image with one layer."
+)
+@_changes_option
+@click.option("-m", "--message", default="", metavar="TEXT", help="Commit message for the imported image")
+@click.option("--platform", default="", metavar="PLATFORM", help="Platform of the image (default: this node's)")
+@click.argument("source", metavar="FILE|URL|-")
+@click.argument("name", metavar="[REPOSITORY[:TAG]]", default="")
+@pass_settings
+def import_image(
+    settings: Settings, changes: Sequence[str], message: str, platform: str, source: str, name: str
+) -> None:
+    address = source if "://" in source else ""
+
+    async def inputs(archive: BinaryIO) -> AsyncIterator[pb.ImportImageInput]:
+        yield pb.ImportImageInput(name=name, comment=message, changes=changes, platform=platform, address=address)
+        while not address and (data := archive.read(CHUNK_BYTES)):
+            yield pb.ImportImageInput(data=data)
+
+    async def imported(archive: BinaryIO) -> pb.BuildResult:
+        async with runtime_channel(settings, starts=True) as channel:
+            return await _builder(channel).ImportImage(inputs(archive))
+
+    with ExitStack() as opened:
+        archive = sys.stdin.buffer if address or source == "-" else opened.enter_context(Path(source).open("rb"))
+        click.echo(run(imported(archive)).image_id)

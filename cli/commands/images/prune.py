@@ -1,0 +1,67 @@
+"""`pyswarm image prune`: free disk space on this node. Every service update leaves the previous image behind."""
+
+from collections.abc import Sequence
+
+import click
+
+from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import connect_runtime, report_event
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import echo_each_failure, parse_filters
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.prune import (
+    IMAGE_FILTERS,
+    prune_event,
+    select_images,
+)
+from pyswarm.common.node.kept_images import read_kept_images
+from pyswarm.common.values.human import size
+from pyswarm.proto.errors import SwarmError
+
+
+@click.command(cls=Command, help="Remove unused images.")
+@click.option("-a", "--all", "everything", is_flag=True, help="Remove all unused images, not just dangling ones")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
+@click.option(
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
+)
+@pass_settings
+def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
+    wanted = parse_filters(filters, IMAGE_FILTERS)
+    if not force:
+        which = "all unused images" if everything else "all dangling images"
+        click.confirm(f"This will remove {which}. Continue?", abort=True, err=True)
+    freed, failures = run(remove_images(settings, wanted, everything=everything))
+    click.echo(f"Total reclaimed space: {size(freed)}")
+    echo_each_failure(failures)
+
+
+async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> tuple[int, list[SwarmError]]:
+    """Remove the matching images; return the size of the deleted ones, and the failures."""
+    freed, lines = 0, ["Deleted Images:"]
+    failures: list[SwarmError] = []
+    async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
+        used, images = await containers.used_images(), await runtime.image_details()
+        kept = read_kept_images(settings.paths.kept_images_file)
+        filters = filters.adding("dangling", "false" if everything else "true")
+        for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
+            try:
+                # An id with several names needs force. With one name, a container created meanwhile still protects the
+                # image.
+                untagged, deleted = await runtime.remove(image.id, force=len(image.references) > 1)
+            except SwarmError as error:
+                failures.append(error)
+                continue
+            lines += [*(f"untagged: {name}" for name in untagged), *(f"deleted: {id}" for id in deleted)]
+            freed += image.size_bytes if deleted else 0
+    await report_event(settings, prune_event("image", freed))
+    if lines[1:]:
+        click.echo("\n".join([*lines, ""]))
+    return freed, failures

@@ -1,0 +1,283 @@
+"""Implementation of `pyswarm build`: turn the options into a request, show progress, and write the outputs."""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import sys
+import tarfile
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import dataclass, replace
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO
+
+import click
+
+from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.client.build import Offered, build_image
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import CHUNK_BYTES, connect_runtime
+from pyswarm.cli.flags import build as flags
+from pyswarm.cli.output import write_raw
+from pyswarm.cli.progress.build import BuildLines
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.dockerfile.flags import extra_host
+from pyswarm.common.dockerfile.lines import BYTES_MAX
+from pyswarm.common.dockerfile.urls import repository_of
+from pyswarm.common.printable import escape_line, escape_message
+from pyswarm.common.validation.host_settings import parse_ulimit
+from pyswarm.common.values.units import parse_bytes
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import types_pb2 as types
+
+_COLOUR = re.compile(r"\x1b\[[0-9;]*+m")
+_FRAME_SECONDS = 0.1
+
+
+@dataclass(frozen=True)
+class BuildOptions:
+    """The options as they were typed."""
+
+    context: str
+    file: str
+    contexts: Sequence[str]
+    tags: Sequence[str]
+    target: str
+    arguments: Sequence[str]
+    labels: Sequence[str]
+    platforms: Sequence[str]
+    no_cache: bool
+    fresh_stages: Sequence[str]
+    pull: bool
+    network: str
+    allow: Sequence[str]
+    hosts: Sequence[str]
+    memory: str
+    shm_size: str
+    ulimits: Sequence[str]
+    secrets: Sequence[str]
+    agents: Sequence[str]
+    outputs: Sequence[str]
+    load: bool
+    push: bool
+    progress: str
+    quiet: bool
+    iidfile: str
+    metadata_file: str
+
+
+def run_build(settings: Settings, options: BuildOptions) -> None:
+    outputs = flags.outputs_of(options.outputs)
+    request, pushes = _request(options, outputs), options.push or any(each.pushes for each in outputs)
+    if pushes and not request.tags:
+        raise InvalidArgument("only an image with a name can be pushed", remedy="Add --tag REGISTRY/NAME.")
+    offered = _collect_inputs(options, request)
+    mode = "quiet" if options.quiet else options.progress
+    display = _ProgressDisplay(("tty" if sys.stderr.isatty() else "plain") if mode == "auto" else mode)
+    with ExitStack() as files:
+        archives = {each: files.enter_context(_archive(each)) for each in outputs if each.destination}
+        file_archives = [archive for each, archive in archives.items() if each.kind != "docker"]
+        result = run(_build(settings, request, offered, display, file_archives))
+        for output, archive in archives.items():
+            if output.kind == "local":
+                _unpack(archive, Path(output.destination))
+            elif output.kind == "docker":
+                run(_save(settings, result, archive))
+            archive.flush()
+    digest = run(_push(settings, result.names, display)) if pushes else result.digest
+    if options.iidfile and result.image_id:
+        Path(options.iidfile).write_text(result.image_id)
+    if options.metadata_file:
+        metadata = {"containerimage.config.digest": result.image_id, "containerimage.digest": digest}
+        metadata["image.name"] = ",".join(result.names)
+        Path(options.metadata_file).write_text(
+            json.dumps({key: text for key, text in metadata.items() if text}, indent=2)
+        )
+    if options.quiet and result.image_id and all(each.destination != "-" for each in outputs):
+        click.echo(result.image_id)
+
+
+def _archive(output: flags.Output) -> AbstractContextManager[IO[bytes]]:
+    if output.kind == "local":
+        return TemporaryFile()
+    return nullcontext(sys.stdout.buffer) if output.destination == "-" else open_atomic(Path(output.destination))
+
+
+def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.BuildRequest:
+    kinds = {each.kind for each in outputs}
+    limits = map(parse_ulimit, options.ulimits)
+    return pb.BuildRequest(
+        tags=(*options.tags, *(name for each in outputs for name in each.names)),
+        target=options.target,
+        arguments=flags.arguments_of(options.arguments, os.environ),
+        labels=dict(text.partition("=")[::2] for text in options.labels),
+        platform=",".join(options.platforms),
+        no_cache=options.no_cache,
+        no_cache_stages=[name for text in options.fresh_stages for name in text.split(",")],
+        pull=options.pull,
+        network=options.network if options.network in ("none", "host") else "",
+        allows_host_network=bool(options.allow),
+        extra_hosts=[extra_host(each) for text in options.hosts for each in text.split(",")],
+        shm_bytes=parse_bytes(options.shm_size),
+        ulimits=[types.Ulimit(name=limit.name, soft=limit.soft, hard=limit.hard) for limit in limits],
+        limits=types.Resources(memory_bytes=parse_bytes(options.memory)),
+        no_image=not (options.load or options.push or kinds & {"image", "docker"}),
+        exports_files=bool(kinds & {"local", "tar"}),
+    )
+
+
+def _collect_inputs(options: BuildOptions, request: pb.BuildRequest) -> Offered:
+    """Return the inputs that the build may request, and declare them in `request`."""
+    offered = _main_context(options, request)
+    directories = dict(offered.directories)
+    for name, _, source in (text.partition("=") for text in options.contexts):
+        if not name or not source:
+            raise InvalidArgument(f"invalid --build-context {name}", remedy="Write NAME=DIRECTORY or NAME=ADDRESS.")
+        if flags.is_address(source):
+            request.named_contexts[name].address = source
+        else:
+            directories[name] = flags.directory_of(source)
+            request.named_contexts[name].directory = ascii(str(directories[name].path))[1:-1]
+    secrets, agents = flags.secrets_of(options.secrets, os.environ), flags.agents_of(options.agents, os.environ)
+    if (
+        repository_of(options.context)
+        and os.environ.get("SSH_AUTH_SOCK")
+        and not options.context.startswith(("http", "git:"))
+    ):
+        agents.setdefault("default", os.environ["SSH_AUTH_SOCK"])
+    request.secrets.extend(secrets)
+    request.ssh.extend(agents)
+    network = "" if options.network == "default" else options.network
+    return replace(offered, directories=directories, secrets=secrets, agents=agents, network=network)
+
+
+def _main_context(options: BuildOptions, request: pb.BuildRequest) -> Offered:
+    if options.file == "-":
+        if options.context == "-":
+            raise InvalidArgument("standard input cannot be both context and Dockerfile", remedy="Leave out -f -.")
+        request.dockerfile_text = sys.stdin.buffer.read(BYTES_MAX + 1)
+    else:
+        request.dockerfile = options.file
+    if options.context == "-":
+        head = sys.stdin.buffer.read(CHUNK_BYTES)
+        if flags.is_archive(head):
+            request.context.archive = True
+            return Offered(archive=(head, sys.stdin.buffer))
+        if options.file:
+            raise InvalidArgument("standard input is a Dockerfile, and --file names another", remedy="Give one.")
+        request.dockerfile_text = head + sys.stdin.buffer.read(BYTES_MAX)
+        return Offered()
+    if flags.is_address(options.context):
+        request.context.address = options.context
+        return Offered()
+    path = None
+    if options.file != "-" and Path(options.context).is_dir():
+        path, request.dockerfile_text = flags.dockerfile_of(options.context, options.file)
+        request.dockerfile = options.file or path.name
+    directory = flags.directory_of(options.context, path)
+    request.context.directory = ascii(str(directory.path))[1:-1]
+    return Offered(directories={"": directory})
+
+
+class _ProgressDisplay:
+    """Shows build progress on standard error. `mode` is plain, tty or quiet."""
+
+    def __init__(self, mode: str) -> None:
+        self.mode = mode
+        self._lines = BuildLines()
+        self._warnings: list[str] = []
+        self._drawn = 0
+
+    def update(self, output: pb.BuildOutput) -> None:
+        if output.warning:
+            self._warnings.append(f"warning: {output.warning}")
+        elif lines := self._lines.plain(output.news):
+            self.echo(lines if self.mode == "plain" else ())
+
+    def echo(self, lines: Sequence[str]) -> None:
+        if lines:
+            click.echo("\n".join(map(_plain_line, lines)), err=True)
+
+    def draw(self, *, has_ended: bool = False) -> None:
+        size = shutil.get_terminal_size() if not sys.stderr.isatty() else os.get_terminal_size(sys.stderr.fileno())
+        columns, rows = size.columns or 80, size.lines or 24
+        frame = self._lines.tty_frame(SYSTEM_CLOCK.now(), columns=columns, rows=rows, has_ended=has_ended)
+        up = f"\x1b[{self._drawn}A" if self._drawn else ""
+        lines = "".join(f"{escape_line(line)[: columns - 1]}\x1b[K\n" for line in frame)
+        write_raw(sys.stderr, f"{up}{lines}\x1b[J")
+        self._drawn = len(frame)
+
+    def end(self) -> None:
+        if self.mode == "tty":
+            self.draw(has_ended=True)
+        self.echo([*self._warnings, *self._lines.failure_tail()])
+
+
+def _plain_line(line: str) -> str:
+    """Drop the colours of a step's output, and put each state of a progress meter after the one before it."""
+    return escape_message(_COLOUR.sub("", line).rstrip("\r").replace("\r", " "))
+
+
+async def _build(
+    settings: Settings,
+    request: pb.BuildRequest,
+    offered: Offered,
+    display: _ProgressDisplay,
+    archives: Sequence[IO[bytes]],
+) -> pb.BuildResult:
+    def on_output(output: pb.BuildOutput) -> None:
+        if output.exported:
+            for archive in archives:
+                archive.write(output.exported)
+        else:
+            display.update(output)
+
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            building = tasks.create_task(build_image(settings, request, offered, on_output))
+            while display.mode == "tty" and not (await asyncio.wait([building], timeout=_FRAME_SECONDS))[0]:
+                display.draw()
+        return building.result()
+    finally:
+        display.end()
+
+
+async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:
+    async with connect_runtime(settings) as runtime:
+        async for chunk in runtime.save(result.names or [result.image_id]):
+            archive.write(chunk)
+
+
+async def _push(settings: Settings, names: Sequence[str], display: _ProgressDisplay) -> str:
+    digest = ""
+    async with connect_runtime(settings) as runtime:
+        for name in names:
+            async for step in runtime.push(name, all_tags=False, compression="gzip"):
+                digest = step.digest or digest
+            display.echo([f"pushed {name}@{digest}"] if display.mode != "quiet" else ())
+    return digest
+
+
+def _unpack(archive: IO[bytes], folder: Path) -> None:
+    """Extract the runtime's archive, in which every entry follows its parent directory. The caller owns the files."""
+
+    def members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
+        for entry in tar:
+            path = folder / entry.name
+            # Do not follow a link that an earlier export left here.
+            if path.is_symlink() or (path.exists() and not path.is_dir()):
+                path.unlink()
+            entry.uid, entry.gid, entry.mode = os.getuid(), os.getgid(), entry.mode & 0o1777
+            if not entry.isdev():
+                yield entry
+
+    archive.seek(0)
+    folder.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(fileobj=archive, mode="r:") as tar:
+        tar.extraction_filter = lambda entry, _: entry  # images contain links to absolute paths
+        tar.extractall(folder, members(tar), numeric_owner=True)

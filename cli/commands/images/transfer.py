@@ -1,0 +1,133 @@
+"""`image push`, `image save` and `image load`: transfer images to registries and archives."""
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from pyswarm.cli.atomic_file import open_atomic
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import connect_runtime
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.flags.unsupported import refused_option
+from pyswarm.cli.progress.pull import PullLines
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.images import StoredImage
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.proto.errors import InvalidArgument
+
+
+@click.command(cls=Command, help="Upload an image to a registry, or to the cluster.")
+@click.option(
+    "--cluster",
+    is_flag=True,
+    help="Store the image in the cluster: three nodes hold it, and the others pull it from them",
+)
+@click.option("-a", "--all-tags", is_flag=True, help="Push all tags of the repository")
+@click.option("-q", "--quiet", is_flag=True, help="Only print the image's name")
+@click.option(
+    "--compression",
+    type=click.Choice(["gzip", "zstd"]),
+    default="gzip",
+    show_default=True,
+    help=(
+        "Compression for layers that the registry lacks and that are not compressed yet. Old clients cannot read zstd"
+    ),
+)
+@refused_option("--platform", remedy="A node stores images for its own platform.")
+@click.argument("reference", metavar="NAME[:TAG]")
+@pass_settings
+def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compression: str, reference: str) -> None:
+    name = parse_reference(reference)
+    has_tag = reference.endswith(f":{name.tag}")
+    if all_tags and has_tag:
+        raise InvalidArgument("--all-tags goes with a repository", remedy=f"Leave out the tag {name.tag}.")
+    if cluster:
+        if all_tags:
+            raise InvalidArgument("the cluster takes one tag at a time", remedy="Leave out --all-tags.")
+        from pyswarm.cli.commands.images.cluster_images import push_to_cluster
+
+        run(push_to_cluster(settings, reference, quiet=quiet))
+        return
+
+    async def push_it() -> None:
+        lines = PullLines()
+        async with connect_runtime(settings) as runtime:
+            async for step in runtime.push(reference, all_tags=all_tags, compression=compression):
+                for line in lines.news(step.layer, step.status, step.current_bytes, 0) if not quiet else ():
+                    click.echo(line)
+                if step.digest and not quiet:
+                    click.echo(f"{step.tag}: digest: {step.digest} size: {step.size_bytes}")
+                if step.digest != step.former_digest:
+                    click.echo(
+                        f"The layers were recompressed; the image's previous digest was {step.former_digest}", err=True
+                    )
+
+    if not quiet:
+        if not all_tags and not has_tag:
+            click.echo(f"Using default tag: {name.tag}")
+        click.echo(f"The push refers to repository [{name.name}]")
+    run(push_it())
+    if quiet:
+        click.echo(name.name if all_tags else str(name))
+
+
+@click.command(
+    cls=Command, help="Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`)."
+)
+@click.option("-i", "--input", "file", metavar="FILE", help="Read from a tar archive file, instead of STDIN")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress the load output")
+@pass_settings
+def load(settings: Settings, file: str | None, quiet: bool) -> None:
+    async def load_from(archive: BinaryIO) -> tuple[list[StoredImage], dict[str, str]]:
+        async with connect_runtime(settings, starts=True) as runtime:
+            return await runtime.load(archive)
+
+    if file is None and sys.stdin.isatty():
+        raise InvalidArgument("nothing to load", remedy="Name an archive: -i FILE, or redirect it into this command.")
+    if file is None:
+        loaded, lone_tags = run(load_from(sys.stdin.buffer))
+    else:
+        with Path(file).open("rb") as archive:
+            loaded, lone_tags = run(load_from(archive))
+    for loaded_image in loaded if not quiet else ():
+        for name in loaded_image.references or ():
+            click.echo(f"Loaded image: {name}")
+        if not loaded_image.references:
+            click.echo(f"Loaded image ID: {loaded_image.id}")
+        if tag := lone_tags.get(loaded_image.id):
+            short = loaded_image.id.removeprefix("sha256:")[:12]
+            click.echo(
+                f"The archive has only the tag {tag} for it. Name it: pyswarm image tag {short} NAME:{tag}", err=True
+            )
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Save one or more images to a tar archive, which `image load`, `docker load` and OCI tools can read. A "
+        "name without a tag selects all of its tags."
+    ),
+)
+@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file, instead of STDOUT")
+@refused_option("--platform", remedy="A node stores images for its own platform.")
+@click.argument("names", metavar="IMAGE...", nargs=-1, required=True)
+@pass_settings
+def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
+    async def save_to(archive: BinaryIO) -> None:
+        async with connect_runtime(settings) as runtime:
+            async for chunk in runtime.save(names):
+                archive.write(chunk)
+
+    if file is None and sys.stdout.isatty():
+        raise InvalidArgument(
+            "refusing to write an archive to a terminal", remedy="Name a file: -o FILE, or redirect it."
+        )
+    if file is None:
+        run(save_to(sys.stdout.buffer))
+        sys.stdout.buffer.flush()
+        return
+    with open_atomic(Path(file)) as archive:
+        run(save_to(archive))

@@ -1,0 +1,57 @@
+"""`--if-needed` of `init` and `join`: check whether the node is already in the requested state."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from pyswarm.cli.client.join import SILENCE_SECONDS
+from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.settings import Settings
+from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.proto.errors import FailedPrecondition
+
+_MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
+
+
+def is_given(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT
+
+
+def same_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
+    """Return this node's record. Raises FailedPrecondition when it differs from a flag that was given."""
+    node = read_node_record(settings.paths.node_file)
+    if node is None:
+        raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
+    wanted = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_given(name)}
+    must_match({name.replace("_", "-"): (getattr(node, name), value) for name, value in wanted.items() if value})
+    labels = dict(node.labels)
+    must_match({f"label {name}": (labels.get(name), value) for name, value in options.get("node_labels", {}).items()})
+    return node
+
+
+def must_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
+    """Raise FailedPrecondition unless the actual and the requested value are equal for each flag."""
+    for flag, (actual, wanted) in by_flag.items():
+        if actual != wanted:
+            raise FailedPrecondition(
+                f"This node is already part of a cluster, with --{flag} {actual or 'unset'} instead of {wanted}.",
+                remedy=_MISMATCH_REMEDY,
+            )
+
+
+async def must_be_in_contact(settings: Settings, *, wait_seconds: float) -> None:
+    """Raise FailedPrecondition if this node still cannot reach its managers after `wait_seconds`."""
+    now = asyncio.get_running_loop().time
+    ends_at = now() + wait_seconds
+    while True:
+        problem = (await ask(settings, "status", timeout_seconds=SILENCE_SECONDS)).get("trouble", {})
+        if not problem.get("message"):
+            return
+        if now() >= ends_at:
+            raise FailedPrecondition(
+                f"This node is already part of the cluster, but: {problem['message']}", remedy=problem.get("remedy")
+            )
+        await asyncio.sleep(1.0)

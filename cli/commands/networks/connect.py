@@ -1,0 +1,151 @@
+"""`pyswarm network connect` and `disconnect`: add or remove a network of a container on this node."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_address
+
+import click
+
+from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.local_networks import connect_local_networks, found_here, own_id_of
+from pyswarm.cli.client.local_only import must_be_here
+from pyswarm.cli.client.networks import connect_networks
+from pyswarm.cli.client.node_networks import LiveContainer, live_containers, until_link
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.flags.networks import listed
+from pyswarm.cli.flags.unsupported import refused_option
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.docker_api.networks import PREDEFINED
+from pyswarm.common.rules.reference_resolution import (
+    named_candidate,
+    resolve,
+)
+from pyswarm.common.values.subnets import parse_address
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.own_containers import OwnEndpoint
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Connect a container on this node to a network. A task can be connected to an attachable network, until "
+        "it ends."
+    ),
+)
+@click.option("--alias", "aliases", multiple=True, metavar="NAME", help="Add a network-scoped alias for the container")
+@click.option("--ip", default="", metavar="ADDRESS", help="IPv4 address (default: the next free one)")
+@click.option(
+    "--ip6",
+    default="",
+    metavar="ADDRESS",
+    help="IPv6 address; must have the same offset in its subnet as the IPv4 address",
+)
+@click.option("--link", "links", multiple=True, metavar="CONTAINER[:NAME]", help="Add a link to another container")
+@refused_option("--link-local-ip", remedy="Networks are routed, and carry no link-local addresses: use --ip.")
+@refused_option("--driver-opt", remedy="A link has no options: set the kernel's with the service's --sysctl.")
+@refused_option("--gw-priority", remedy="The default route always leads through the node's own bridge.")
+@click.argument("name", metavar="NETWORK")
+@click.argument("container")
+@pass_settings
+def connect(
+    settings: Settings, aliases: Sequence[str], ip: str, ip6: str, links: Sequence[str], name: str, container: str
+) -> None:
+    wanted, wanted6 = (str(parse_address(text)) if text else "" for text in (ip, ip6))
+
+    async def join() -> None:
+        if id := await own_id_of(settings, container):
+            async with connect_local_networks(settings) as worker:
+                await worker.connect(id, OwnEndpoint(name, tuple(listed(aliases)), wanted, wanted6, links=tuple(links)))
+            return
+        await _check_for_tasks(settings, name, container)
+        if links:
+            raise InvalidArgument(
+                "--link is not supported for a task's container", remedy="Give the other one an --alias."
+            )
+        live = await _running(settings, container)
+        async with connect_networks(settings, from_any_node=True) as client:
+            network, _ = await client.network(name)
+            address = _ipv4_for_ipv6(network, wanted, wanted6) if wanted6 else wanted
+            attachment = await client.connect(network.id, live.id, aliases=listed(aliases), address=address)
+        await until_link(live, attachment.address, is_there=True)
+
+    run(join())
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Disconnect a container on this node from a network. For a task, only from one added with `network connect`."
+    ),
+)
+@click.option(
+    "-f",
+    "--force",
+    is_flag=True,
+    help="Force the disconnect by name or ID, even if the container has exited or is on another node",
+)
+@click.argument("name", metavar="NETWORK")
+@click.argument("container")
+@pass_settings
+def disconnect(settings: Settings, force: bool, name: str, container: str) -> None:
+    must_be_here(settings)
+
+    async def part() -> None:
+        if id := await own_id_of(settings, container):
+            async with connect_local_networks(settings) as worker:
+                await worker.disconnect(id, name)
+            return
+        await _check_for_tasks(settings, name, container)
+        live: LiveContainer | None = None
+        try:
+            live = await _running(settings, container)
+        except (NotFound, FailedPrecondition):
+            if not force:
+                raise
+        async with connect_networks(settings, from_any_node=True) as client:
+            network, view = await client.network(name, with_view=True)
+            wanted = container if live is None else live.id
+            endpoints = {each.container_id: each for each in view.endpoints}
+            match = resolve(wanted, [named_candidate(id, each.name) for id, each in endpoints.items()])
+            endpoint = endpoints[match.id] if match else None
+            await client.disconnect(network.id, wanted if endpoint is None else endpoint.container_id)
+        if live is not None and endpoint is not None:
+            await until_link(live, endpoint.address, is_there=False)
+
+    run(part())
+
+
+async def _check_for_tasks(settings: Settings, name: str, container: str) -> None:
+    if name in PREDEFINED or (await found_here(settings, name))[1]:
+        with suppress(Unavailable):  # the network is wrong in any case
+            await _running(settings, container)  # an unknown container name is the likelier mistake
+        raise FailedPrecondition(
+            f"network {name} is not manually attachable",
+            remedy="A task's container needs one of the cluster: `pyswarm network create --attachable NAME`.",
+        )
+
+
+async def _running(settings: Settings, name: str) -> LiveContainer:
+    """Return the container of this name, id or unique id prefix. Raises NotFound, FailedPrecondition."""
+    async with connect_containers(settings) as client:
+        container_id = await client.find(name)
+    live = next((each for each in await live_containers(settings) if each.id == container_id), None)
+    if live is None:
+        raise FailedPrecondition(f"container {name} has ended", remedy="`pyswarm ps` lists those that run.")
+    return live
+
+
+def _ipv4_for_ipv6(network: Network, address: str, ipv6: str) -> str:
+    """Return the IPv4 address that goes with an IPv6 address; it must be `address`, if that is given."""
+    if len(network.subnets) < 2:
+        raise InvalidArgument(f"--ip6 {ipv6}: network {network.spec.name} has no IPv6", remedy="Use --ip.")
+    subnet, subnet6 = IPv4Network(network.subnets[0].subnet), IPv6Network(network.subnets[1].subnet)
+    offset = int(ip_address(ipv6)) - int(subnet6.network_address)
+    if not 0 <= offset < subnet.num_addresses or address not in ("", str(subnet[offset])):
+        raise InvalidArgument(
+            f"--ip6 {ipv6} does not go with {address or f'an address of {subnet}'}",
+            remedy=f"It must lie as far into {subnet6} as the IPv4 address does into {subnet}: give --ip alone.",
+        )
+    return str(subnet[offset])

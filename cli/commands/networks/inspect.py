@@ -1,0 +1,117 @@
+"""`pyswarm network inspect`: a network's details, and this node's containers on it."""
+
+import asyncio
+from collections.abc import Collection, Sequence
+
+import click
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.local_networks import connect_local_networks, found_here
+from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
+from pyswarm.cli.client.node_networks import addresses_of, live_containers
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import (
+    echo_each_failure,
+    echo_objects,
+    echo_warnings,
+    object_format_option,
+    run_for_each,
+)
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.networks import Json, membership_json, memberships_json
+from pyswarm.common.docker_api.networks import PREDEFINED, containers_in_view, containers_on, network_json
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.model.network_views import Endpoint, NetworkNews
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST
+from pyswarm.proto.model.objects import Network
+
+MANAGERS_SECONDS = 3.0
+_LOOPBACK = "127.0.0.1"
+
+
+@click.command(
+    cls=Command, help="Display detailed information on one or more networks, with this node's containers on them."
+)
+@object_format_option
+@click.option("-v", "--verbose", is_flag=True, help="Also show the network's services, with their tasks on all nodes")
+@click.argument("names", metavar="NETWORK...", nargs=-1, required=True)
+@pass_settings
+def inspect(settings: Settings, format_: str, verbose: bool, names: Sequence[str]) -> None:
+    objects, failures = run(run_for_each(names, lambda name: described_network(settings, name, verbose=verbose)))
+    echo_objects(objects, format_)
+    echo_each_failure(failures)
+
+
+async def described_network(settings: Settings, name: str, *, verbose: bool = False) -> Json:
+    """Return the network of this name, id or unique id prefix. Raises NotFound."""
+    local, is_exact = await found_here(settings, name)
+    if local is None and name in BUILT_IN:
+        return await _built_in(settings, name)
+    if not is_exact:
+        try:
+            return await _cluster_network(settings, name, verbose=verbose)
+        except NotFound:
+            if local is None:
+                raise
+    assert local is not None, "an exact match implies a network"
+    async with connect_local_networks(settings) as worker:
+        records = await worker.records()
+    live = {container.id: container.name for container in await live_containers(settings)}
+    described = network_json(local, NetworkNews(), containers_on(local, records, live))
+    return described | {"Id": local.spec.name} if local.spec.name in BUILT_IN else described
+
+
+async def _cluster_network(settings: Settings, name: str, *, verbose: bool) -> Json:
+    if not is_in_a_cluster(settings):
+        raise no_such_network(name)
+    if name in PREDEFINED:
+        return network_json(PREDEFINED[name], NetworkNews(), {})
+    async with connect_networks(settings, from_any_node=True) as client:
+        network, view = await client.network(name, with_view=True)
+    return network_json(
+        network, view, containers_in_view(network, view, await _local_container_ids(settings, view)), verbose=verbose
+    )
+
+
+async def _local_container_ids(settings: Settings, view: NetworkNews) -> Collection[str]:
+    """Return the ids of the containers of this node, or of the one that `--host` names."""
+    if not settings.host:
+        return {container.id for container in await live_containers(settings)}
+    async with connect(settings) as client:
+        number = (await client.node("self")).number
+    return {endpoint.container_id for endpoint in view.endpoints if endpoint.node_number == number}
+
+
+async def _built_in(settings: Settings, name: str) -> Json:
+    containers = [] if settings.host else [c for c in await live_containers(settings) if c.built_in == name]
+    endpoints = tuple(Endpoint(c.address if name == BRIDGE else "", container_id=c.id, name=c.name) for c in containers)
+    network, view = PREDEFINED[name], NetworkNews(endpoints=endpoints)
+    return network_json(network, view, containers_in_view(network, view, {c.id for c in containers}))
+
+
+async def with_its_networks(settings: Settings, described: Json) -> Json:
+    """Add the networks on which the container has addresses to the result of `container inspect`."""
+    if is_standalone_id(described["Id"]):
+        return described
+    container = next((each for each in await live_containers(settings) if each.id == described["Id"]), None)
+    networks: Json = {}
+    if container is not None:
+        if container.built_in:
+            address = container.address if container.built_in == BRIDGE else ""
+            networks[container.built_in] = membership_json(PREDEFINED[container.built_in], address)
+        addresses = set() if container.built_in == HOST else (addresses_of(container.pid) or set()) - {_LOOPBACK}
+        if addresses - {container.address if container.built_in else ""}:
+            networks |= memberships_json(await _stored_networks(settings), addresses)
+    return {**described, "NetworkSettings": {**described["NetworkSettings"], "Networks": networks}}
+
+
+async def _stored_networks(settings: Settings) -> Sequence[Network]:
+    """Inspecting a container works without managers: only the names of its networks are then missing."""
+    try:
+        async with asyncio.timeout(MANAGERS_SECONDS), connect_networks(settings, from_any_node=True) as client:
+            return (await client.networks()).networks
+    except (TimeoutError, SwarmError):
+        echo_warnings(["no manager responded, so the container's cluster networks are left out"])
+        return ()

@@ -1,0 +1,151 @@
+"""`pyswarm secret …` and `pyswarm config …`: the same commands for two kinds of object."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any
+
+import click
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands.secret_versions import add_version_commands
+from pyswarm.cli.commands.shared import (
+    echo_each_failure,
+    echo_list,
+    echo_objects,
+    filter_option,
+    format_option,
+    object_format_option,
+    parse_filters,
+    quiet_option,
+    read_bytes,
+    run_for_each,
+)
+from pyswarm.cli.flags.values import parse_labels
+from pyswarm.cli.output import echo_document
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.secrets_and_configs import (
+    CONFIG_COLUMNS,
+    SECRET_COLUMNS,
+    Payload,
+    filter_payloads,
+    payload_pretty,
+    payload_row,
+)
+from pyswarm.cli.view.table import Column
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.cluster.list_filters import PAYLOAD_FILTERS
+from pyswarm.common.docker_api.cluster.payload_json import payload_json
+from pyswarm.common.validation.secrets_configs import BYTES_MAX, validate_payload
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
+
+Find = Callable[[ControlClient, Sequence[str]], Awaitable[Sequence[Payload]]]
+Create = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Payload]]
+Remove = Callable[[ControlClient, str], Awaitable[None]]
+
+
+async def _find_secrets(client: ControlClient, names: Sequence[str]) -> Sequence[Payload]:
+    return await client.secrets(names)
+
+
+async def _find_configs(client: ControlClient, names: Sequence[str]) -> Sequence[Payload]:
+    return await client.configs(names)
+
+
+async def _create_secret(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
+    spec = SecretSpec(name, labels, data, driver)
+    validate_payload(spec)
+    return await client.create_secret(spec)
+
+
+async def _create_config(client: ControlClient, name: str, labels: dict[str, str], data: bytes, driver: str) -> Payload:
+    spec = ConfigSpec(name, labels, data, driver)
+    validate_payload(spec)
+    return await client.create_config(spec)
+
+
+def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remove: Remove) -> click.Group:
+    group = CommandGroup(kind, help=f"Manage {kind}s.")
+
+    @group.command(help=f"Create a {kind} from a file, or from standard input (`-`).")
+    @click.option("-l", "--label", "labels", multiple=True, metavar="NAME=VALUE", help=f"Labels of the {kind}")
+    @click.option(
+        "--template-driver",
+        default="",
+        metavar="golang",
+        help="Template driver: expand the content as a template for each task",
+    )
+    @click.argument("name")
+    @click.argument("file", metavar="FILE|-")
+    @pass_settings
+    def create(settings: Settings, labels: Sequence[str], template_driver: str, name: str, file: str) -> None:
+        parsed = parse_labels(labels)
+        data = read_bytes(file, max_bytes=BYTES_MAX[kind])
+
+        async def make_it() -> Payload:
+            async with connect(settings) as client:
+                return await make(client, name, parsed, data, template_driver)
+
+        click.echo(run(make_it()).id)
+
+    @group.command("ls", help=f"List {kind}s.")
+    @filter_option
+    @format_option
+    @quiet_option
+    @pass_settings
+    def list_all(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
+        wanted = parse_filters(filters, PAYLOAD_FILTERS)
+
+        async def found() -> Sequence[Payload]:
+            async with connect(settings) as client:
+                return await find(client, ())
+
+        now = SYSTEM_CLOCK.now()
+        rows = [payload_row(payload, now=now) for payload in filter_payloads(run(found()), wanted)]
+        echo_list(rows, columns, format_=format_, quiet=quiet)
+
+    @group.command(
+        help=(
+            "Display detailed information on one or more "
+            f"{kind}s{', but not what they hold' if kind == 'secret' else ''}."
+        )
+    )
+    @click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
+    @object_format_option
+    @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
+    @pass_settings
+    def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
+        found, failures = run(_each(settings, names, lambda client, name: find(client, [name])))
+        payloads = [payload for group in found for payload in group]
+        if pretty:
+            echo_document("\n\n".join(payload_pretty(payload) for payload in payloads))
+        else:
+            echo_objects([payload_json(payload) for payload in payloads], format_)
+        echo_each_failure(failures)
+
+    @group.command("rm", help=f"Remove one or more {kind}s.")
+    @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
+    @pass_settings
+    def remove_each(settings: Settings, names: Sequence[str]) -> None:
+        async def remove_one(client: ControlClient, name: str) -> None:
+            await remove(client, name)
+            click.echo(name)
+
+        _, failures = run(_each(settings, names, remove_one))
+        echo_each_failure(failures)
+
+    add_version_commands(group, kind)
+    return group
+
+
+async def _each(
+    settings: Settings, names: Sequence[str], do: Callable[[ControlClient, str], Awaitable[Any]]
+) -> tuple[list[Any], list[SwarmError]]:
+    async with connect(settings) as client:
+        return await run_for_each(names, partial(do, client))
+
+
+secret = _group("secret", SECRET_COLUMNS, _find_secrets, _create_secret, ControlClient.remove_secret)
+config = _group("config", CONFIG_COLUMNS, _find_configs, _create_config, ControlClient.remove_config)

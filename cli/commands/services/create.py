@@ -1,0 +1,63 @@
+"""`pyswarm service create`: create a service and wait for it to converge."""
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.requirements import unmet_needs
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.services.image_pinning import ALWAYS, NEVER, pin_images
+from pyswarm.cli.commands.shared import echo_warnings, read_text
+from pyswarm.cli.flags.privileges import with_profiles_read
+from pyswarm.cli.flags.service_options import create_options
+from pyswarm.cli.flags.service_spec import new_spec
+from pyswarm.cli.progress.convergence import Goal
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.images import split_reference
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.common.values.env_file import parse_env_file
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+@click.command(
+    cls=Command,
+    help="Create a new service and wait until its tasks are running.",
+    # What follows the image is the container's command, with flags of its own.
+    context_settings={"allow_interspersed_args": False},
+)
+@create_options
+@click.argument("image")
+@click.argument("args", metavar="[COMMAND] [ARG...]", nargs=-1, type=click.UNPROCESSED)
+@pass_settings
+def create(settings: Settings, /, image: str, args: Sequence[str], detach: bool, quiet: bool, **flags: Any) -> None:
+    when = NEVER if flags.pop("no_resolve_image") else ALWAYS
+    from_files = [entry for name in flags["env_file"] for entry in parse_env_file(name, read_text(name))]
+    flags["env"] = (*from_files, *flags["env"])
+    flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
+    name = flags["name"] or _generate_name(image)
+    spec = new_spec(name=name, image=image, args=args, flags=flags, environment=os.environ)
+    validate_service_spec(spec)
+    run_and_follow(
+        _create(settings, spec, when=when, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {spec.name}"
+    )
+
+
+async def _create(settings: Settings, spec: ServiceSpec, *, when: str, detach: bool, quiet: bool) -> None:
+    async with connect(settings) as client:
+        (spec,) = await pin_images(settings, client, [spec], when=when)
+        echo_warnings(await unmet_needs(client, [spec]))
+        service = await client.create_service(spec)
+        click.echo(service.id)
+        await follow_unless_detached(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet)
+
+
+def _generate_name(image: str) -> str:
+    """Return a unique name that shows which image the service runs."""
+    repository, _ = split_reference(image)
+    word = "".join(c for c in repository.rpartition("/")[2] if c.isascii() and c.isalnum())[:40]
+    return f"{word or 'service'}-{SYSTEM_ENTROPY.new_id()[:6]}"

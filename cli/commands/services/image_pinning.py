@@ -1,0 +1,148 @@
+"""Pin a service's image to a digest when the service is created or updated.
+
+All replicas then run the same image, whenever and wherever they start, and writing a service again after its tag has
+moved is an update. This node's runtime queries the registry, because it knows how to reach it. If that fails, the user
+gets a warning and the command continues. Cluster images take precedence over the registry's, and an image that only
+this node has becomes a cluster image (`common/clients/image_offers.py`).
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
+from pyswarm.cli.commands.images.cluster_images import image_offers
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.settings import Settings
+from pyswarm.common.clients.image_offers import Resolved
+from pyswarm.common.printable import escape_message
+from pyswarm.common.values.image_reference import is_pinned_from, parse_reference, pinned, without_digest
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.model.spec import ServiceSpec
+
+RESOLVE_TIMEOUT_SECONDS = 10.0
+"""Short, because the user is waiting. Nodes use a longer timeout when they pull."""
+
+ALWAYS, CHANGED, NEVER = "always", "changed", "never"
+RELOADED = "reloaded"
+"""For `service update --force`, which users run to roll out an image that was reloaded or rebuilt under the
+same tag.
+"""
+
+
+def resolve_image_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    text = "When to query the registry to resolve image digests"
+    kind = click.Choice([ALWAYS, CHANGED, NEVER])
+    return click.option("--resolve-image", type=kind, default=ALWAYS, show_default=True, help=text)(command)
+
+
+async def pin_images(
+    settings: Settings,
+    client: ControlClient,
+    specs: Sequence[ServiceSpec],
+    *,
+    before: Mapping[str, str] | None = None,
+    when: str = ALWAYS,
+    only_looks: bool = False,
+) -> tuple[ServiceSpec, ...]:
+    """Return the specs with images pinned by digest. `before` has the services' current images, by service name.
+
+    An image that is not resolved, or cannot be, keeps its digest if the service already has the same tag. Raises
+    InvalidReference.
+    """
+    if when == RELOADED:
+        return tuple([await _reloaded(settings, client, spec) for spec in specs])
+    current_pins = {
+        spec.name: old
+        for spec in specs
+        if (old := (before or {}).get(spec.name, "")) and is_pinned_from(old, _image(spec))
+    }
+    to_resolve = {
+        _image(spec)
+        for spec in specs
+        if not parse_reference(_image(spec)).digest
+        and (when == ALWAYS or (when == CHANGED and spec.name not in current_pins))
+    }
+    resolved = await _resolve_all(settings, client, sorted(to_resolve), only_looks=only_looks) if to_resolve else {}
+    return tuple(
+        _with_image(spec, _choose(spec.name, _image(spec), resolved.get(_image(spec)), current_pins.get(spec.name)))
+        for spec in specs
+    )
+
+
+async def _reloaded(settings: Settings, client: ControlClient, spec: ServiceSpec) -> ServiceSpec:
+    """Resolve again only if it is a cluster image: no registry is queried, and a rollback stays in effect."""
+    name = without_digest(_image(spec))
+    if name == _image(spec) or not is_served(settings.paths.runtime_socket):
+        return spec
+    async with image_offers(settings, client) as offers:
+        kept, offer = await offers.lookup(name)
+    if kept is None or offer is None or kept.reference != _image(spec):
+        return spec
+    (again,) = await pin_images(settings, client, [_with_image(spec, name)], before={spec.name: _image(spec)})
+    return again
+
+
+def _choose(name: str, image: str, answer: str | SwarmError | None, current_pin: str | None) -> str:
+    if isinstance(answer, str):
+        return answer
+    if answer is not None:
+        consequence = "keeps the image that it has" if current_pin else "runs what each node gets for it"
+        echo_stderr(
+            f"Warning: failed to resolve {image} to a digest, so {name} {consequence}: {escape_message(answer.message)}"
+        )
+    return current_pin or image
+
+
+def images_of(rows: Sequence[ServiceRow]) -> dict[str, str]:
+    return {row.service.spec.name: _image(row.service.spec) for row in rows}
+
+
+async def _resolve_all(
+    settings: Settings, client: ControlClient, images: Sequence[str], *, only_looks: bool
+) -> dict[str, str | SwarmError]:
+    """Return each image pinned, or the error. The registry's answer is the same on every node, so query it
+    from here.
+    """
+    try:
+        async with connect_runtime(Settings(settings.paths)) as runtime, image_offers(settings, client) as offers:
+
+            async def resolve(image: str) -> Resolved:
+                ask = partial(_resolve_in_registry, runtime, image)
+                return await offers.resolve(image, await offers.lookup(image), ask, dry_run=only_looks)
+
+            answers = await asyncio.gather(*map(resolve, images))
+    except SwarmError as error:
+        return dict.fromkeys(images, error)
+    for answer in answers:
+        if answer.note:
+            echo_stderr(answer.note)
+    return {image: answer.image for image, answer in zip(images, answers, strict=True)}
+
+
+async def _resolve_in_registry(runtime: RuntimeClient, image: str) -> str | SwarmError:
+    try:
+        # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
+        async with asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
+            return pinned(image, await runtime.digest_of(image, timeout_seconds=2 * RESOLVE_TIMEOUT_SECONDS))
+    except TimeoutError:
+        registry = parse_reference(image).registry
+        return Unavailable(f"registry {registry} did not answer within {RESOLVE_TIMEOUT_SECONDS:g} s")
+    except SwarmError as error:
+        return error
+
+
+def _image(spec: ServiceSpec) -> str:
+    return spec.task_template.container_spec.image
+
+
+def _with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
+    template = spec.task_template
+    return replace(spec, task_template=replace(template, container_spec=replace(template.container_spec, image=image)))

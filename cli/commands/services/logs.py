@@ -1,0 +1,144 @@
+"""`pyswarm service logs`: fetch or follow the logs of a service or a task."""
+
+import asyncio
+from functools import partial
+
+import click
+
+from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.run import run
+from pyswarm.cli.client.task_lookup import one_task
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import details_option, echo_stderr, no_trunc_option
+from pyswarm.cli.flags.since import parse_since
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.cluster.task_json import task_error
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.log_deduplication import chunks_of
+from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.rpc.log_following import follow_logs
+from pyswarm.proto.rpc.log_order import in_time
+from pyswarm.proto.v1.logs_pb2 import LogOptions
+
+
+@click.command(cls=Command, help="Fetch the logs of a service or task.")
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
+@click.option(
+    "-n",
+    "--tail",
+    default="all",
+    metavar="N|all",
+    help="Number of lines to show from the end of each task's log (default all)",
+)
+@click.option(
+    "--since",
+    default="",
+    metavar="TIME",
+    help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
+)
+@click.option("--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit")
+@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps")
+@details_option
+@click.option("--raw", is_flag=True, help="Print only the lines, without a task prefix")
+@click.option("--no-resolve", is_flag=True, help="Do not map ids to names")
+@click.option("--no-task-ids", is_flag=True, help="Do not include task IDs in output")
+@no_trunc_option
+@click.argument("name", metavar="SERVICE|TASK")
+@pass_settings
+def logs(
+    settings: Settings,
+    follow: bool,
+    tail: str,
+    since: str,
+    until: str,
+    timestamps: bool,
+    details: bool,
+    raw: bool,
+    no_resolve: bool,
+    no_task_ids: bool,
+    no_trunc: bool,
+    name: str,
+) -> None:
+    style = LogStyle(timestamps, raw, no_resolve, no_task_ids, no_trunc, details)
+    lines, now = _lines(tail), SYSTEM_CLOCK.now()
+    begins, ends = parse_since(since, now=now), parse_since(until, now=now)
+    # If `until` is in the past, there is nothing to follow.
+    options = LogOptions(follow=follow and not 0 < ends <= now, tail=lines, since=begins, until=ends, in_pieces=True)
+    run(_logs(settings, name, style, options, seconds=ends - now if options.follow and ends else None))
+
+
+def _lines(text: str) -> int:
+    if text == "all":
+        return -1
+    if not (text.isascii() and text.isdigit() and len(text) <= 9):
+        raise InvalidArgument(f'invalid number of lines "{text}"', remedy="Write a number, or all.")
+    return int(text)
+
+
+async def _logs(settings: Settings, name: str, style: LogStyle, options: LogOptions, *, seconds: float | None) -> None:
+    """Print the logs. With --follow, stop after `seconds` or when interrupted."""
+    try:
+        async with asyncio.timeout(seconds):
+            await _print(settings, name, style, options)
+    except TimeoutError:
+        pass  # `until` was reached
+
+
+async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:
+    async with connect(settings) as client:
+        service_ids, task_ids, known = await _find(client, name)
+        ask = partial(client.logs, service_ids=service_ids, task_ids=task_ids)
+        if options.follow:
+            stream = follow_logs(lambda wanted: ask(options=wanted), options)
+        else:
+            # A single task's log is already in order, so it needs no buffering.
+            stream = ask(options=options) if len(known.tasks) == 1 else in_time(ask(options=options))
+        notes: list[str] = []
+        origins = {task.id: origin_of(task.id, known, style) for task in known.tasks}
+        if not options.follow:
+            _report_rejected(known)
+        async for message in stream:
+            if message.note:
+                notes.append(message.note)
+                echo_stderr(escape_line(message.note))
+                continue
+            if message.task_id not in origins:
+                # A task that was created while following.
+                known = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
+                origins |= {task.id: origin_of(task.id, known, style) for task in known.tasks}
+                origins.setdefault(message.task_id, origin_of(message.task_id, known, style))
+            write_chunks(
+                (chunk.stream, log_lines(chunk, message.details, origins[message.task_id], style))
+                for chunk in chunks_of(message)
+            )
+        if notes and not options.follow:
+            raise Unavailable(
+                "the logs are incomplete",
+                remedy="The messages above name the missing logs; `pyswarm node ls` shows which nodes are connected.",
+            )
+
+
+def _report_rejected(known: TaskList) -> None:
+    """Explain why tasks never ran, since they have no logs."""
+    for why in dict.fromkeys(task_error(task) for task in known.tasks if task.state is TaskState.REJECTED):
+        echo_stderr(f"nothing was written by tasks that were rejected: {escape_line(why)}")
+
+
+async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:
+    """Return (service ids, task ids, what is known of their tasks) for a service's or a task's name or id."""
+    try:
+        service = await client.service(name)
+    except NotFound:
+        try:
+            listed = await one_task(client, name)
+        except NotFound:
+            raise NotFound(
+                f"no such service or task: {name}",
+                remedy="Run `pyswarm service ls` and `service ps` to list services and tasks.",
+            ) from None
+        return [], [listed.tasks[0].id], listed
+    return [service.id], [], await client.tasks(service_ids=[service.id])

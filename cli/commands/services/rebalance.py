@@ -1,0 +1,39 @@
+"""`pyswarm service rebalance`: spread tasks evenly over the nodes again."""
+
+from collections.abc import Sequence
+
+import click
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.task_waits import wait_until_moved
+from pyswarm.cli.settings import Settings, pass_settings
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Spread the tasks of services (default: all) evenly over their nodes. As few tasks as possible are "
+        "moved, each after its replacement is running, within the service's --move-parallelism."
+    ),
+)
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would be moved where")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the tasks to move")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+@click.argument("names", metavar="[SERVICE...]", nargs=-1)
+@pass_settings
+def rebalance(settings: Settings, dry_run: bool, detach: bool, quiet: bool, names: Sequence[str]) -> None:
+    async def move() -> None:
+        async with connect(settings) as client:
+            moves = await client.rebalance(names, dry_run=dry_run)
+            for planned in moves if dry_run or not quiet else ():
+                click.echo(f"{planned.name}: {planned.from_node} -> {planned.to_node}")
+            if not moves:
+                click.echo("Nothing to move: the tasks are spread evenly.")
+            elif not dry_run and not detach:
+                notify = (lambda _: None) if quiet else click.echo
+                with continues_in_background():
+                    await wait_until_moved(client, [planned.task_id for planned in moves], notify=notify)
+
+    run_and_follow(move(), status_command="pyswarm service ls")

@@ -1,0 +1,123 @@
+"""Read Compose files and the files that they reference, and print a stack's changes. Shared by the stack commands."""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from pyswarm.cli.commands.shared import echo_warnings, read_bytes, read_text
+from pyswarm.cli.records import StackChange
+from pyswarm.common.compose import StackData, StackFile, parse_dot_env, parse_stack
+from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
+
+_PROGRESSIVE = {"created": "Creating", "updated": "Updating", "removed": "Removing"}
+
+
+def compose_file_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    text = "Path to a Compose file, or `-` to read from stdin"
+    return click.option("-c", "--compose-file", "files", multiple=True, required=True, metavar="FILE", help=text)(
+        command
+    )
+
+
+def env_file_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    text = "Read variables for interpolation from a file like `.env`; the environment takes precedence"
+    return click.option("--env-file", "env_files", multiple=True, metavar="FILE", help=text)(command)
+
+
+def prune_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    return click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")(command)
+
+
+def read_stack(files: Sequence[str], name: str, environment: Mapping[str, str]) -> StackFile:
+    """Parse the files and print their warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
+    return parse_texts(texts_of(files), files, name, environment)
+
+
+def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
+    """Return the variables for interpolation. Later files override earlier ones, and the environment overrides all.
+
+    Raises InvalidStackFile, OSError.
+    """
+    values: dict[str, str] = {}
+    for name, text in texts_of(env_files):
+        values |= parse_dot_env(name, text, {**values, **os.environ})
+    return {**values, **os.environ}
+
+
+def parse_texts(
+    texts: Sequence[tuple[str, str]], files: Sequence[str], name: str, environment: Mapping[str, str]
+) -> StackFile:
+    """As `read_stack`, for what `texts_of` has read."""
+    parsed = parse_stack(
+        texts,
+        stack=name,
+        environment=environment,
+        read_text=relative_reader(files),
+        folder=str(_folder(files).absolute()),
+    )
+    echo_warnings(parsed.warnings)
+    return parsed
+
+
+def relative_reader(files: Sequence[str]) -> Callable[[str], str]:
+    """Return a function that reads the files that the Compose files reference."""
+    folder = _folder(files)
+    return lambda file: read_text(str(folder / Path(file).expanduser()))
+
+
+def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
+    """Return the files as (name, text); standard input can be read once. Raises InvalidStackFile, OSError."""
+    return [_text(file) for file in files]
+
+
+def secrets_and_configs_of(parsed: StackFile, files: Sequence[str]) -> tuple[list[SecretSpec], list[ConfigSpec]]:
+    """Return the secrets and configs that the files define. Raises InvalidStackFile."""
+    secrets = [SecretSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.secrets]
+    configs = [ConfigSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.configs]
+    return secrets, configs
+
+
+def echo_changes(changes: Sequence[StackChange]) -> None:
+    for change in changes:
+        if change.action in _PROGRESSIVE:
+            click.echo(f"{_PROGRESSIVE[change.action]} {change.kind} {change.name}")
+        elif change.action == "kept":
+            click.echo(f"{change.kind.title()} {change.name} is kept: others use it")
+        elif change.kind != "network":  # an existing network is never changed
+            click.echo(f"{change.kind.title()} {change.name} is {change.action}")
+
+
+def _text(file: str) -> tuple[str, str]:
+    """Return (name, text). Raises InvalidStackFile for a file that is not text, OSError for one that is not there."""
+    try:
+        return "<stdin>" if file == "-" else file, read_text(file)
+    except InvalidArgument as error:
+        raise InvalidStackFile(error.message, remedy=error.remedy) from error
+
+
+def _folder(files: Sequence[str]) -> Path:
+    """Return the base folder for relative paths in the Compose files: that of the first file."""
+    return Path.cwd() if files[0] == "-" else Path(files[0]).parent
+
+
+def _content(data: StackData, files: Sequence[str]) -> bytes:
+    """Return the content of a stack's secret or config. A relative path is resolved from the first Compose file.
+
+    Raises InvalidStackFile with the location in the Compose file.
+    """
+    if data.content is not None:
+        return data.content
+    path = _folder(files) / Path(data.file).expanduser()
+    try:
+        return read_bytes(str(path), max_bytes=CONFIG_BYTES_MAX)
+    except InvalidArgument as error:
+        raise InvalidStackFile(f"{data.place}: {error.message}", remedy=error.remedy) from error
+    except OSError as error:
+        raise InvalidStackFile(
+            f"{data.place}: cannot read {path}: {error.strerror}", remedy="Paths count from the stack file's folder."
+        ) from error

@@ -1,0 +1,141 @@
+"""Adapt a Compose file's networks to what the cluster supports, before a deploy or a plan.
+
+A file that declares no networks ran on every node before networks were supported. Its implicit default network is left
+out if it would keep tasks off a node.
+"""
+
+from asyncio import sleep
+from collections.abc import Collection, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.networks import NetworksClient
+from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.flags.networks import is_short_id
+from pyswarm.cli.records import ServiceRow
+from pyswarm.common.compose import StackFile
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import NodeState
+
+POLLS_MAX = 25
+_POLL_SECONDS = 0.2
+"""With POLLS_MAX: how long a node may take from joining to its first session, where it reports overlay support."""
+
+_NODES_NAMED = 5
+_UPGRADING = "not all managers run a version with networks yet"
+
+
+async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
+    """Return the stack, adapted to this cluster; `rows` are its current services.
+
+    Raises FailedPrecondition if it declares networks while the managers are being upgraded, and NotFound for a missing
+    external network.
+    """
+    stored = await NetworksClient.beside(client).networks()
+    if stored.awaits_upgrade:
+        if not parsed.implies_networks:
+            raise FailedPrecondition(
+                f"the stack names networks, and {_UPGRADING}",
+                remedy="Upgrade the other managers first: `pyswarm node ls` shows their versions.",
+            )
+        echo_stderr(
+            f"Warning: {_UPGRADING}: the services get none, and do not find each other by name until the next deploy"
+        )
+        return _without_networks(parsed, {spec.name for spec in parsed.services})
+    existing = {network.spec.name.casefold() for network in stored.networks}
+    declared = {spec.name.casefold() for spec in parsed.networks}
+    if parsed.implies_networks and existing.isdisjoint(declared):
+        return _adapt_to_nodes(parsed, await _nodes_without_overlay(client), rows)
+    available = existing | declared
+    missing = [
+        (name, location)
+        for name, location in parsed.external_networks.items()
+        if name.casefold() not in available and not any(is_short_id(name, network.id) for network in stored.networks)
+    ]
+    if missing:
+        raise NotFound(
+            "\n".join(
+                f'{location}: network "{name}" is declared as external, but is not there' for name, location in missing
+            ),
+            remedy=f"Create it first: `pyswarm network create {missing[0][0]}`.",
+        )
+    return parsed
+
+
+def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow]) -> bool:
+    """Return whether a service that has networks is to have none."""
+    having = _having_networks(rows)
+    return any(spec.name.casefold() in having and not spec.task_template.networks for spec in services)
+
+
+async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
+    """Return the nodes without overlay support that are not down. A node that just joined gets time to report."""
+    polls = 1
+    while True:
+        lacking = [
+            node
+            for node in await client.nodes()
+            if node.status.state is not NodeState.DOWN and _no_overlay_reason(node)
+        ]
+        if polls == POLLS_MAX or not any(map(_has_not_reported, lacking)):
+            return lacking
+        polls += 1
+        await sleep(_POLL_SECONDS)
+
+
+def _has_not_reported(node: Node) -> bool:
+    return node.description.data_path is None and node.status.state is NodeState.UNKNOWN
+
+
+def _no_overlay_reason(node: Node) -> str:
+    """Return why a node has no overlay support, or "" if it has."""
+    host, path = node.description.hostname or node.id, node.description.data_path
+    if path is None:
+        return (
+            f"{host} has not been heard yet" if _has_not_reported(node) else f"{host} runs a version without networks"
+        )
+    return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
+
+
+def _adapt_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
+    if not lacking:
+        return parsed
+    placed = [spec for spec in parsed.services if spec.task_template.networks]
+    detached = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
+    if detached:
+        echo_stderr(
+            f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other by name: "
+            f"{_no_overlay_reasons(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
+            "`networks: {default: {}}` in the file the stack has the network, and runs on the other nodes alone."
+        )
+    # `host` and `none` need no tunnel, only an agent that supports them.
+    old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)
+    if old and (modes := [s.name for s in placed if s.name not in detached and s.name.casefold() not in having]):
+        echo_stderr(
+            f"Warning: network_mode is ignored for {', '.join(modes)}: {_no_overlay_reasons(old)}. Upgrade, and "
+            "deploy again."
+        )
+        detached.update(modes)
+    return _without_networks(parsed, detached)
+
+
+def _no_overlay_reasons(nodes: Sequence[Node]) -> str:
+    more = f"; and {len(nodes) - _NODES_NAMED} more" if len(nodes) > _NODES_NAMED else ""
+    return "; ".join(map(_no_overlay_reason, nodes[:_NODES_NAMED])) + more
+
+
+def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:
+    return {row.service.spec.name.casefold() for row in rows if row.service.spec.task_template.networks}
+
+
+def _without_networks(parsed: StackFile, names: Collection[str]) -> StackFile:
+    """Return the stack without its own networks, and with the named services on no network."""
+    services = tuple(
+        replace(spec, task_template=replace(spec.task_template, networks=())) if spec.name in names else spec
+        for spec in parsed.services
+    )
+    return replace(parsed, services=services, networks=())

@@ -1,0 +1,105 @@
+"""`pyswarm stack plan` and `pyswarm stack rollback`."""
+
+import json
+from collections.abc import Sequence
+
+import click
+from google.protobuf.json_format import MessageToDict
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.requirements import unmet_needs
+from pyswarm.cli.client.run import run
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.services.image_pinning import images_of, pin_images, resolve_image_option
+from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.commands.stacks.compose_files import (
+    compose_file_option,
+    echo_changes,
+    env_file_option,
+    environment_with,
+    prune_option,
+    read_stack,
+    secrets_and_configs_of,
+)
+from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
+from pyswarm.cli.commands.stacks.privileges import adapt_to_node_policies
+from pyswarm.cli.progress.convergence import Goal
+from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.stack_plan import plan_text
+from pyswarm.proto.v1 import control_pb2 as pb
+
+
+@click.command(
+    cls=Command,
+    help=(
+        "Show what a deploy would create, update and stop, and where tasks would be placed, without changing anything."
+    ),
+)
+@compose_file_option
+@env_file_option
+@prune_option
+@resolve_image_option
+@click.option("--format", "format_", type=click.Choice(["", "json"]), default="", help="Print as JSON")
+@click.argument("name", metavar="STACK")
+@pass_settings
+def plan(
+    settings: Settings,
+    files: Sequence[str],
+    env_files: Sequence[str],
+    prune: bool,
+    resolve_image: str,
+    format_: str,
+    name: str,
+) -> None:
+    parsed = read_stack(files, name, environment_with(env_files))
+    secrets, configs = secrets_and_configs_of(parsed, files)
+
+    async def ask() -> pb.StackPlan:
+        async with connect(settings) as client:
+            rows = await client.services(stack=name)
+            fitted = await adapt_to_node_policies(client, await adapt_networks(client, parsed, rows))
+            services = await pin_images(
+                settings, client, fitted.services, before=images_of(rows), when=resolve_image, only_looks=True
+            )
+            planned = await client.plan_stack(
+                name,
+                services,
+                secrets=secrets,
+                configs=configs,
+                networks=fitted.networks,
+                leaves_networks=leaves_networks(services, rows),
+                prune=prune,
+            )
+            planned.warnings.extend(await unmet_needs(client, services))
+            return planned
+
+    stack_plan = run(ask())
+    echo_warnings(stack_plan.warnings)
+    if format_ == "json":
+        click.echo(json.dumps(MessageToDict(stack_plan, preserving_proto_field_name=True), ensure_ascii=False))
+    else:
+        click.echo(plan_text(stack_plan))
+
+
+@click.command(cls=Command, help="Revert a stack to its state before the last deploy, and wait for it to converge.")
+@click.option(
+    "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the stack's services to converge"
+)
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+@click.argument("name", metavar="STACK")
+@pass_settings
+def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
+    run_and_follow(_rollback(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm stack ps {name}")
+
+
+async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
+    async with connect(settings) as client:
+        before = {row.service.spec.name: row.service.id for row in await client.services(stack=name)}
+        known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
+        changes = await client.rollback_stack(name)
+        echo_changes(changes)
+        services = [c for c in changes if c.kind == "service" and c.action != "removed"]
+        goals = [known.get(c.name, Goal(c.id, c.name)) for c in services]
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name)

@@ -1,0 +1,146 @@
+"""Wait for tasks to move or stop: after a node drain, a rebalance, or the removal of a stack."""
+
+from collections.abc import Callable, Sequence
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.progress.waiting import Remaining, wait_until
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.view.tasks import task_name
+from pyswarm.common.rules.task_waits import reported_wait, wait_reason
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
+
+Report = Callable[[str], None]
+
+STOP_SLACK_SECONDS = 60.0
+"""How long a node may take to stop a task, beyond the task's own drain delay and stop grace period."""
+
+MOVE_SECONDS_MAX = 600.0
+"""Managers abandon a move after half of this, so it is reached only if they fail to do so."""
+
+
+async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Report) -> None:
+    """Wait until a drained node has no tasks; report how many remain and what they are waiting for.
+
+    Raises FailedPrecondition if the node is made active again meanwhile, or does not stop its tasks in time.
+    """
+    report = _without_repeats(notify)
+
+    async def is_left() -> Remaining | None:
+        node = await client.node(node_id)
+        name = node.description.hostname or node.id
+        if node.spec.availability is not Availability.DRAIN:
+            raise FailedPrecondition(
+                f"node {name} is not drained any more", remedy=f"`pyswarm node ps {name}` shows what runs there."
+            )
+        if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED):
+            notify(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
+            return None
+        listed = await client.tasks(node_ids=[node_id])
+        left = _active_tasks(listed)
+        report(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
+        for line in await _wait_reasons(client, left):
+            report(line)
+        return _not_stopped(listed, left, node.spec.drain_timeout_seconds)
+
+    await wait_until(client, is_left, kinds=("task", "node"))
+
+
+async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
+    """Return once every one of these tasks has been moved.
+
+    Raises FailedPrecondition when some could not be moved in time and stay where they are.
+    """
+    report = _without_repeats(notify)
+
+    async def are_moved() -> Remaining | None:
+        tasks = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
+        moving = [t for t in tasks if t.is_live and t.move is not None]
+        report(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
+        reasons = await _wait_reasons(client, moving)
+        for line in reasons:
+            report(line)
+        if moving:
+            error = FailedPrecondition(
+                "; ".join([f"no task has been moved for {MOVE_SECONDS_MAX:g} s", *reasons[:1]]),
+                remedy=f"Run `pyswarm why {moving[0].id[:12]}` for details.",
+            )
+            return Remaining(len(moving), MOVE_SECONDS_MAX, error)
+        stayed = [t for t in tasks if t.is_live]
+        if stayed:
+            raise FailedPrecondition(
+                f"{len(stayed)} tasks could not be moved in time and stay where they are",
+                remedy=f"Run `pyswarm why {stayed[0].id[:12]}` for details.",
+            )
+        return None
+
+    await wait_until(client, are_moved, kinds=("task",))
+
+
+async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, notify: Report) -> None:
+    """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
+    report = _without_repeats(notify)
+
+    async def are_over() -> Remaining | None:
+        listed = await client.tasks(ids=task_ids)
+        left = _active_tasks(listed)
+        for line in _reason_lines(listed, left):
+            report(line)
+        return _not_stopped(listed, left, 0.0)
+
+    if task_ids:
+        await wait_until(client, are_over, kinds=("task",))
+
+
+def _without_repeats(notify: Report) -> Report:
+    printed: set[str] = set()
+
+    def notify_once(text: str) -> None:
+        if text not in printed:
+            printed.add(text)
+            notify(text)
+
+    return notify_once
+
+
+def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> Remaining | None:
+    """Return how long these tasks may take to stop, and the error if none does; None if there are none."""
+    if not left:
+        return None
+    revisions = (listed.revisions.get(task.revision_id) for task in left)
+    specs = [revision.task_template.container_spec for revision in revisions if revision is not None]
+    longest = max((spec.drain_delay_seconds + spec.stop_grace_period_seconds for spec in specs), default=0.0)
+    limit, task = extra_seconds + longest + STOP_SLACK_SECONDS, left[0]
+    others = f" (and {len(left) - 1} more)" if left[1:] else ""
+    node = listed.hostname(task.node_id)
+    reason = task.status.err or wait_reason(task) or "it has not been asked to stop yet"
+    if (holder := listed.nodes.get(task.node_id)) is not None and holder.status.state is not NodeState.READY:
+        reason = f"the node is {holder.status.state.name.lower()}"
+    error = FailedPrecondition(
+        f"task {task_name(task, listed)}{others} has not stopped on node {node} within {limit:g} s: {reason}",
+        remedy=f"The cluster keeps trying: see `pyswarm why {node}`.",
+    )
+    return Remaining(len(left), limit, error)
+
+
+def _active_tasks(listed: TaskList) -> list[Task]:
+    return [t for t in listed.tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+
+
+async def _wait_reasons(client: ControlClient, left: Sequence[Task]) -> list[str]:
+    """Return what these tasks and their replacements are waiting for."""
+    if not left:
+        return []
+    listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))
+    slots = {(t.service_id, t.slot) for t in left}
+    return _reason_lines(listed, [t for t in listed.tasks if (t.service_id, t.slot) in slots])
+
+
+def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
+    """Return the errors of tasks that have not ended, and the waits that their nodes have reported as lasting."""
+    return [
+        f"{task_name(task, listed)}{' waits' if task.status.err else ''}: {reason}"
+        for task in tasks
+        if not task.state.is_terminal and (reason := task.status.err or reported_wait(task))
+    ]

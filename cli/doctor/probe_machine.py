@@ -1,0 +1,174 @@
+"""Gather facts about the machine from /proc, /sys, a few files, and two read-only commands."""
+
+import gzip
+import json
+import os
+import shutil
+import socket
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Problem
+from pyswarm.common.node.addresses import candidates_of, machine_addresses
+from pyswarm.common.node.settings_file import check_settings
+from pyswarm.common.values.resolv_conf import parse_nameservers
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.paths import NodePaths
+
+PROGRAM_SECONDS = 5.0
+
+_OPTIONS = {
+    "overlay": "OVERLAY_FS",
+    "veth": "VETH",
+    "bridge": "BRIDGE",
+    "nf_tables": "NF_TABLES",
+    "vxlan": "VXLAN",
+    "wireguard": "WIREGUARD",
+}
+"""The kernel config option of each module."""
+
+_LISTENING, _UNCONNECTED = "0A", "07"
+"""States of sockets in /proc/net (include/net/tcp_states.h)."""
+
+
+def probe_machine(paths: NodePaths) -> Machine:
+    kernel = os.uname().release
+    mounts = [line.split() for line in _text("/proc/self/mounts").splitlines()]
+    listed = _output("ldconfig", "-p")
+    return Machine(
+        is_root=os.geteuid() == 0,
+        hostname=socket.gethostname(),
+        kernel=kernel,
+        features={**_features(kernel), "seccomp": "\nSeccomp:" in _text("/proc/self/status")},
+        libraries=None if listed is None else frozenset(listed.split()),
+        controllers=_controllers(mounts),
+        disks=_disks(paths, mounts),
+        dns_servers=tuple(parse_nameservers(_text("/etc/resolv.conf"))),
+        addresses=tuple(each.address for each in candidates_of(machine_addresses())),
+        programs=_programs(),
+        tcp_ports=_ports("tcp", _LISTENING),
+        udp_ports=_ports("udp", _UNCONNECTED),
+        dropping=_default_drop_chains(kernel),
+        settings_error=_settings_error(paths),
+        starts_at_boot=_starts_at_boot(paths),
+    )
+
+
+def _features(kernel: str) -> dict[str, bool | None]:
+    """Detect kernel features without loading any module."""
+    built_in, loadable = (_text(f"/lib/modules/{kernel}/modules.{each}") for each in ("builtin", "dep"))
+    options = _text(f"/boot/config-{kernel}")
+    with suppress(OSError, EOFError):
+        options = options or gzip.decompress(Path("/proc/config.gz").read_bytes()).decode(errors="replace")
+
+    def has(module: str, option: str) -> bool | None:
+        if (
+            Path("/sys/module", module).exists()
+            or f"/{module}.ko" in built_in + loadable
+            or f"\nCONFIG_{option}=y" in options
+        ):
+            return True
+        # In a container, the host's module directory is not visible.
+        is_known = built_in or (options and f"\nCONFIG_{option}=m" not in options)
+        return False if is_known else None
+
+    return {module: has(module, option) for module, option in _OPTIONS.items()}
+
+
+def _controllers(mounts: list[list[str]]) -> frozenset[str]:
+    """Return the available cgroup controllers, ignoring mounts that are hidden by another mount."""
+    controllers: set[str] = set()
+    for _, point, kind, options, *_ in mounts:
+        if kind == "cgroup2":
+            controllers.update(_text(f"{point}/cgroup.controllers").split())
+        elif kind == "cgroup" and os.path.exists(f"{point}/cgroup.procs"):
+            controllers.update(options.split(","))
+    return frozenset(controllers)
+
+
+def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
+    """Return the disk of the node's state, and those of its logs and sockets if different. The folders may
+    not exist.
+    """
+    # Of two mounts at the same point, the later one is visible.
+    kinds = {Path(point.replace("\\040", " ")): kind for _, point, kind, *_ in mounts}
+    disks: dict[int, Disk] = {}
+    for folder in (paths.state, paths.logs, paths.run):
+        existing = next(each for each in (folder, *folder.parents) if os.path.exists(each)).resolve()
+        usage = os.statvfs(existing)
+        disk = Disk(
+            str(folder),
+            next((kinds[each] for each in (existing, *existing.parents) if each in kinds), ""),
+            # Count the blocks reserved for root, since the daemons run as root.
+            free_bytes=usage.f_bfree * usage.f_frsize,
+            free_inodes=usage.f_ffree if usage.f_files else None,
+            is_read_only=bool(usage.f_flag & os.ST_RDONLY),
+        )
+        disks.setdefault(existing.stat().st_dev, disk)
+    return tuple(disks.values())
+
+
+def _programs() -> frozenset[str]:
+    """Return the names of the processes in this machine's network namespace, which excludes those in containers."""
+    own, names = os.readlink("/proc/self/ns/net"), set()
+    for process in Path("/proc").glob("[0-9]*"):
+        # If the process has exited or belongs to another user, its namespace is unreadable: go by its name alone.
+        with suppress(OSError):
+            if os.readlink(process / "ns/net") != own:
+                continue
+        names.add(_text(process / "comm").strip())
+    return frozenset(names)
+
+
+def _ports(protocol: str, state: str) -> frozenset[int]:
+    rows = (line.split() for name in (protocol, f"{protocol}6") for line in _text(f"/proc/net/{name}").splitlines()[1:])
+    return frozenset(int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == state)
+
+
+def _default_drop_chains(kernel: str) -> tuple[Chain, ...] | None:
+    if "/nf_tables.ko" in _text(f"/lib/modules/{kernel}/modules.dep") and not Path("/sys/module/nf_tables").exists():
+        return ()  # there can be no rules, and asking would load the module
+    try:
+        listed = json.loads(_output("nft", "--json", "list", "chains") or "")["nftables"]
+    except (ValueError, KeyError):
+        return None
+    chains = (each["chain"] for each in listed if "chain" in each)
+    return tuple(
+        Chain(chain["family"], chain["table"], chain["hook"])
+        for chain in chains
+        if chain.get("policy") == "drop" and not chain["table"].startswith("pyswarm")
+    )
+
+
+def _settings_error(paths: NodePaths) -> Problem | None:
+    try:
+        check_settings(paths)
+    except SwarmError as error:
+        return Problem(error.message, error.remedy or "")
+    return None
+
+
+def _starts_at_boot(paths: NodePaths) -> bool | None:
+    if paths.root != Path("/") or not Path("/run/systemd/system").is_dir():
+        return None
+    return any(Path("/etc/systemd/system").glob("*.wants/pyswarmd.service"))
+
+
+def _text(path: str | Path) -> str:
+    """Return "" for a file that is missing or unreadable."""
+    try:
+        return Path(path).read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _output(name: str, *arguments: str) -> str | None:
+    program = shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
+    if program is None:
+        return None
+    try:
+        done = subprocess.run([program, *arguments], capture_output=True, timeout=PROGRAM_SECONDS, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return None
+    return done.stdout.decode(errors="replace")

@@ -1,0 +1,122 @@
+"""Gather all facts: query this node's pyswarmd if it runs, and probe the given managers or the node's own."""
+
+import asyncio
+import os
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.join import is_unknown_call
+from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.doctor.conditions import other_nodes_conditions, probe_node
+from pyswarm.cli.doctor.facts import Facts, Node, Problem, StoredNodeStatus
+from pyswarm.cli.doctor.probe_machine import probe_machine
+from pyswarm.cli.doctor.probe_manager import ANSWER_SECONDS, probe_manager
+from pyswarm.cli.settings import Settings
+from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
+from pyswarm.proto.rpc.client import open_channel
+from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc
+
+
+async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
+    """`remotes` are HOST:PORT; without any, a node's own managers are tried."""
+    # This comes first, so that the probes' own sockets are not reported as ports in use.
+    machine = probe_machine(settings.paths)
+    record, node = await _node(settings)
+    if machine.is_root:
+        has_runtime = (node.daemons or {}).get("pyswarm-runtime", False)
+        node = replace(node, conditions=await probe_node(settings.paths, has_runtime=has_runtime))
+    others = await other_nodes_conditions(settings, record.node_id) if record is not None and record.is_manager else ()
+    port = data_path_port or (node.stored_status and node.stored_status.data_path_port) or DEFAULT_DATA_PATH_PORT
+    if record is not None and not remotes:
+        remotes = [manager.addr for manager in record.managers if manager.node_id != record.node_id]
+    probes = await asyncio.gather(
+        *(probe_manager(remote, data_path_port=port, with_raft=node.role != "worker") for remote in remotes)
+    )
+    return Facts(
+        machine=machine,
+        node=node,
+        data_path_port=port,
+        raft_port=RAFT_PORT,
+        layers_port=LAYERS_PORT,
+        manager_probes=tuple(probes),
+        other_nodes=others,
+    )
+
+
+async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:
+    node = Node(port=API_PORT)
+    if os.geteuid() != 0:
+        return None, node
+    try:
+        record = read_node_record(settings.paths.node_file)
+    except FailedPrecondition as error:
+        return None, replace(node, problems=(_problem(error),))
+    node = await _with_daemons(settings, node)
+    if record is None:
+        return None, node
+    node = replace(node, role=record.role, port=record.port, advertise_addr=record.advertise_addr)
+    results = await asyncio.gather(*(_stored_status(settings.paths, manager.addr) for manager in record.managers))
+    standing = next((each for each in results if isinstance(each, StoredNodeStatus)), None)
+    refusals = [each for each in results if isinstance(each, Problem)] if standing is None else []
+    # What the worker has reported to pyswarmd is usually the same error.
+    return record, replace(node, stored_status=standing, problems=node.problems or tuple(refusals[:1]))
+
+
+async def _with_daemons(settings: Settings, node: Node) -> Node:
+    try:
+        status = await ask(settings, "status", timeout_seconds=ANSWER_SECONDS)
+    except SwarmError:
+        return node
+    daemons, problem = status.get("daemons") or (), status.get("trouble") or {}
+    troubles = [Problem(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
+    troubles += [
+        Problem(
+            each.get("reason") or f"{each['name']} does not respond",
+            f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log.",
+        )
+        for each in daemons
+        if each["running"] and not each.get("responding", True) and not each.get("says")
+    ]
+    troubles += [Problem(problem["message"], problem["remedy"])] if problem.get("message") else []
+    return replace(
+        node,
+        daemons={each["name"]: each["running"] for each in daemons},
+        is_locked=bool(status.get("locked")),
+        problems=tuple(troubles),
+    )
+
+
+async def _stored_status(paths: NodePaths, manager: str) -> StoredNodeStatus | Problem | None:
+    """Return None if the manager is unreachable (its probe reports that) or too old to support the call."""
+    try:
+        credentials = channel_credentials(paths.certificates)
+    except FailedPrecondition as error:
+        return _problem(error)
+    try:
+        async with open_channel(manager, credentials) as channel:
+            response = await dispatcher_pb2_grpc.DispatcherStub(channel).GetOwnNode(
+                dispatcher_pb2.GetOwnNodeRequest(), timeout=ANSWER_SECONDS
+            )
+    except (NoLeader, NotFound, PermissionDenied) as error:
+        return None if is_unknown_call(error) else _problem(error)
+    except SwarmError:
+        return None
+    return StoredNodeStatus(
+        state=NodeState(response.status.state).name.lower(),
+        data_path_port=response.data_path_port,
+        problems=tuple(Problem(each.what, each.remedy) for each in response.status.network_troubles),
+        lacks=response.description.data_path.lacks,
+        conditions=tuple(from_message(each, NodeCondition) for each in response.status.conditions),
+    )
+
+
+def _problem(error: SwarmError) -> Problem:
+    return Problem(error.message, error.remedy or "")

@@ -1,0 +1,73 @@
+"""Service options for DNS, extra hosts, supplementary groups, sysctls and ulimits."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.flags.merge import merged
+from pyswarm.common.validation.host_settings import parse_host, parse_sysctls, parse_ulimit
+from pyswarm.proto.model.spec import ContainerSpec
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+_OPTIONS = (
+    ("dns", "ADDRESS", "custom DNS server", "ADDRESS"),
+    ("dns-option", "OPTION", "DNS option", "OPTION"),
+    ("dns-search", "DOMAIN", "custom DNS search domain", "DOMAIN"),
+    ("group", "GROUP", "supplementary user group", "GROUP"),
+    ("host", "NAME:ADDRESS", "custom host-to-IP mapping", "NAME[:ADDRESS]"),
+    ("sysctl", "NAME=VALUE", "sysctl option", "NAME"),
+    ("ulimit", "NAME=SOFT[:HARD]", "ulimit option", "NAME"),
+)
+
+
+def _repeatable(name: str, metavar: str, text: str) -> Decorator:
+    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
+
+
+CREATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = tuple(
+    _repeatable(n, form, f"Set a {what}") for n, form, what, _ in _OPTIONS
+)
+UPDATE_HOST_CONFIG_OPTIONS: tuple[Decorator, ...] = (
+    *(_repeatable(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _OPTIONS),
+    *(_repeatable(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _OPTIONS),
+)
+
+
+def with_host_config(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
+    """Apply the flags of create (`dns`) or update (`dns_add`, `dns_rm`) to a container spec."""
+
+    def added(what: str) -> Sequence[str]:
+        return (*flags.get(what, ()), *flags.get(f"{what}_add", ()))
+
+    def removed(what: str) -> Sequence[str]:
+        return tuple(flags.get(f"{what}_rm", ()))
+
+    gone = {text.partition("=")[0] for text in removed("sysctl")}
+    return replace(
+        container,
+        dns_servers=merged(container.dns_servers, added("dns"), removed("dns"), str),
+        dns_search=merged(container.dns_search, added("dns_search"), removed("dns_search"), str),
+        dns_options=merged(container.dns_options, added("dns_option"), removed("dns_option"), str),
+        groups=merged(container.groups, added("group"), removed("group"), str),
+        extra_hosts=_changed_hosts(container.extra_hosts, tuple(map(parse_host, added("host"))), removed("host")),
+        sysctls={
+            **{key: value for key, value in container.sysctls.items() if key not in gone},
+            **parse_sysctls(added("sysctl")),
+        },
+        ulimits=merged(
+            container.ulimits,
+            [parse_ulimit(text) for text in added("ulimit")],
+            [text.partition("=")[0] for text in removed("ulimit")],
+            lambda limit: limit.name,
+        ),
+    )
+
+
+def _changed_hosts(hosts: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> tuple[str, ...]:
+    """A host may have several addresses: a name alone removes them all."""
+    names = {text for text in removed if ":" not in text}
+    kept = [host for host in hosts if host not in removed and host.partition(":")[0] not in names]
+    return (*kept, *(host for host in dict.fromkeys(added) if host not in kept))

@@ -1,0 +1,176 @@
+"""Service options for privileges, devices, GPUs and cgroup tuning.
+
+They have the same names as in `docker run`. The scheduler and the agent check whether a node allows them.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import click
+from msgspec.structs import replace
+
+from pyswarm.cli.flags.merge import merged
+from pyswarm.cli.flags.types import BYTES, COUNT, Parsed
+from pyswarm.common.specs.device_text import merged_limits, parse_devices, parse_gpus
+from pyswarm.common.specs.gpu_reservations import requested_gpu_count, with_gpus_reserved
+from pyswarm.common.specs.privileges import with_records
+from pyswarm.common.specs.security_options import names_a_file, parse_security_options
+from pyswarm.common.values.units import parse_bytes, whole_number
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import CDI, Confinement, DeviceLimits, DeviceRequest, Tuning
+from pyswarm.proto.model.spec import TaskSpec
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+Flags = Mapping[str, Any]
+
+_NAMESPACE_MODE = Parsed("mode", lambda text: "" if text == "private" else text)
+_CONFINEMENT: dict[str, tuple[str, Any, str]] = {
+    "shm-size": ("shm_size_bytes", BYTES, "Size of /dev/shm (default 64MiB)"),
+    "pid": ("pid_namespace", _NAMESPACE_MODE, "PID namespace; host shares the node's (default private)"),
+    "ipc": (
+        "ipc_namespace",
+        _NAMESPACE_MODE,
+        "IPC mode; host shares the node's namespace and /dev/shm, none has no /dev/shm (default private)",
+    ),
+    "uts": ("uts_namespace", _NAMESPACE_MODE, "UTS namespace; host shares the node's hostname (default private)"),
+    "cgroupns": ("cgroup_namespace", _NAMESPACE_MODE, "Cgroup namespace; host shares the node's (default private)"),
+}
+_TUNING: dict[str, tuple[str, Any, str]] = {
+    "cpu-shares": ("cpu_shares", COUNT, "CPU shares (relative weight; default 1024)"),
+    "cpu-quota": ("cpu_quota_us", COUNT, "Limit the CPU CFS quota, in microseconds per period (0: no limit)"),
+    "cpu-period": ("cpu_period_us", COUNT, "CPU CFS period in microseconds (default 100000)"),
+    "cpu-rt-runtime": ("cpu_realtime_runtime_us", COUNT, "Limit the CPU real-time runtime, in microseconds per period"),
+    "cpu-rt-period": ("cpu_realtime_period_us", COUNT, "CPU real-time period in microseconds"),
+    "cpuset-cpus": ("cpuset_cpus", str, "CPUs in which to allow execution (0-3,7)"),
+    "cpuset-mems": ("cpuset_mems", str, "Memory nodes in which to allow execution (0-1)"),
+    "memory-reservation": ("memory_reservation_bytes", BYTES, "Memory soft limit"),
+    "memory-swappiness": (
+        "swappiness",
+        Parsed("number", lambda t: "" if t == "-1" else t),
+        "Tune memory swappiness (0 to 100; cgroup v1 only)",
+    ),
+    "blkio-weight": ("blkio_weight", COUNT, "Block IO relative weight, between 10 and 1000"),
+    "cgroup-parent": ("cgroup_parent", str, "Parent cgroup for the containers"),
+}
+_RATES = {
+    "blkio-weight-device": ("weight", "Block IO relative weight for one device"),
+    "device-read-bps": ("read_bytes", "Limit read rate from a device, in bytes per second"),
+    "device-write-bps": ("written_bytes", "Limit write rate to a device, in bytes per second"),
+    "device-read-iops": ("reads", "Limit read rate from a device, in IO per second"),
+    "device-write-iops": ("writes", "Limit write rate to a device, in IO per second"),
+}
+_LISTS = (
+    ("device", "PATH[:PATH][:rwm]|CDI-NAME", "host device", "PATH|CDI-NAME"),
+    ("device-cgroup-rule", "'c 42:* rmw'", "device cgroup rule", "RULE"),
+)
+
+
+def _repeatable(name: str, metavar: str, text: str) -> Decorator:
+    return click.option(f"--{name}", multiple=True, metavar=metavar, help=text)
+
+
+SHARED_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
+    click.option("--privileged/--no-privileged", default=None, help="Give extended privileges to the containers"),
+    click.option(
+        "--gpus",
+        metavar="NUMBER|all|device=ID",
+        help="GPU devices to add to each task; a number reserves that many for it alone",
+    ),
+    click.option("--domainname", help="Container domain name"),
+    *(click.option(f"--{name}", type=kind, help=text) for name, (_, kind, text) in (_CONFINEMENT | _TUNING).items()),
+    click.option(
+        "--oom-kill-disable/--no-oom-kill-disable", default=None, help="Disable the OOM killer (cgroup v1 only)"
+    ),
+    *(_repeatable(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
+)
+CREATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = tuple(
+    _repeatable(name, form, f"Add a {what}") for name, form, what, _ in _LISTS
+)
+UPDATE_PRIVILEGE_OPTIONS: tuple[Decorator, ...] = (
+    *(_repeatable(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
+    *(_repeatable(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
+)
+
+
+def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) -> tuple[str, ...]:
+    """Return security options with each seccomp profile's content in place of its file name. Read errors propagate."""
+    named = ((option, parse_security_options([option]).seccomp or "") for option in options)
+    return tuple(
+        f"seccomp={read_text(file).strip() or '{}'}" if names_a_file(file) else option for option, file in named
+    )
+
+
+def with_privileges(task: TaskSpec, flags: Flags) -> TaskSpec:
+    """Apply the flags of create or update to a task spec. Raises InvalidArgument."""
+    container = task.container_spec
+    options = parse_security_options(flags.get("security_opt", ()))
+    if options.labels:
+        raise InvalidArgument(
+            f"--security-opt label={options.labels[0]} is not supported", remedy="Containers have no SELinux labels."
+        )
+    confinement = options.apply_to(_with_devices(container.confinement or Confinement(), flags))
+    confinement = replace(confinement, **_given(flags, _CONFINEMENT, "privileged"))
+    tuning = replace(container.tuning or Tuning(), **_given(flags, _TUNING, "oom_kill_disable"))
+    container = replace(
+        with_records(container, confinement, _with_rates(tuning, flags)),
+        new_privileges=container.new_privileges if options.new_privileges is None else options.new_privileges,
+        domainname=container.domainname if flags.get("domainname") is None else flags["domainname"],
+    )
+    changed = replace(task, container_spec=container)
+    if flags.get("gpus") is None:
+        return changed
+    return with_gpus_reserved(changed, before=requested_gpu_count(task.container_spec.confinement))
+
+
+def device_names(confinement: Confinement | None) -> tuple[str, ...]:
+    """Return what `--device-rm` can name."""
+    wanted = confinement or Confinement()
+    named = (name for request in wanted.device_requests if request.driver == CDI for name in request.ids)
+    return (*(path for each in wanted.devices for path in (each.source, each.target) if path), *named)
+
+
+def _given(flags: Flags, table: Mapping[str, tuple[str, Any, str]], switch: str) -> dict[str, Any]:
+    fields = {switch: switch} | {name.replace("-", "_"): field for name, (field, _, _) in table.items()}
+    return {field: flags[flag] for flag, field in fields.items() if flags.get(flag) is not None}
+
+
+def _with_devices(old: Confinement, flags: Flags) -> Confinement:
+    def added(what: str) -> Sequence[str]:
+        return (*flags.get(what, ()), *flags.get(f"{what}_add", ()))
+
+    devices, requests = parse_devices(added("device"))
+    gone = set(flags.get("device_rm", ()))
+    kept = [device for device in old.devices if gone.isdisjoint((device.source, device.target))]
+    named = [request for request in old.device_requests if request.driver == CDI]
+    if requests or gone:
+        before, new = ([name for each in some for name in each.ids] for some in (named, requests))
+        names = merged(before, new, gone, str)
+        named = [DeviceRequest(CDI, ids=names)] if names else []
+    gpus = [request for request in old.device_requests if request.driver != CDI]
+    if flags.get("gpus") is not None:
+        gpus = [request for request in (parse_gpus(flags["gpus"]),) if request.count or request.ids]
+    is_as_before = not (requests or gone) and flags.get("gpus") is None
+    rules = added("device_cgroup_rule")
+    return replace(
+        old,
+        devices=merged(kept, devices, (), lambda device: device.target or device.source),
+        device_rules=merged(old.device_rules, rules, flags.get("device_cgroup_rule_rm", ()), str),
+        device_requests=old.device_requests if is_as_before else (*named, *gpus),
+    )
+
+
+def _with_rates(tuning: Tuning, flags: Flags) -> Tuning:
+    limits = {each.path: each for each in merged_limits(tuning.device_limits)}
+    for path, member, value in _rates(flags):
+        limits[path] = replace(limits.get(path, DeviceLimits(path)), **{member: value})
+    return replace(tuning, device_limits=tuple(each for each in limits.values() if each != DeviceLimits(each.path)))
+
+
+def _rates(flags: Flags) -> Iterator[tuple[str, str, int]]:
+    for name, (member, _) in _RATES.items():
+        for text in flags.get(name.replace("-", "_"), ()):
+            path, _, number = text.rpartition(":")
+            value = parse_bytes(number) if path and name.endswith("bps") else whole_number(number, most=2**63 - 1)
+            if not path or value is None:
+                raise InvalidArgument(f"--{name} {text}: bad format", remedy="Write /dev/DISK:NUMBER.")
+            yield path, member, value

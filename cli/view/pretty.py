@@ -1,0 +1,34 @@
+"""Render `--pretty` output: names and values, with indented sections. Empty values are omitted."""
+
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+
+from pyswarm.common.printable import escape_line
+
+Field = tuple[str, str | Sequence[str] | Mapping[str, str]]
+_WIDTH = 19
+
+
+def render_fields(fields: Sequence[Field]) -> str:
+    """Return `Name: value` lines with the values aligned. Newlines in values are escaped."""
+    lines = []
+    for name, value in fields:
+        if isinstance(value, str):
+            lines += [_line(name, value)] if value else []
+        elif isinstance(value, Mapping):
+            given = {key: text for key, text in value.items() if text}
+            lines += [f"{name}:", *(_line(f" {key}", text) for key, text in given.items())] if given else []
+        elif value:
+            lines += [f"{name}:", *(f" {text}" for text in value)]
+    return "\n".join(map(escape_line, lines))
+
+
+def rfc3339(timestamp: float) -> str:
+    """Format a timestamp (seconds since the epoch) as Docker does in JSON, in UTC."""
+    if not timestamp:
+        return "0001-01-01T00:00:00Z"
+    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def _line(name: str, value: str) -> str:
+    return f"{name + ':':<{_WIDTH}} {value}"

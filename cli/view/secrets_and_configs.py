@@ -1,0 +1,59 @@
+"""Rows and text for `secret ls|inspect` and `config ls|inspect`."""
+
+from collections.abc import Sequence
+
+from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
+from pyswarm.cli.view.table import Row, column
+from pyswarm.cli.view.tasks import natural
+from pyswarm.common.docker_api.cluster.list_filters import payload_matches
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.values.human import ago
+from pyswarm.proto.model.objects import Config, Secret
+
+Payload = Secret | Config
+
+SECRET_COLUMNS = (
+    column("ID", "ID"),
+    column("NAME", "Name"),
+    column("DRIVER", "Driver"),
+    column("CREATED", "CreatedAt"),
+    column("UPDATED", "UpdatedAt"),
+)
+CONFIG_COLUMNS = (
+    column("ID", "ID"),
+    column("NAME", "Name"),
+    column("CREATED", "CreatedAt"),
+    column("UPDATED", "UpdatedAt"),
+)
+
+
+def payload_row(payload: Payload, *, now: float) -> Row:
+    labels = ",".join(f"{key}={value}" for key, value in sorted(payload.spec.labels.items()))
+    row = {
+        "ID": payload.id,
+        "Name": payload.spec.name,
+        "CreatedAt": ago(payload.created_at, now),
+        "UpdatedAt": ago(payload.updated_at, now),
+        "Labels": labels,
+    }
+    return {**row, "Driver": ""} if isinstance(payload, Secret) else row
+
+
+def filter_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
+    """Return those that match every filter (the start of an id or a name, a label), in the order of names."""
+    matching = [payload for payload in payloads if payload_matches(payload, filters)]
+    return sorted(matching, key=lambda payload: natural(payload.spec.name))
+
+
+def payload_pretty(payload: Payload) -> str:
+    fields: list[Field] = [
+        ("ID", payload.id),
+        ("Name", payload.spec.name),
+        ("Labels", dict(sorted(payload.spec.labels.items()))),
+        ("Created at", rfc3339(payload.created_at)),
+        ("Updated at", rfc3339(payload.updated_at)),
+    ]
+    text = render_fields(fields)
+    if isinstance(payload, Config):
+        text += f"\nData:\n{payload.spec.data.decode(errors='backslashreplace')}"
+    return text

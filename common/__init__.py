@@ -1,0 +1,6 @@
+"""Shared code that is not protocol: file formats, validation, PKI, a node's files, and small utilities.
+
+Any package may import it; it imports only `proto`. Code that a single package needs does not belong here.
+"""
+
+import pyswarm.proto  # noqa: F401 - configures gRPC, which must happen before anything imports it

@@ -1,0 +1,1 @@
+"""The encrypted cluster backup file: its format, its key and its metadata."""

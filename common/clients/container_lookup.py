@@ -1,0 +1,88 @@
+"""Resolve a name or id to a container on this node, for both the CLI and the Docker API.
+
+The local container list resolves almost every reference. The managers are queried only when nothing matches, or when a
+slot has no running container here, because its current task may be on another node.
+"""
+
+import asyncio
+import re
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.reference_resolution import container_candidate, is_slot_reference, resolve, service_in
+from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.common.clients.task_lookup import TaskMatch
+
+MANAGER_TIMEOUT_SECONDS: Final = 2.0
+"""Local containers must stay usable without a quorum."""
+_ID: Final = re.compile(r"/?(?:[0-9a-z]{12,25}|[0-9a-f]{12,64})")
+"""At least as much of an id as tables print."""
+
+FindId = Callable[[str], Awaitable[str]]
+FindTask = Callable[[str], Awaitable["TaskMatch | None"]]
+
+
+class TaskNotHere(NotFound):
+    """The reference means a task that has no container on this node."""
+
+    def __init__(self, reference: str, match: "TaskMatch") -> None:
+        state = match.task.state.name.lower()
+        if not match.node_name:
+            remedy = f"Task {match.name} is {state} and has no node: `pyswarm why {match.task.id}` says why."
+        else:
+            remedy = (
+                f"Task {match.name} is {state} on node {match.node_name}, and has no container here. Run the command "
+                f"on that node once it has started, or `pyswarm service logs {match.task.id}` on a manager."
+            )
+        super().__init__(f"no such container: {reference}", remedy=remedy)
+        self.task_id = match.task.id
+
+
+async def lookup_container(
+    reference: str, containers: Sequence[pb.Container], find_task: FindTask
+) -> pb.Container | None:
+    """Return the container, or None. Raises TaskNotHere, and InvalidArgument if the reference is ambiguous."""
+    by_id, hostname = {container.id: container for container in containers}, socket.gethostname()
+    candidate = resolve(reference, [container_candidate(container, hostname=hostname) for container in containers])
+    local = by_id[candidate.id] if candidate else None
+    if candidate is None:
+        may_be_elsewhere = bool(service_in(reference) or _ID.fullmatch(reference))
+    else:
+        is_running = by_id[candidate.id].state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
+        may_be_elsewhere = not is_running and is_slot_reference(reference, candidate)
+    if not may_be_elsewhere or (match := await _ask_managers(reference, find_task)) is None:
+        return local
+    if match.task.id not in by_id:
+        raise TaskNotHere(reference, match)
+    return by_id[match.task.id]
+
+
+async def resolve_bounds(filters: Filters, find_id: FindId) -> Filters:
+    """Replace the names in a list's `before` and `since` filters by ids. Raises NotFound."""
+    bounds = {key: [await find_id(name) for name in filters.values(key)] for key in ("before", "since")}
+    return Filters({**filters.given, **{key: tuple(ids) for key, ids in bounds.items() if ids}})
+
+
+async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filters:
+    """Add to an event filter the ids that its task names stand for now: an event lacks some spellings of them."""
+    for reference in filter(service_in, filters.values(key)):
+        with suppress(NotFound, InvalidArgument):  # it may be gone or still to come, and match events by name
+            filters = filters.adding(key, await find_id(reference))
+    return filters
+
+
+async def _ask_managers(reference: str, find_task: FindTask) -> "TaskMatch | None":
+    try:
+        async with asyncio.timeout(MANAGER_TIMEOUT_SECONDS):
+            return await find_task(reference)
+    except InvalidArgument:
+        raise
+    except (SwarmError, TimeoutError):
+        # There is no cluster or no quorum, or workers may not list tasks: fall back to the local match.
+        return None

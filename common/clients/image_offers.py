@@ -1,0 +1,91 @@
+"""Push a local image to the cluster, and decide when a service's image needs that.
+
+Shared by the CLI and the engine. A name is looked up among the cluster's images first, then in its registry. A local
+image is pushed if neither has it, or if it is newer than the cluster's.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct
+
+from pyswarm.common.values.image_reference import pinned
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2_grpc
+
+
+class Resolved(Struct, frozen=True):
+    """`image` is a reference with a digest, or the error that prevented one. `note` is a message for the user."""
+
+    image: str | SwarmError
+    note: str = ""
+
+
+class ImageOffers:
+    """`runtime` is a channel to the runtime of node `node_id`, and `manager` a channel to a manager."""
+
+    def __init__(self, *, runtime: Any, manager: Any, node_id: str) -> None:
+        self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
+        self._cluster: layers_pb2_grpc.ClusterImagesAsyncStub = layers_pb2_grpc.ClusterImagesStub(manager)
+        self._node_id = node_id
+
+    async def push(self, name: str) -> pb.KeptImage:
+        """Push this node's image `name` to the cluster. Its image holders fetch it afterwards. Raises SwarmError."""
+        return await self._push(
+            name, await self._runtime.GetOffer(pb.GetOfferRequest(reference=name)), only_for_all=False
+        )
+
+    async def _push(self, name: str, offer: pb.ImageOffer, *, only_for_all: bool) -> pb.KeptImage:
+        _check(offer)
+        request = pb.PushClusterImageRequest(name=name, offer=offer, node_id=self._node_id, only_for_all=only_for_all)
+        return await self._cluster.PushClusterImage(request)
+
+    async def lookup(self, name: str) -> tuple[pb.KeptImage | None, pb.ImageOffer | None]:
+        """Return the cluster's image of this name, and this node's if it did not come from a registry."""
+        kept = offer = None
+        # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
+        with suppress(SwarmError):
+            listed = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=name))
+            kept = next((image for image in listed.images if not image.is_former), None)
+        with suppress(SwarmError):
+            offer = await self._runtime.GetOffer(pb.GetOfferRequest(reference=name))
+        return kept, offer if offer is not None and offer.is_own else None
+
+    async def resolve(
+        self,
+        name: str,
+        lookup_result: tuple[pb.KeptImage | None, pb.ImageOffer | None],
+        ask_registry: Callable[[], Awaitable[str | SwarmError]],
+        *,
+        dry_run: bool = False,
+    ) -> Resolved:
+        """Resolve a name, given the result of `lookup`. `ask_registry` returns the name with its digest."""
+        kept, offer = lookup_result
+        if kept is not None:
+            if offer is None or kept.reference.endswith(offer.digest) or offer.tagged_at <= kept.pushed_at:
+                return Resolved(kept.reference, f"{name} is the image that the cluster keeps: no registry is asked.")
+            fallback: str | SwarmError = kept.reference
+            reason = f"This node has a newer {name} than the cluster"
+        else:
+            fallback = await ask_registry()
+            if isinstance(fallback, str) or offer is None:
+                return Resolved(fallback)
+            reason = f"This node has {name}, and no registry gives it"
+        try:
+            if dry_run:
+                _check(offer)
+                return Resolved(pinned(name, offer.digest), f"{reason}: the cluster would keep it.")
+            pushed = await self._push(name, offer, only_for_all=True)
+        except SwarmError as error:
+            return Resolved(
+                fallback, f"{reason}, but it is not handed to the others: {error.message}. {error.remedy}".strip()
+            )
+        holders = ", ".join(keeper.name for keeper in pushed.keepers)
+        return Resolved(pushed.reference, f"{reason}: the cluster keeps it from now on, on {holders}.")
+
+
+def _check(offer: pb.ImageOffer) -> None:
+    if offer.hindrance:
+        raise FailedPrecondition(offer.hindrance, remedy=offer.remedy)

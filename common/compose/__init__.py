@@ -1,0 +1,23 @@
+"""Parse Compose files (version 3, with `deploy:`) into service specs. Pure: text in, specs or a located error out.
+
+    document.py       YAML text → a tree with source positions; comments.py strips comments from commands
+    interpolation.py  $VARIABLES; dot_env.py parses files with their values
+    merge.py          several files → one tree
+    reader.py         typed access to the tree; every error has file:line:column
+    known_keys.py     which keys are supported, ignored or rejected
+    service.py, deploy.py, endpoints.py, mounts.py, secrets_configs.py, volumes.py   one section each → model
+    label_placeholders.py   a service's own labels in its environment, hostname and mounts
+    networks.py       the networks; service_networks.py: which services are on which, under what names
+    parse.py          the entry point: `parse_stack`
+    serialize.py      the tree → YAML that Docker also accepts: `merged_text`; overrides.py drops overridden
+                      list entries; networks_for_docker.py rewrites networks for Docker's schema
+
+The CLI reads the files and the environment. `common/validation/specs.py` validates the specs, as it does for services
+that do not come from a file.
+"""
+
+from pyswarm.common.compose.dot_env import parse_dot_env
+from pyswarm.common.compose.parse import StackFile, merged_text, parse_stack
+from pyswarm.common.compose.secrets_configs import StackData
+
+__all__ = ["StackData", "StackFile", "merged_text", "parse_dot_env", "parse_stack"]

@@ -1,0 +1,132 @@
+"""Parse `depends_on`, and detect dependencies that can never be satisfied.
+
+Compose takes a list of services, or a mapping with a condition for each. Docker's `stack deploy` takes only the list,
+so the conditions can also be given in `x-depends-on`, which Docker ignores.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+
+from msgspec.structs import replace
+
+from pyswarm.common.compose import document
+from pyswarm.common.compose.document import Node, Scalar, Table
+from pyswarm.common.compose.known_keys import DEPENDENCY
+from pyswarm.common.compose.reader import Section, did_you_mean
+from pyswarm.proto.model.spec import Dependency, ServiceSpec
+from pyswarm.proto.model.states import RestartCondition, StartCondition
+
+KEY = "depends_on"
+CONDITIONS_KEY = "x-depends-on"
+
+_CONDITIONS: Mapping[str, StartCondition] = {
+    "service_started": StartCondition.STARTED,
+    "service_healthy": StartCondition.HEALTHY,
+    "service_completed_successfully": StartCondition.COMPLETED,
+}
+
+
+def dependencies_of(
+    service: Section, *, stack: str, services: Collection[str], warnings: list[str]
+) -> tuple[Dependency, ...]:
+    """Return the dependencies of a service of `stack`; `services` are those of the file. Raises InvalidStackFile.
+
+    Docker's `stack deploy` ignores these names, so an unknown one is only a warning.
+    """
+    dependencies = (
+        _dependency(entry, name, stack=stack, services=services, warnings=warnings) for name, entry in _entries(service)
+    )
+    return tuple(each for each in dependencies if each is not None)
+
+
+def without_cycles(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]) -> list[ServiceSpec]:
+    """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
+
+    Also warns when a service is awaited until it completes but always restarts. `specs` are in the order of the
+    entries.
+    """
+    names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
+    of_name = {spec.name: spec for spec in specs}
+    while cycle := _find_cycle(of_name.values()):
+        first = names[cycle[0]]
+        warnings.append(
+            f"{services.section(first).table.keys[KEY]}: services.{first}.{KEY} is ignored: "
+            f"{' waits for '.join(names[name] for name in cycle)}, so none of them would ever start"
+        )
+        for name in cycle:
+            others = tuple(each for each in of_name[name].depends_on if each.service not in cycle)
+            of_name[name] = replace(of_name[name], depends_on=others)
+    for spec in of_name.values():
+        for each in spec.depends_on:
+            if each.condition is StartCondition.COMPLETED and _starts_again(of_name.get(each.service)):
+                place, ends = services.section(names[spec.name]).table.keys[KEY], names[each.service]
+                warnings.append(
+                    f"{place}: services.{names[spec.name]}.{KEY}: {ends} is started again whenever it has completed: "
+                    f"give it deploy.mode replicated-job, or restart: on-failure"
+                )
+    return [of_name[spec.name] for spec in specs]
+
+
+def _find_cycle(specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return services that wait for each other, the first of them at the end again; nothing if there are none."""
+    try:
+        TopologicalSorter({s.name: [each.service for each in s.depends_on] for s in specs}).prepare()
+    except CycleError as error:
+        # Each of them is followed by one that waits for it.
+        return list(reversed(error.args[1]))
+    return []
+
+
+def names_alone(depends_on: Node) -> Node:
+    """Return `depends_on` as the list that Docker takes."""
+    if not isinstance(depends_on, Table):
+        return depends_on
+    names = tuple(Scalar(name, depends_on.keys[name]) for name in depends_on.entries)
+    return document.Sequence(names, depends_on.place)
+
+
+def has_conditions(depends_on: Node) -> bool:
+    """Whether anything is lost when `depends_on` becomes a list."""
+    if not isinstance(depends_on, Table):
+        return False
+    entries = [each.entries if isinstance(each, Table) else {} for each in depends_on.entries.values()]
+    texts = [{key: node.text for key, node in each.items() if isinstance(node, Scalar)} for each in entries]
+    return any(text not in ({}, {"condition": "service_started"}) for text in texts)
+
+
+def _entries(service: Section) -> Iterator[tuple[str, Section]]:
+    """Yield each named service with its options."""
+    node = service.get(KEY)
+    if isinstance(node, Table):
+        conditions = service.section(KEY)
+        yield from ((name, conditions.section(name)) for name in node.entries)
+        return
+    conditions = service.section(CONDITIONS_KEY)
+    for item in service.items(KEY):
+        name = service.text_of(KEY, item)
+        entry = conditions.section(name)
+        yield (
+            name,
+            entry if name in conditions.table.entries else Section(Table({}, {}, item.place), f"{service.path}.{KEY}"),
+        )
+
+
+def _dependency(
+    entry: Section, name: str, *, stack: str, services: Collection[str], warnings: list[str]
+) -> Dependency | None:
+    ignored: list[str] = []
+    entry.check_keys(DEPENDENCY, ignored)
+    if entry.flag("restart"):
+        warnings += ignored  # `restart: false` is what happens
+    is_optional = entry.get("required") is not None and not entry.flag("required")
+    if name not in services and not is_optional:
+        guess = did_you_mean(name, services)
+        warnings.append(f"{entry.place}: {entry.path} is ignored: no service is called {name}. {guess}".rstrip())
+        return None
+    return Dependency(f"{stack}_{name}", entry.choice("condition", _CONDITIONS, StartCondition.STARTED), is_optional)
+
+
+def _starts_again(spec: ServiceSpec | None) -> bool:
+    if spec is None or spec.mode.is_job:
+        return False
+    return spec.task_template.restart_policy.condition is RestartCondition.ANY

@@ -1,0 +1,269 @@
+"""The `deploy:` section of a service: mode, resources, restart, placement, update and rollback."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from pyswarm.common.compose.document import Scalar, Table, failure
+from pyswarm.common.compose.known_keys import (
+    DEPLOY,
+    DISCRETE_RESOURCE,
+    GENERIC_RESOURCE,
+    LIMITS,
+    MOVE_CONFIG,
+    PLACEMENT,
+    PREFERENCE,
+    RESERVATIONS,
+    RESOURCES,
+    RESTART_POLICY,
+    SCHEDULE,
+    UPDATE_CONFIG,
+)
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.specs.constraint import label_preferences
+from pyswarm.common.values.units import whole_number
+from pyswarm.proto.model.resources import PIDS_MAX, GenericResource, ResourceRequirements, Resources
+from pyswarm.proto.model.spec import (
+    MODES,
+    PRIORITY_MAX,
+    CronSchedule,
+    GlobalJob,
+    GlobalMode,
+    MoveConfig,
+    Placement,
+    ReplicatedJob,
+    ReplicatedMode,
+    RestartPolicy,
+    ServiceMode,
+    UpdateConfig,
+)
+from pyswarm.proto.model.states import (
+    Concurrency,
+    FailureAction,
+    PlacementStrategy,
+    RestartCondition,
+    UpdateOrder,
+    VolumePolicy,
+)
+
+T = TypeVar("T")
+
+_MODES = {name: name for name in MODES}
+_CONDITIONS = {
+    "none": RestartCondition.NONE,
+    "on-failure": RestartCondition.ON_FAILURE,
+    "any": RestartCondition.ANY,
+}
+_RESTARTS = {
+    "no": RestartCondition.NONE,
+    "always": RestartCondition.ANY,
+    "unless-stopped": RestartCondition.ANY,
+    "on-failure": RestartCondition.ON_FAILURE,
+}
+MAX_ATTEMPTS = 2**31 - 1
+_ACTIONS = {
+    "pause": FailureAction.PAUSE,
+    "continue": FailureAction.CONTINUE,
+    "rollback": FailureAction.ROLLBACK,
+}
+_CONCURRENCIES = {"forbid": Concurrency.FORBID, "allow": Concurrency.ALLOW, "replace": Concurrency.REPLACE}
+_STRATEGIES = {"spread": PlacementStrategy.SPREAD, "binpack": PlacementStrategy.BINPACK}
+_VOLUME_POLICIES = {"wait": VolumePolicy.WAIT, "empty": VolumePolicy.EMPTY}
+_ORDERS = {"stop-first": UpdateOrder.STOP_FIRST, "start-first": UpdateOrder.START_FIRST}
+
+
+@dataclass(frozen=True)
+class Deployment:
+    """The parsed `deploy:` section, ready to go into a ServiceSpec."""
+
+    mode: ServiceMode
+    resources: ResourceRequirements
+    restart_policy: RestartPolicy
+    endpoint_mode: str
+    placement: Placement
+    update_config: UpdateConfig
+    rollback_config: UpdateConfig
+    move_config: MoveConfig
+    schedule: CronSchedule | None
+    volume_policy: VolumePolicy
+
+
+def deployment_of(service: Section, warnings: list[str]) -> Deployment:
+    """Return the service's deployment, with Swarm's defaults for missing keys. Raises InvalidStackFile."""
+    deploy = service.section("deploy")
+    deploy.check_keys(DEPLOY, warnings)
+    return Deployment(
+        mode=_mode(deploy),
+        resources=_resources(deploy, warnings),
+        restart_policy=_restart_policy(service, deploy, warnings),
+        endpoint_mode=_word(deploy, "endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
+        placement=_placement(deploy, warnings),
+        update_config=_update_config(deploy, "update_config", warnings),
+        rollback_config=_update_config(deploy, "rollback_config", warnings),
+        move_config=_move_config(deploy, warnings),
+        schedule=_schedule(deploy, warnings),
+        volume_policy=deploy.choice("volume_policy", _VOLUME_POLICIES, VolumePolicy.UNSET),
+    )
+
+
+def _word(section: Section, key: str, choices: Mapping[str, T], default: T) -> T:
+    """Like `Section.choice`, for keys where Docker treats an empty text (an unset `${MODE}`) as the default."""
+    node = section.get(key)
+    return default if isinstance(node, Scalar) and not node.text else section.choice(key, choices, default)
+
+
+def _mode(deploy: Section) -> ServiceMode:
+    # What runs by a schedule is a job.
+    mode = _word(deploy, "mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
+    replicas = deploy.get("replicas")
+    if mode in ("global", "global-job") and replicas is not None:
+        raise failure(
+            replicas.place,
+            f"{deploy.name('replicas')} goes with mode: replicated or replicated-job only",
+            "A global service runs once on every node: remove replicas.",
+        )
+    if mode == "global":
+        return ServiceMode(global_mode=GlobalMode())
+    if mode == "global-job":
+        return ServiceMode(global_job=GlobalJob())
+    count = deploy.integer("replicas", 1)
+    if mode == "replicated-job":
+        return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=count, total_completions=count))
+    return ServiceMode(replicated=ReplicatedMode(replicas=count))
+
+
+def _resources(deploy: Section, warnings: list[str]) -> ResourceRequirements:
+    resources = deploy.section("resources")
+    resources.check_keys(RESOURCES, warnings)
+    limits, reservations = resources.section("limits"), resources.section("reservations")
+    limits.check_keys(LIMITS, warnings)
+    reservations.check_keys(RESERVATIONS, warnings)
+    return ResourceRequirements(
+        limits=Resources(limits.cpus("cpus"), limits.size("memory"), _pids_limit(limits)),
+        reservations=Resources(
+            reservations.cpus("cpus"),
+            reservations.size("memory"),
+            reservations.integer("pids"),
+            _generic_resources(reservations, warnings),
+        ),
+    )
+
+
+def _pids_limit(limits: Section) -> int:
+    return limits.integer("pids") or (PIDS_MAX if limits.get("pids") is not None else 0)
+
+
+def _generic_resources(reservations: Section, warnings: list[str]) -> tuple[GenericResource, ...]:
+    resources = []
+    for item in reservations.items("generic_resources"):
+        if not isinstance(item, Table):
+            raise reservations.type_error(
+                "generic_resources", item, "a list of `discrete_resource_spec: {kind, value}`"
+            )
+        entry = Section(item, reservations.name("generic_resources"))
+        entry.check_keys(GENERIC_RESOURCE, warnings)
+        discrete = entry.section("discrete_resource_spec")
+        discrete.check_keys(DISCRETE_RESOURCE, warnings)
+        resources.append(GenericResource(discrete.text("kind"), discrete.integer("value", 1)))
+    return tuple(resources)
+
+
+def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> RestartPolicy:
+    if deploy.get("restart_policy") is None:
+        return _restart(service)
+    if (restart := service.get("restart")) is not None:
+        warnings.append(f"{restart.place}: {service.name('restart')} is ignored: deploy.restart_policy counts")
+    policy = deploy.section("restart_policy")
+    policy.check_keys(RESTART_POLICY, warnings)
+    default = RestartPolicy()
+    return RestartPolicy(
+        condition=_word(policy, "condition", _CONDITIONS, default.condition),
+        delay_seconds=policy.duration("delay", default.delay_seconds),
+        max_attempts=policy.integer("max_attempts", default.max_attempts),
+        window_seconds=policy.duration("window", default.window_seconds),
+        max_delay_seconds=policy.duration("max_delay", default.max_delay_seconds),
+    )
+
+
+def _restart(service: Section) -> RestartPolicy:
+    """Return what `restart` says: `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`."""
+    node = service.get("restart")
+    if node is None:
+        return RestartPolicy()
+    text = node.text if isinstance(node, Scalar) else ""
+    name, colon, count = text.partition(":")
+    attempts = whole_number(count, most=MAX_ATTEMPTS) if colon else 0
+    if name not in _RESTARTS or attempts is None or (colon and name != "on-failure"):
+        raise service.type_error("restart", node, f"one of {', '.join(_RESTARTS)}, on-failure:COUNT")
+    return RestartPolicy(condition=_RESTARTS[name], max_attempts=attempts)
+
+
+def _placement(deploy: Section, warnings: list[str]) -> Placement:
+    placement = deploy.section("placement")
+    placement.check_keys(PLACEMENT, warnings)
+    preferences = []
+    for item in placement.items("preferences"):
+        if not isinstance(item, Table):
+            raise placement.type_error("preferences", item, "a list of `spread: node.labels.NAME`")
+        preference = Section(item, placement.name("preferences"))
+        preference.check_keys(PREFERENCE, warnings)
+        preferences.append(preference.text("spread"))
+    return Placement(
+        constraints=placement.texts("constraints"),
+        preferences=label_preferences(preferences),
+        max_replicas=placement.integer("max_replicas_per_node"),
+        affinities=placement.texts("affinities"),
+        strategy=placement.choice("strategy", _STRATEGIES, Placement().strategy),
+        priority=placement.integer("priority", least=-PRIORITY_MAX),
+    )
+
+
+def _update_config(deploy: Section, key: str, warnings: list[str]) -> UpdateConfig:
+    config = deploy.section(key)
+    config.check_keys(UPDATE_CONFIG, warnings)
+    default = UpdateConfig()
+    action = _word(config, "failure_action", _ACTIONS, default.failure_action)
+    if key == "rollback_config" and action is FailureAction.ROLLBACK:
+        action = FailureAction.PAUSE
+        warnings.append(
+            f"{config.table.keys['failure_action']}: {config.name('failure_action')}: rollback is taken as pause, "
+            "as in Docker: a rollback is never rolled back"
+        )
+    return UpdateConfig(
+        parallelism=config.integer("parallelism", default.parallelism),
+        delay_seconds=config.duration("delay", default.delay_seconds),
+        failure_action=action,
+        monitor_seconds=config.duration("monitor", default.monitor_seconds),
+        max_failure_ratio=config.ratio("max_failure_ratio"),
+        order=config.choice("order", _ORDERS, default.order),
+        progress_deadline_seconds=config.duration("progress_deadline", default.progress_deadline_seconds),
+        canary=config.texts("canary"),
+    )
+
+
+def _move_config(deploy: Section, warnings: list[str]) -> MoveConfig:
+    config = deploy.section("move_config")
+    config.check_keys(MOVE_CONFIG, warnings)
+    default = MoveConfig()
+    return MoveConfig(
+        parallelism=config.integer("parallelism", default.parallelism),
+        order=config.choice("order", _ORDERS, default.order),
+        rebalances=config.choice("rebalance", {"auto": True, "manual": False}, default.rebalances),
+    )
+
+
+def _schedule(deploy: Section, warnings: list[str]) -> CronSchedule | None:
+    if deploy.get("schedule") is None:
+        return None
+    schedule = deploy.section("schedule")
+    schedule.check_keys(SCHEDULE, warnings)
+    default = CronSchedule()
+    return CronSchedule(
+        expression=schedule.text("cron"),
+        time_zone=schedule.text("time_zone", default.time_zone),
+        concurrency=schedule.choice("concurrency", _CONCURRENCIES, default.concurrency),
+        missed_run_window_seconds=schedule.duration("missed_run_window", default.missed_run_window_seconds),
+        keep_completed=schedule.integer("keep_completed", default.keep_completed),
+        keep_failed=schedule.integer("keep_failed", default.keep_failed),
+        suspended=schedule.flag("suspend"),
+    )

@@ -1,0 +1,285 @@
+"""YAML text → a tree whose every node knows its file, line and column.
+
+Stricter than YAML where YAML surprises: duplicate keys are refused, and nothing is turned into a number,
+date or boolean here, since only the reader of a key knows what it should be (`22:22` is a port, not 1342).
+Bounded: depth, and size after aliases are expanded, so that no file can exhaust memory.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import islice
+from typing import Any
+
+import yaml
+
+from pyswarm.common.compose.comments import COMMANDS, without_comments
+from pyswarm.proto.errors import InvalidStackFile
+
+CHARACTERS_MAX = 4 * 1024**2
+DEPTH_MAX = 64
+NODES_MAX = 100_000
+"""Nodes of one document once every alias is expanded."""
+EXPANDED_CHARACTERS_MAX = 16 * 1024**2
+"""Of all values once every alias is expanded, and again of all that variables add."""
+
+ERRORS_MAX = 30
+"""The most errors reported at once. Checking stops after that many."""
+
+_NULLS = frozenset({"", "~", "null", "Null", "NULL"})
+_TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map"))
+
+
+@dataclass(frozen=True)
+class FilePosition:
+    """A position in a file; lines and columns count from 1."""
+
+    file: str
+    line: int
+    column: int
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.line}:{self.column}"
+
+
+@dataclass(frozen=True)
+class Extent:
+    """How many nodes there are below and including one, aliases expanded, how deep they nest, and their characters."""
+
+    size: int = 1
+    height: int = 1
+    characters: int = 0
+
+
+@dataclass(frozen=True)
+class Scalar:
+    """`is_plain` is False for what was quoted, and so is surely text.
+
+    `gaps` are the places in the text where a variable without a value has left nothing.
+    """
+
+    text: str
+    place: FilePosition
+    is_plain: bool = True
+    gaps: tuple[int, ...] = ()
+
+    @property
+    def is_null(self) -> bool:
+        return self.is_plain and self.text in _NULLS
+
+
+@dataclass(frozen=True)
+class Sequence:
+    items: tuple["Node", ...]
+    place: FilePosition
+    extent: Extent = Extent()
+
+
+@dataclass(frozen=True)
+class Table:
+    """A YAML mapping; `keys` has the position of each key."""
+
+    entries: Mapping[str, "Node"]
+    keys: Mapping[str, FilePosition]
+    place: FilePosition
+    extent: Extent = Extent()
+
+
+Node = Scalar | Sequence | Table
+
+
+def failure(place: FilePosition, message: str, remedy: str = "") -> InvalidStackFile:
+    return InvalidStackFile(f"{place}: {message}", remedy=remedy)
+
+
+def raise_together(errors: Iterable[InvalidStackFile]) -> None:
+    """Raise the errors as one, a line each, so that the user need not fix them one run at a time."""
+    reported = list(islice(errors, ERRORS_MAX))
+    if reported:
+        remedies = dict.fromkeys(error.remedy for error in reported if error.remedy)
+        raise InvalidStackFile("\n".join(c.message for c in reported), remedy="\n".join(remedies))
+
+
+def parse_document(text: str, file: str) -> Table:
+    """Return the one mapping in `text`. Raises InvalidStackFile naming the place."""
+    if len(text) > CHARACTERS_MAX:
+        raise failure(
+            FilePosition(file, 1, 1),
+            f"the file has more than {CHARACTERS_MAX:,} characters",
+            "Is it the right file? Split it.",
+        )
+    try:
+        # The parser in C: the one in Python takes 20 times as long, and stumbles over a tab behind a value.
+        loader = yaml.CSafeLoader(text)
+    except UnicodeEncodeError as error:
+        raise _unreadable(text, error.start, file) from error
+    try:
+        root = _Composer(loader, file, text).document()
+    except yaml.reader.ReaderError as error:
+        # libyaml counts the bytes of UTF-8.
+        position = len(text.encode()[: error.position].decode(errors="ignore"))
+        raise _unreadable(text, position, file) from error
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        place = FilePosition(file, mark.line + 1, mark.column + 1) if mark else FilePosition(file, 1, 1)
+        problem = " ".join(part for part in (error.context, error.problem) if part)
+        raise failure(place, f"malformed YAML on line {place.line}: {problem}", _yaml_remedy(text, place)) from error
+    finally:
+        loader.dispose()
+    if not isinstance(root, Table):
+        raise failure(
+            root.place, "a stack file is a mapping with `services:`", "Start with `services:` at the left margin."
+        )
+    return root
+
+
+def _unreadable(text: str, position: int, file: str) -> InvalidStackFile:
+    before = text[:position]
+    place = FilePosition(file, before.count("\n") + 1, position - before.rfind("\n"))
+    return failure(
+        place,
+        f"malformed YAML on line {place.line}: character U+{ord(text[position]):04X} is not allowed",
+        "Remove or escape it.",
+    )
+
+
+def _yaml_remedy(text: str, place: FilePosition) -> str:
+    near = text.splitlines()[max(place.line - 2, 0) : place.line]
+    line = near[-1] if near else ""
+    if "\t" in line[: len(line) - len(line.lstrip())]:
+        return "YAML is indented with spaces: replace the tab."
+    if any("\N{NO-BREAK SPACE}" in each for each in near):  # what it is taken for goes on in the next line
+        return "This is a no-break space, which only looks like a blank: replace it with a normal space."
+    if line.startswith("```"):
+        return "Remove the lines with ```: they belong to the page that the file was copied from."
+    return "Check the indentation, the colons and the quotes around this place."
+
+
+class _Composer:
+    """Builds the tree from the parser's events: the parser itself does not recurse, so depth is ours to bound."""
+
+    def __init__(self, loader: yaml.CSafeLoader, file: str, text: str) -> None:
+        self._loader = loader
+        self._file = file
+        self._text = text
+        self._anchors: dict[str, Node] = {}
+
+    def document(self) -> Node:
+        self._next()  # the stream starts
+        event = self._next()
+        if isinstance(event, yaml.StreamEndEvent):
+            raise failure(
+                FilePosition(self._file, 1, 1), "the file is empty", "Write `services:` with at least one service."
+            )
+        root = self._node(self._next(), 0)
+        self._next()  # the document ends
+        after = self._next()
+        if not isinstance(after, yaml.StreamEndEvent):
+            raise failure(self._place(after), "a second YAML document", "Put it into a file of its own: -c A -c B.")
+        return root
+
+    def _next(self) -> Any:
+        return self._loader.get_event()
+
+    def _lines_of(self, event: Any) -> list[str]:
+        """Return the lines of a block, without the one with its sign."""
+        return self._lines[event.start_mark.line + 1 : event.end_mark.line + 1]
+
+    @cached_property
+    def _lines(self) -> list[str]:
+        return self._text.splitlines()
+
+    def _place(self, event: Any) -> FilePosition:
+        return FilePosition(self._file, event.start_mark.line + 1, event.start_mark.column + 1)
+
+    def _node(self, event: Any, depth: int) -> Node:
+        place = self._place(event)
+        if depth > DEPTH_MAX:
+            raise _too_deep(place)
+        if isinstance(event, yaml.AliasEvent):
+            return self._alias(str(event.anchor), place)
+        if event.tag not in (None, "!") and event.tag not in _TAGS:
+            raise failure(place, f"the YAML tag {event.tag} is not supported", "Remove the tag.")
+        node: Node
+        if isinstance(event, yaml.ScalarEvent):
+            node = Scalar(event.value, place, is_plain=not event.style and event.tag is None)
+        elif isinstance(event, yaml.SequenceStartEvent):
+            node = self._sequence(place, depth)
+        else:
+            node = self._table(place, depth)
+        if event.anchor is not None:
+            self._anchors[event.anchor] = node
+        return node
+
+    def _alias(self, anchor: str, place: FilePosition) -> Node:
+        node = self._anchors.get(anchor)
+        if node is None:
+            raise failure(place, f"unknown alias *{anchor}", f"Define it before its use: &{anchor}.")
+        return node
+
+    def _sequence(self, place: FilePosition, depth: int) -> Sequence:
+        items: list[Node] = []
+        extent = Extent()
+        while not isinstance(event := self._next(), yaml.SequenceEndEvent):
+            item = self._node(event, depth + 1)
+            extent = _grown(extent, item, place)
+            items.append(item)
+        return Sequence(tuple(items), place, extent)
+
+    def _table(self, place: FilePosition, depth: int) -> Table:
+        entries: dict[str, Node] = {}
+        keys: dict[str, FilePosition] = {}
+        merged: list[Table] = []
+        extent = Extent()
+        while not isinstance(event := self._next(), yaml.MappingEndEvent):
+            key = self._node(event, depth + 1)
+            event = self._next()
+            value = self._node(event, depth + 1)
+            is_command = isinstance(key, Scalar) and key.text in COMMANDS
+            if is_command and isinstance(value, Scalar) and getattr(event, "style", "") in ("|", ">"):
+                value = replace(value, text=without_comments(event.value, self._lines_of(event)))
+            extent = _grown(extent, value, place)
+            if not isinstance(key, Scalar) or key.is_null:
+                raise failure(key.place, "a key must be text", "Quote it if it is meant as text.")
+            extent = replace(extent, characters=extent.characters + len(key.text))
+            if key.text == "<<" and key.is_plain:
+                merged += _merge_sources(value, key.place)
+                continue
+            if key.text in entries:
+                first = keys[key.text]
+                raise failure(
+                    key.place, f"duplicate key {key.text}", f"It is also on line {first.line}: remove one of them."
+                )
+            entries[key.text] = value
+            keys[key.text] = key.place
+        for source in merged:
+            for name, value in source.entries.items():
+                if name not in entries:
+                    entries[name] = value
+                    keys[name] = source.keys[name]
+        return Table(entries, keys, place, extent)
+
+
+def _too_deep(place: FilePosition) -> InvalidStackFile:
+    return failure(place, f"nested deeper than {DEPTH_MAX} levels", "Flatten the file.")
+
+
+def _grown(extent: Extent, child: Node, place: FilePosition) -> Extent:
+    below = Extent(characters=len(child.text)) if isinstance(child, Scalar) else child.extent
+    grown = Extent(extent.size + below.size, max(extent.height, below.height + 1), extent.characters + below.characters)
+    if grown.characters > EXPANDED_CHARACTERS_MAX:
+        message = f"more than {EXPANDED_CHARACTERS_MAX:,} characters once aliases are expanded"
+        raise failure(place, message, "Put a long text that many services use into a config.")
+    if grown.size > NODES_MAX:
+        raise failure(place, f"more than {NODES_MAX} values once aliases are expanded", "Use fewer aliases.")
+    if grown.height > DEPTH_MAX:
+        raise _too_deep(place)
+    return grown
+
+
+def _merge_sources(value: Node, place: FilePosition) -> list[Table]:
+    sources = value.items if isinstance(value, Sequence) else (value,)
+    tables = [source for source in sources if isinstance(source, Table)]
+    if len(tables) != len(sources):
+        raise failure(place, "`<<` merges mappings only", "Write `<<: *anchor` with the anchor on a mapping.")
+    return tables

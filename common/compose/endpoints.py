@@ -1,0 +1,72 @@
+"""Parse a service's `ports`, in short and long syntax."""
+
+from pyswarm.common.compose.document import Node, Table, failure
+from pyswarm.common.compose.known_keys import PORT
+from pyswarm.common.compose.merge import latest
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.values.ports import (
+    PORT_MAX,
+    check_protocol,
+    parse_short_port,
+    with_published,
+    without_address,
+)
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import PortConfig
+from pyswarm.proto.model.states import PublishMode
+
+_PUBLISH_MODES = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
+
+
+def ports_of(service: Section, warnings: list[str]) -> tuple[PortConfig, ...]:
+    """Return the service's published ports. Raises InvalidStackFile."""
+    entries = [(node, port) for node in service.items("ports") for port in _ports(service, node, warnings)]
+    return latest(entries, lambda p: (p.published_port, p.protocol) if p.published_port else None)
+
+
+def _ports(service: Section, node: Node, warnings: list[str]) -> tuple[PortConfig, ...]:
+    if isinstance(node, Table):
+        return (_long_port(Section(node, service.name("ports")), warnings),)
+    address, text = without_address(service.text_of("ports", node))
+    if address:
+        warnings.append(_address_ignored(node, service.name("ports"), address))
+    try:
+        return parse_short_port(text)
+    except InvalidArgument as error:
+        raise failure(node.place, f"{service.name('ports')}: {error.message}", error.remedy) from error
+
+
+def _address_ignored(node: Node, path: str, address: str) -> str:
+    return (
+        f"{node.place}: {path}: the address {address} is ignored: the port answers on every address of the node, "
+        "unless a firewall keeps others out"
+    )
+
+
+def _long_port(port: Section, warnings: list[str]) -> PortConfig:
+    port.check_keys(PORT, warnings)
+    try:
+        protocol = check_protocol(port.text("protocol", "tcp"))
+    except InvalidArgument as error:
+        raise failure(port.place, f"{port.name('protocol')}: {error.message}", error.remedy) from error
+    host_ip = port.get("host_ip")
+    if host_ip is not None and port.text("host_ip") not in ("0.0.0.0", "::"):
+        warnings.append(_address_ignored(host_ip, port.path, port.text("host_ip")))
+    wanted = PortConfig(
+        name=port.text("name"),
+        protocol=protocol,
+        target_port=_port_number(port, "target", least=1),
+        published_port=_port_number(port, "published", least=0),
+        publish_mode=port.choice("mode", _PUBLISH_MODES, PublishMode.INGRESS),
+    )
+    return with_published(wanted)
+
+
+def _port_number(port: Section, key: str, *, least: int) -> int:
+    node = port.get(key)
+    if node is None and least:
+        raise failure(port.place, f"{port.path} has no {key}", "Write target: the port inside the container.")
+    number = port.integer(key, least=least)
+    if number > PORT_MAX and node is not None:
+        raise port.type_error(key, node, f"at most {PORT_MAX}")
+    return number

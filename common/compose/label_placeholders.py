@@ -1,0 +1,83 @@
+"""Expand placeholders for a service's own labels: `{{index .Service.Labels "NAME"}}`, `{{.Service.Labels.NAME}}`.
+
+Swarm expands them on the node. Since the file defines all labels, they are expanded here when it is parsed, and the
+service is stored with their values. Other placeholders are left to the node (`common/template/placeholders.py`).
+"""
+
+import re
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from pyswarm.common.compose.document import failure
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.template.placeholders import expand_placeholders, placeholder_names
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+
+CHARACTERS_MAX = 64 * 1024
+"""The total expansion per service: a small file could otherwise repeat a long label until memory runs out."""
+
+_IMAGE_LABEL = "com.docker.stack.image"
+"""`docker stack deploy` gives it to every service."""
+
+_LABEL = re.compile(r'index\s+\.Service\.Labels\s+(?:"([^"\\]*)"|`([^`]*)`)|\.Service\.Labels\.(\w+)')
+_WRITE_IT = "Write the value in its place."
+
+
+def with_labels_filled_in(
+    container: ContainerSpec, labels: Mapping[str, str], service: Section, warnings: list[str]
+) -> ContainerSpec:
+    """Return `container` with `labels` in its environment, hostname and mounts. Raises InvalidStackFile."""
+    expander = _LabelExpander({**labels, _IMAGE_LABEL: container.image}, service)
+    filled = replace(
+        container,
+        env=tuple(map(expander.text, container.env)),
+        hostname=expander.text(container.hostname),
+        mounts=tuple(map(expander.mount, container.mounts)),
+    )
+    warnings += (
+        f"{service.place}: {service.path} has no label {name} under deploy.labels: its placeholder is left empty"
+        for name in sorted(expander.missing)
+    )
+    return filled
+
+
+class _LabelExpander:
+    """Expands the labels of one service, and tracks the missing ones and the total size."""
+
+    def __init__(self, labels: Mapping[str, str], service: Section) -> None:
+        self._labels = labels
+        self._service = service
+        self._characters = 0
+        self.missing: set[str] = set()
+
+    def mount(self, mount: Mount) -> Mount:
+        volume = mount.volume
+        if volume is not None:
+            volume = replace(volume, options=self._values(volume.options), labels=self._values(volume.labels))
+        return replace(mount, source=self.text(mount.source), target=self.text(mount.target), volume=volume)
+
+    def text(self, text: str) -> str:
+        if ".Service.Labels" not in text:
+            return text
+        names = placeholder_names(text)
+        values = {name: self._value(match) for name in names if (match := _LABEL.fullmatch(name))}
+        filled = expand_placeholders(text, values)
+        if placeholder_names(filled) != [name for name in names if name not in values]:
+            message = f"{self._service.path}: the braces of a label that is filled in would be taken for a placeholder"
+            raise failure(self._service.place, message, _WRITE_IT)
+        return filled
+
+    def _values(self, texts: Mapping[str, str]) -> dict[str, str]:
+        return {name: self.text(text) for name, text in texts.items()}
+
+    def _value(self, match: re.Match[str]) -> str:
+        name = "".join(match.groups(""))
+        if name not in self._labels:
+            self.missing.add(name)
+        value = self._labels.get(name, "")
+        self._characters += len(value)
+        if self._characters > CHARACTERS_MAX:
+            message = f"{self._service.path}: the labels that are filled in have more than {CHARACTERS_MAX} characters"
+            raise failure(self._service.place, message, "Hand long texts over as a config.")
+        return value

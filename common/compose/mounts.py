@@ -1,0 +1,206 @@
+"""Parse a service's `volumes:` and `tmpfs:`. `volumes.py` parses the top-level volume definitions."""
+
+import posixpath
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from msgspec import Struct
+
+from pyswarm.common.compose.document import FilePosition, Node, Scalar, Table, failure
+from pyswarm.common.compose.host_settings import one_or_many
+from pyswarm.common.compose.known_keys import BIND, MOUNT, TMPFS, VOLUME_OPTIONS
+from pyswarm.common.compose.merge import latest
+from pyswarm.common.compose.reader import Section, did_you_mean
+from pyswarm.common.compose.secrets_configs import mode_of
+from pyswarm.common.compose.volumes import EXCLUSIVE_KEY, DeclaredVolume, Volumes
+from pyswarm.common.specs.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
+
+T = TypeVar("T")
+
+_TYPES = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
+_ABSOLUTE = "Write SOURCE:/path/in/container."
+_SET_IT = "Set it, name a file that does (--env-file .env), or write what it is without: ${NAME:-/srv}."
+_ON_EVERY_NODE = "Write an absolute path that exists on every node."
+
+_WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
+"""Options for SELinux and Docker Desktop, which Docker's `stack deploy` ignores."""
+
+
+_TMPFS_DEFAULTS = frozenset({"", "rw", "nosuid", "nodev", "noexec", "mode=1777"})
+"""The options that every tmpfs has by default."""
+_TMPFS_MODE = 0o1777
+
+
+class MountSources(Struct, frozen=True):
+    """What mounts are made from: the file's volumes, and the folders from which `./` and `~` count ("": refused)."""
+
+    volumes: Volumes
+    folder: str = ""
+    home: str = ""
+
+
+def mounts_of(service: Section, sources: MountSources, warnings: list[str]) -> tuple[Mount, ...]:
+    """Return the service's mounts. Raises InvalidStackFile."""
+    entries = [(node, _mount(service, node, sources, warnings)) for node in service.items("volumes")]
+    if (tmpfs := service.get("tmpfs")) is not None:
+        entries += [(tmpfs, _tmpfs(tmpfs.place, service.name("tmpfs"), text)) for text in one_or_many(service, "tmpfs")]
+    return latest(entries, lambda mount: mount.target)
+
+
+def _tmpfs(place: FilePosition, path: str, text: str) -> Mount:
+    """Return the mount in `/run` or `/run:size=64m`."""
+    target, _, options = text.partition(":")
+    if not target.startswith("/"):
+        raise failure(place, f'{path}: "{text}" is not absolute', "Write /path/in/container.")
+    wanted = [option for option in options.split(",") if option not in _TMPFS_DEFAULTS]
+    return _argument(place, path, lambda at: tmpfs_mount(at, wanted), target)
+
+
+def _argument(place: FilePosition, path: str, parse: Callable[[str], T], text: str) -> T:
+    """Return what `parse` makes of the text. Raises InvalidStackFile with the place."""
+    try:
+        return parse(text)
+    except InvalidArgument as error:
+        raise failure(place, f"{path}: {error.message}", error.remedy) from error
+
+
+def _mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
+    if isinstance(node, Table):
+        return _long_mount(Section(node, service.name("volumes")), sources, warnings)
+    return _short_mount(service, node, sources, warnings)
+
+
+def _long_mount(mount: Section, sources: MountSources, warnings: list[str]) -> Mount:
+    mount.check_keys(MOUNT, warnings)
+    if mount.get("type") is None:
+        raise failure(mount.place, f"{mount.path} has no type", "Write type: volume, type: bind or type: tmpfs.")
+    mount_type = mount.choice("type", _TYPES, MountType.BIND)
+    source, target, source_node = mount.text("source"), mount.text("target"), mount.get("source")
+    if not target.startswith("/"):
+        raise failure(mount.place, f"{mount.path} needs an absolute target", "Write target: /path/in/container.")
+    tmpfs, options, bind = mount.section("tmpfs"), mount.section("volume"), mount.section("bind")
+    bind.check_keys(BIND, warnings)
+    tmpfs.check_keys(TMPFS, warnings)
+    options.check_keys(VOLUME_OPTIONS, warnings)
+    for section, own_type in (
+        (tmpfs, MountType.TMPFS),
+        (options, MountType.VOLUME),
+        (bind, MountType.BIND),
+    ):
+        if section.table.entries and mount_type is not own_type:
+            raise failure(section.place, f"{section.path} is for type: {own_type.name.lower()} only", "Remove it.")
+    if mount_type is MountType.TMPFS and source:
+        raise failure(mount.place, f"{mount.path}: a tmpfs has no source", "Remove source.")
+    place = mount.place if source_node is None else source_node.place
+    if isinstance(source_node, Scalar):
+        _check_source(place, f"{mount.path}.source", source_node, len(source_node.text))
+    volume, is_exclusive = None, False
+    if mount_type is MountType.BIND:
+        source = _directory(place, mount.path, source, sources)
+    elif source:
+        source, volume, is_exclusive = _named(place, mount.path, source, sources.volumes)
+    mode = mode_of(tmpfs, _TMPFS_MODE)
+    parsed = Mount(
+        type=mount_type,
+        source=source,
+        target=target,
+        read_only=mount.flag("read_only"),
+        tmpfs_size_bytes=tmpfs.size("size"),
+        no_copy=options.flag("nocopy"),
+        volume=volume,
+        create_source=_creates_source(bind, warnings),
+        subpath=options.text("subpath"),
+        tmpfs_options=() if mode == _TMPFS_MODE else (f"mode={mode:o}",),
+        exclusive=(is_exclusive and not mount.flag("read_only"))
+        or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
+    )
+    parsed = _argument(
+        bind.place, bind.name("recursive"), partial(with_recursion, parsed), bind.text("recursive", "enabled")
+    )
+    return _argument(
+        bind.place, bind.name("propagation"), partial(with_service_propagation, parsed), bind.text("propagation")
+    )
+
+
+def _creates_source(bind: Section, warnings: list[str]) -> bool:
+    """The key was once ignored, whatever it held."""
+    try:
+        return bind.flag("create_host_path")
+    except InvalidStackFile as error:
+        warnings.append(f"{error.message}: it is ignored")
+        return False
+
+
+def _short_mount(service: Section, node: Node, sources: MountSources, warnings: list[str]) -> Mount:
+    text = service.text_of("volumes", node)
+    path = service.name("volumes")
+    parts = text.split(":")
+    if len(parts) > 3:
+        raise failure(node.place, f'{path}: "{text}" has too many colons', "Write SOURCE:TARGET[:ro].")
+    source, target = parts[:2] if len(parts) > 1 else ("", parts[0])
+    if isinstance(node, Scalar) and len(parts) > 1:
+        _check_source(node.place, path, node, len(source))
+    if not target.startswith("/"):
+        raise failure(node.place, f'{path}: target "{target}" is not absolute', _ABSOLUTE)
+    options = parts[2].split(",") if len(parts) == 3 else []
+    for option in options:
+        if option in _WITHOUT_EFFECT:
+            warnings.append(f'{node.place}: {path}: option "{option}" is ignored: it has no effect in a cluster')
+        elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
+            raise failure(node.place, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
+    is_directory, volume, is_exclusive = source.startswith(("/", ".", "~")), None, False
+    if is_directory:
+        source = _directory(node.place, path, source, sources)
+    elif source:
+        source, volume, is_exclusive = _named(node.place, path, source, sources.volumes)
+    parsed = Mount(
+        type=MountType.BIND if is_directory else MountType.VOLUME,
+        source=source,
+        target=target,
+        read_only="ro" in options,
+        no_copy="nocopy" in options,
+        volume=volume,
+        exclusive=is_exclusive and "ro" not in options,
+    )
+    return with_service_propagation(
+        parsed, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
+    )
+
+
+def _reach(propagation: str) -> int:
+    """Rank a propagation mode. If several are given, the most permissive one wins."""
+    return ("private", "slave", "shared").index(propagation.removeprefix("r"))
+
+
+def _check_source(place: FilePosition, path: str, written: Scalar, length: int) -> None:
+    """Refuse a source that a variable without a value has left empty or cut: the data would be somewhere else.
+
+    Without a source a mount is a volume that goes with its task.
+    """
+    if any(gap <= length for gap in written.gaps):
+        raise failure(place, f'{path}: a variable of the source in "{written.text}" has no value', _SET_IT)
+    if not length:
+        raise failure(place, f'{path}: "{written.text}" has an empty source', "Name a volume or a directory before it.")
+
+
+def _named(place: FilePosition, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
+    if key not in volumes:
+        remedy = did_you_mean(key, volumes) if volumes else f"List it at the top of the file: `volumes: {{{key}: }}`."
+        raise failure(place, f'{path}: the file has no volume "{key}"', remedy)
+    return volumes[key]
+
+
+def _directory(place: FilePosition, path: str, source: str, sources: MountSources) -> str:
+    """Return the directory of the node, as an absolute path. Raises InvalidStackFile."""
+    if not source:
+        raise failure(place, f"{path}: a bind mount has no source", _ON_EVERY_NODE)
+    first, _, below = source.partition("/")
+    is_at_home = first == "~"
+    base = sources.home if is_at_home else sources.folder
+    if not source.startswith("/") and not base:
+        raise failure(place, f'{path}: "{source}" is a relative path', _ON_EVERY_NODE)
+    return source if source.startswith("/") else posixpath.normpath(f"{base}/{below if is_at_home else source}")

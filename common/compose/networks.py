@@ -1,0 +1,165 @@
+"""Parse the top-level `networks:`: each network's name in the cluster, and its spec.
+
+service_networks.py determines which services use them. Only networks in use are validated and created.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+
+from msgspec import Struct
+
+from pyswarm.common.compose.document import FilePosition, Sequence, Table, failure
+from pyswarm.common.compose.known_keys import EXTERNAL, IPAM, NETWORK, SUBNET
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.validation.network import validate_network
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, HOST, NONE, OVERLAY, NetworkSpec, Subnet
+from pyswarm.proto.model.objects import STACK_LABEL
+
+DEFAULT = "default"
+"""The network of the services that name none."""
+
+FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
+"""The `x-` keys under which `stack config` writes what `docker stack deploy` would otherwise reject."""
+
+BRIDGE_OPTIONS = "com.docker.network.bridge."
+
+_DEFINITION_KEYS = ("driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv6", "labels")
+
+
+class DeclaredNetwork(Struct, frozen=True):
+    """An entry of `networks:`. `name` is that in the cluster; one that `is_external` has to be there."""
+
+    name: str
+    is_external: bool
+    entry: Section
+    place: FilePosition
+
+
+def declared_networks(top: Section, *, stack: str, warnings: list[str]) -> Mapping[str, DeclaredNetwork]:
+    """Return the networks by their keys in the file, with `default` among them. Raises InvalidStackFile."""
+    node = top.get("networks")
+    is_nothing = isinstance(node, Sequence) and not node.items
+    section = Section(Table({}, {}, top.place), "networks") if is_nothing else top.section("networks")
+    declared = {}
+    for key in dict.fromkeys((*section.table.entries, DEFAULT)):
+        entry = section.section(key)
+        entry.check_keys(NETWORK, warnings)
+        is_external, older_name = _external(entry, warnings)
+        name = entry.text("name") or older_name or (key if is_external else f"{stack}_{key}")
+        declared[key] = DeclaredNetwork(name, is_external, entry, section.table.keys.get(key, top.place))
+    return declared
+
+
+def _external(entry: Section, warnings: list[str]) -> tuple[bool, str]:
+    """Return whether it is made elsewhere, and its name there; `external: {name: …}` is the older spelling."""
+    if not isinstance(entry.get("external"), Table):
+        return entry.flag("external"), ""
+    external = entry.section("external")
+    external.check_keys(EXTERNAL, warnings)
+    name = external.text("name")
+    if name and entry.text("name", name) != name:
+        raise failure(external.place, f"{external.name('name')} contradicts {entry.name('name')}", "Remove one.")
+    return True, name
+
+
+def specs_of(
+    declared: Mapping[str, DeclaredNetwork], used: Collection[str], *, stack: str, warnings: list[str]
+) -> tuple[NetworkSpec, ...]:
+    """Return the networks that the stack makes, of those with the keys in `used`. Raises InvalidStackFile."""
+    specs: dict[str, NetworkSpec] = {}
+    for network in (each for key, each in declared.items() if key in used):
+        if network.is_external:
+            warnings += _external_warnings(network.entry)
+            continue
+        spec = _spec(network, stack, warnings)
+        if specs.setdefault(spec.name.casefold(), spec) != spec:
+            message = f"{network.entry.path}: another network of the file is called {spec.name}, too"
+            raise failure(network.place, message, "Give each a name of its own.")
+    return tuple(specs.values())
+
+
+def _external_warnings(entry: Section) -> Iterator[str]:
+    for key in _DEFINITION_KEYS:
+        if entry.get(key) is not None:
+            yield f"{entry.table.keys[key]}: {entry.name(key)} is ignored: an external network is as it was made"
+
+
+def _spec(network: DeclaredNetwork, stack: str, warnings: list[str]) -> NetworkSpec:
+    entry = network.entry
+    if entry.get("enable_ipv4") is not None and not entry.flag("enable_ipv4"):
+        message = f"{entry.name('enable_ipv4')}: a network without IPv4 is not supported"
+        raise failure(entry.table.keys["enable_ipv4"], message, "Remove it: with enable_ipv6 containers have both.")
+    ipam = entry.section(_key(entry, "ipam"))
+    ipam.check_keys(IPAM, warnings)
+    if ipam.text("driver") not in ("", "default"):
+        message = f"{ipam.name('driver')} is not supported: the managers hand out all addresses"
+        raise failure(ipam.table.keys["driver"], message, "Remove it.")
+    spec = NetworkSpec(
+        name=network.name,
+        labels={**texts_by_name(entry, "labels"), STACK_LABEL: stack},
+        driver=_driver(entry, warnings),
+        options=_options(entry, warnings),
+        internal=entry.flag("internal"),
+        attachable=entry.flag("attachable"),
+        ipv6=entry.flag(_key(entry, "enable_ipv6")),
+        subnets=tuple(sorted(_subnets(ipam, warnings), key=lambda subnet: ":" in subnet.subnet)),
+        ipam_options=texts_by_name(ipam, "options"),
+    )
+    try:
+        validate_network(spec)
+    except InvalidArgument as error:
+        raise failure(network.place, f"{entry.path}: {error.message}", error.remedy) from error
+    return spec
+
+
+def _key(entry: Section, key: str) -> str:
+    return FOR_DOCKER[key] if entry.get(FOR_DOCKER[key]) is not None else key
+
+
+def texts_by_name(section: Section, key: str) -> dict[str, str]:
+    """Return a mapping or a list of NAME=value; a name alone has an empty value. Raises InvalidStackFile."""
+    return {name: value or "" for name, value, _ in section.pairs(key)}
+
+
+def _driver(entry: Section, warnings: list[str]) -> str:
+    driver = entry.text("driver")
+    if driver == BRIDGE:
+        warnings.append(
+            f"{entry.table.keys['driver']}: {entry.name('driver')}: bridge is taken as overlay, "
+            "so that services reach each other on whichever nodes they run"
+        )
+    elif driver in (HOST, NONE):
+        remedy = f"Every node has that network already: write `external: true` and `name: {driver}`."
+        raise failure(entry.table.keys["driver"], f"{entry.name('driver')}: {driver} is not supported", remedy)
+    return OVERLAY if driver in ("", BRIDGE) else driver
+
+
+def _options(entry: Section, warnings: list[str]) -> dict[str, str]:
+    options = {}
+    for name, value, place in entry.pairs("driver_opts"):
+        path = f"{entry.name('driver_opts')}.{name}"
+        if name.startswith(BRIDGE_OPTIONS):
+            warnings.append(f"{place}: {path} is ignored: an overlay network has no bridge")
+            continue
+        if name == ENCRYPTED_OPTION and (value or "").lower() in ("false", "no", "0"):
+            warnings.append(f"{place}: {path}: the network is encrypted with any value, as in Docker: remove the line")
+        options[name] = value or ""
+    return options
+
+
+def _subnets(ipam: Section, warnings: list[str]) -> Iterator[Subnet]:
+    for node in ipam.items("config"):
+        if not isinstance(node, Table):
+            raise ipam.type_error("config", node, "a list of mappings", "Write `- subnet: 10.20.0.0/20`.")
+        config = Section(node, ipam.name("config"))
+        config.check_keys(SUBNET, warnings)
+        subnet = Subnet(
+            config.text("subnet"),
+            config.text("ip_range"),
+            config.text("gateway"),
+            texts_by_name(config, "aux_addresses"),
+        )
+        if subnet.subnet:
+            yield subnet
+        elif subnet != Subnet():
+            raise failure(node.place, f"{config.path} has no subnet", "Write the subnet that the addresses lie in.")

@@ -1,0 +1,210 @@
+"""Parse Compose files into the services of a stack, validated by the same rules as the store applies."""
+
+from collections.abc import Collection, Mapping, Sequence
+from errno import ENOENT
+from functools import reduce
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.compose.dependencies import without_cycles
+from pyswarm.common.compose.document import (
+    FilePosition,
+    Node,
+    Scalar,
+    Table,
+    failure,
+    parse_document,
+    raise_together,
+)
+from pyswarm.common.compose.interpolation import Interpolation
+from pyswarm.common.compose.known_keys import SERVICE, TOP
+from pyswarm.common.compose.merge import merge_tables
+from pyswarm.common.compose.mounts import MountSources
+from pyswarm.common.compose.networks_for_docker import with_networks_for_docker
+from pyswarm.common.compose.overrides import without_overridden
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.compose.secrets_configs import StackData, declared_payloads
+from pyswarm.common.compose.serialize import text_of
+from pyswarm.common.compose.service import StackContext, service_of
+from pyswarm.common.compose.service_networks import service_networks_of
+from pyswarm.common.compose.variables import ReadText, with_files_read
+from pyswarm.common.compose.volumes import volumes_of
+from pyswarm.common.specs.affinity import with_stack_name
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.common.validation.specs import service_problems
+from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+class StackFile(Struct, frozen=True):
+    """The services in file order, the secrets, configs and networks to create, and warnings for the author.
+
+    `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
+    have no `networks`.
+    """
+
+    services: tuple[ServiceSpec, ...]
+    warnings: tuple[str, ...]
+    secrets: tuple[StackData, ...] = ()
+    configs: tuple[StackData, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+    external_networks: Mapping[str, FilePosition] = {}
+    implies_networks: bool = True
+
+
+def _nowhere(file: str) -> str:
+    raise FileNotFoundError(ENOENT, "files cannot be read here", file)
+
+
+def parse_stack(
+    files: Sequence[tuple[str, str]],
+    *,
+    stack: str,
+    environment: Mapping[str, str],
+    read_text: ReadText = _nowhere,
+    folder: str = "",
+) -> StackFile:
+    """Return the services of `stack` that `files`, as (name, text), describe together.
+
+    `read_text` reads what else they name and is part of a service: its `env_file`. Relative paths of mounts count
+    from `folder`, an absolute one, and are refused without it.
+
+    Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
+    """
+    check_stack_name(stack)
+    if not files:
+        raise InvalidArgument("no stack file given", remedy="Name one: -c FILE.")
+    interpolation = Interpolation(environment)
+    documents = _documents(files, interpolation)
+    for document in documents:
+        _check_version(document)
+    top = Section(reduce(merge_tables, documents), "")
+    try:
+        parsed = _stack_of(top, stack, environment, read_text, folder)
+    except InvalidStackFile as error:
+        raise _with_unset(error, interpolation) from error
+    return replace(parsed, warnings=(*interpolation.warnings, *parsed.warnings))
+
+
+def _stack_of(top: Section, stack: str, environment: Mapping[str, str], read_text: ReadText, folder: str) -> StackFile:
+    services = top.section("services")
+    entries = [services.section(name) for name in services.table.entries]
+    raise_together([*top.key_errors(TOP), *(refusal for entry in entries for refusal in entry.key_errors(SERVICE))])
+    warnings: list[str] = []
+    top.check_keys(TOP, warnings)
+    if not entries:
+        raise failure(services.place, "no services", "Write `services:` with at least one service.")
+    secrets = declared_payloads(top, "secrets", stack=stack, environment=environment, warnings=warnings)
+    configs = declared_payloads(top, "configs", stack=stack, environment=environment, warnings=warnings)
+    volumes = volumes_of(top, stack=stack, warnings=warnings)
+    sources = MountSources(volumes, folder, environment.get("HOME", "") if folder else "")
+    networks = service_networks_of(top, stack=stack, warnings=warnings)
+    names = services.table.entries.keys()
+    context = StackContext(stack, names, environment, secrets, configs, sources, read_text, networks.of_service)
+    specs = []
+    for name in services.table.entries:
+        spec, service_warnings = _service(services, name, context)
+        specs.append(spec)
+        warnings += service_warnings
+    in_order = tuple(without_cycles(services, specs, warnings))
+    return StackFile(
+        in_order,
+        tuple(warnings),
+        secrets.to_create,
+        configs.to_create,
+        networks.networks,
+        networks.external,
+        networks.is_implied,
+    )
+
+
+def _with_unset(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
+    """What is wrong may be an empty text that a variable without a value has left."""
+    names = ", ".join(sorted({name for name, _ in interpolation.unset}))
+    if not names:
+        return error
+    hint = f"Variables without a value: {names}. Set them, or name a file that does: --env-file .env."
+    return InvalidStackFile(error.message, remedy=f"{error.remedy}\n{hint}")
+
+
+def merged_text(
+    files: Sequence[tuple[str, str]], *, environment: Mapping[str, str] | None, read_text: ReadText = _nowhere
+) -> str:
+    """Return `files`, as (name, text), merged into one; with variables replaced if there is an `environment`.
+
+    A dollar sign that is meant as one is written as two then, so that the text can be deployed; `read_text` as for
+    `parse_stack`. Raises InvalidStackFile.
+    """
+    interpolation = None if environment is None else Interpolation(environment)
+    tree = with_networks_for_docker(without_overridden(reduce(merge_tables, _documents(files, interpolation))))
+    services = tree.entries.get("services")
+    if environment is not None and isinstance(services, Table):
+        entries = {**tree.entries, "services": with_files_read(services, environment, read_text)}
+        tree = Table(entries, tree.keys, tree.place)
+    return text_of(tree, has_variables=interpolation is None)
+
+
+def check_stack_name(stack: str) -> None:
+    """Raises InvalidArgument unless `stack` can be the first part of a service's name."""
+    if len(stack) > NAME_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f"the stack's name has {len(stack)} characters", remedy=f"Use at most {NAME_CHARACTERS_MAX}."
+        )
+    if not is_object_name(stack):
+        raise InvalidArgument(f'"{stack}" cannot name a stack', remedy=NAME_REMEDY)
+
+
+def _documents(files: Sequence[tuple[str, str]], interpolation: Interpolation | None) -> list[Table]:
+    documents = [parse_document(text, name) for name, text in files]
+    if interpolation is None:
+        return documents
+    interpolated = [_interpolated(each, interpolation) for each in documents]
+    interpolation.check_required()
+    return interpolated
+
+
+def _interpolated(document: Table, interpolation: Interpolation) -> Table:
+    """Only what is carried out is interpolated: extension fields may hold anything."""
+    entries: dict[str, Node] = {
+        key: node if key.startswith("x-") else interpolation.tree(node) for key, node in document.entries.items()
+    }
+    return Table(entries, document.keys, document.place)
+
+
+def _check_version(document: Table) -> None:
+    version = document.entries.get("version")
+    if version is None:
+        return
+    text = version.text if isinstance(version, Scalar) else ""
+    if text != "3" and not text.startswith("3."):
+        raise failure(
+            version.place,
+            f'version "{text}" of the Compose format is not supported',
+            "Write 3.8, or leave version out.",
+        )
+
+
+def _service(services: Section, name: str, context: StackContext) -> tuple[ServiceSpec, list[str]]:
+    section = services.section(name)
+    spec, warnings = service_of(section, name, context)
+    spec = _with_stack_names(spec, context.stack, services.table.entries.keys(), section)
+    try:
+        raise_if_any(section.path, service_problems(spec))
+    except InvalidArgument as error:
+        raise failure(services.table.keys[name], error.message, error.remedy) from error
+    return spec, warnings
+
+
+def _with_stack_names(spec: ServiceSpec, stack: str, names: Collection[str], section: Section) -> ServiceSpec:
+    placement = spec.task_template.placement
+    if not placement.affinities:
+        return spec
+    try:
+        affinities = tuple(with_stack_name(text, stack=stack, services=names) for text in placement.affinities)
+    except InvalidArgument as error:
+        raise failure(section.place, f"{section.path}: {error.message}", error.remedy) from error
+    template = replace(spec.task_template, placement=replace(placement, affinities=affinities))
+    return replace(spec, task_template=template)

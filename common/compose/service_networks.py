@@ -1,0 +1,208 @@
+"""Parse each service's networks and aliases: `networks`, `network_mode` and `links`.
+
+`docker stack deploy` ignores the latter two, so values that cannot be applied are only warnings.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.compose.document import FilePosition, Scalar, Sequence, Table, failure
+from pyswarm.common.compose.endpoints import ports_of
+from pyswarm.common.compose.known_keys import NETWORK_USE
+from pyswarm.common.compose.networks import DEFAULT, DeclaredNetwork, declared_networks, specs_of, texts_by_name
+from pyswarm.common.compose.reader import Section, did_you_mean
+from pyswarm.common.validation.network_attachments import alias_problems
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec
+
+_Uses = dict[str, NetworkReference]
+"""A service's networks by their names in the cluster."""
+
+
+class ServiceNetworks(Struct, frozen=True):
+    """`of_service` is keyed by service. `external` has the position of each network that must already exist.
+
+    `is_implied`: the file has no `networks`, so it can be deployed without any.
+    """
+
+    of_service: Mapping[str, tuple[NetworkReference, ...]]
+    networks: tuple[NetworkSpec, ...]
+    external: Mapping[str, FilePosition]
+    is_implied: bool
+
+
+def service_networks_of(top: Section, *, stack: str, warnings: list[str]) -> ServiceNetworks:
+    """Return the file's networks and who is attached to them. Raises InvalidStackFile."""
+    declared = declared_networks(top, stack=stack, warnings=warnings)
+    services = top.section("services")
+    entries = {name: services.section(name) for name in services.table.entries}
+    uses: dict[str, _Uses] = {}
+    used: set[str] = set()
+    for name, service in entries.items():
+        if mode := _mode(service, warnings):
+            # A task without networks is on bridge already: to name it would replace such tasks for nothing.
+            uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
+        else:
+            named = _without_bridge(service, dict(_named(service, declared)), declared, warnings)
+            used |= named.keys()
+            uses[name] = _uses(service, name, named, declared, warnings)
+    _add_links(entries, uses, warnings)
+    return ServiceNetworks(
+        {name: tuple(own[network] for network in sorted(own)) for name, own in uses.items()},
+        specs_of(declared, used, stack=stack, warnings=warnings),
+        {n.name: n.place for key, n in declared.items() if key in used and n.is_external and n.name not in BUILT_IN},
+        is_implied=not any(map(_has_networks, (top, *entries.values()))),
+    )
+
+
+def _has_networks(section: Section) -> bool:
+    node = section.get("networks")
+    return bool(node.entries if isinstance(node, Table) else node.items if isinstance(node, Sequence) else node)
+
+
+def _mode(service: Section, warnings: list[str]) -> str:
+    """Return the built-in network that `network_mode` puts the service on, or ""."""
+    node = service.get("network_mode")
+    if node is None:
+        return ""
+    if not isinstance(node, Scalar) or node.text not in BUILT_IN:
+        why = "a task has a network namespace of its own, or with `host` that of its node"
+    elif _has_networks(service):
+        why = "the service names its networks"
+    elif not (why := _lost_with(node.text, service)):
+        return node.text
+    warnings.append(f"{service.table.keys['network_mode']}: {service.name('network_mode')} is ignored: {why}")
+    return ""
+
+
+def _lost_with(mode: str, service: Section) -> str:
+    """Return what works as long as `network_mode` is ignored, as Docker does, and would not any more; or ""."""
+    ports = ports_of(service, [])
+    if mode == NONE and ports:
+        return "nothing would reach its published ports: remove them"
+    if mode == HOST and any(port.published_port != port.target_port for port in ports):
+        return "on the node's own network, no port could be published under another number: remove ports"
+    if mode == HOST and any(name.startswith("net.") for name, _, _ in service.pairs("sysctls")):
+        return "its sysctls of net would be those of the node: remove them"
+    return ""
+
+
+def _named(service: Section, declared: Mapping[str, DeclaredNetwork]) -> Iterator[tuple[str, Section]]:
+    """Yield the key of each network that the service is on, with its options."""
+    node, path = service.get("networks"), service.name("networks")
+    if not _has_networks(service):
+        entries = [(DEFAULT, service.place, Section(Table({}, {}, service.place), path))]
+    elif isinstance(node, Table):
+        entries = [(key, node.keys[key], service.section("networks").section(key)) for key in node.entries]
+    else:
+        items = service.items("networks")
+        entries = [(service.text_of("networks", i), i.place, Section(Table({}, {}, i.place), path)) for i in items]
+    for key, place, use in entries:
+        if key not in declared:
+            raise failure(place, f'{path}: "{key}" is not among the networks of the file', _remedy(key, declared))
+        yield key, use
+
+
+def _without_bridge(
+    service: Section, named: Mapping[str, Section], declared: Mapping[str, DeclaredNetwork], warnings: list[str]
+) -> Mapping[str, Section]:
+    """Leave out the built-in `bridge` where another network leads out: a task is on its node's bridge then anyway."""
+    built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
+    bridges = [key for key in named if key in built_in and declared[key].name == BRIDGE]
+    if not bridges or all(declared[key].entry.flag("internal") for key in named if key not in built_in):
+        return named
+    warnings += (
+        f"{service.table.keys['networks']}: {key} in {service.name('networks')} is ignored: "
+        "on its other networks a task calls out and publishes ports as it does on bridge"
+        for key in bridges
+    )
+    return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
+
+
+def _remedy(key: str, declared: Mapping[str, DeclaredNetwork]) -> str:
+    if key in BUILT_IN:
+        return f"Write `network_mode: {key}`, or list it at the top of the file with `external: true`."
+    guess = did_you_mean(key, declared)
+    return guess if guess.startswith("Did") else "List it under networks: at the top of the file."
+
+
+def _uses(
+    service: Section,
+    name: str,
+    named: Mapping[str, Section],
+    declared: Mapping[str, DeclaredNetwork],
+    warnings: list[str],
+) -> _Uses:
+    uses: _Uses = {}
+    for key, use in named.items():
+        use.check_keys(NETWORK_USE, warnings)
+        network = declared[key].name
+        if declared[key].is_external and network in BUILT_IN:
+            if len(named) > 1:
+                message = f"{service.name('networks')}: a service on {network} can be on no other network"
+                raise failure(service.table.keys["networks"], message, f"Remove {key}, or the others.")
+            if use.items("aliases"):
+                warnings.append(
+                    f"{use.table.keys['aliases']}: {use.name('aliases')} is ignored: {network} has no names"
+                )
+            if network == HOST and service.items("ports"):
+                warnings.append(
+                    f"{service.table.keys['ports']}: {service.name('ports')} is ignored: on host, "
+                    "a program is reached at the ports that it listens on"
+                )
+            return {network: NetworkReference(network_name=network)}
+        before = uses.get(network, NetworkReference(network_name=network))
+        options = {**before.options, **texts_by_name(use, "driver_opts")}
+        uses[network] = replace(_with_aliases(before, *use.texts("aliases"), name), options=options)
+    return uses
+
+
+def _with_aliases(use: NetworkReference, *aliases: str) -> NetworkReference:
+    return replace(use, aliases=tuple(dict.fromkeys((*use.aliases, *aliases))))
+
+
+def _add_links(services: Mapping[str, Section], uses: dict[str, _Uses], warnings: list[str]) -> None:
+    """Make the name in `links: [SERVICE:NAME]` an alias of that service, on the networks that the two share.
+
+    An alias is for all on a network, so one that would mean two services there is left out.
+    """
+    meant: dict[tuple[str, str], set[str]] = defaultdict(set)
+    for name, own in uses.items():
+        for network, use in own.items():
+            for alias in use.aliases:
+                meant[network, alias].add(name)
+    links = []
+    for name, service in services.items():
+        for link in _links(service, warnings):
+            target, _, alias = link.text.partition(":")
+            shared = [network for network in uses[name] if network in uses.get(target, ()) and network not in BUILT_IN]
+            links.append((service, link, target, alias or target, shared))
+            for network in shared:
+                meant[network, alias or target].add(target)
+    added: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for service, link, target, alias, shared in links:
+        if not shared:
+            why = f"{target} is no service of the file that shares a network with it"
+        elif alias != target and any(alias_problems([alias])):
+            why = f'"{alias}" cannot be looked up as a name'
+        elif alias != target and any(len(meant[network, alias]) > 1 for network in shared):
+            why = f"{alias} would mean several services on one network"
+        else:
+            for network in shared:
+                added[target, network].append(alias)
+            continue
+        warnings.append(f"{link.place}: {link.text} in {service.name('links')} is ignored: {why}")
+    for (target, network), aliases in added.items():
+        uses[target][network] = _with_aliases(uses[target][network], *aliases)
+
+
+def _links(service: Section, warnings: list[str]) -> list[Scalar]:
+    node = service.get("links")
+    items = node.items if isinstance(node, Sequence) else ()
+    links = [item for item in items if isinstance(item, Scalar)]
+    if node is not None and (not isinstance(node, Sequence) or len(links) < len(items)):
+        warnings.append(f"{node.place}: {service.name('links')} is ignored: it is no list of SERVICE[:NAME]")
+        return []
+    return links

@@ -1,0 +1,94 @@
+"""Parse a service's environment: `env_file:`, `environment:`, and variables passed through from outside.
+
+Pure: the caller supplies the function that reads files.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+
+from pyswarm.common.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
+from pyswarm.common.compose.dot_env import parse_dot_env
+from pyswarm.common.compose.known_keys import ENV_FILE
+from pyswarm.common.compose.reader import Section
+from pyswarm.common.values.env_file import parse_env_file
+from pyswarm.proto.errors import InvalidArgument
+
+ReadText = Callable[[str], str]
+"""Return the text of a file that the stack file names; relative paths count from its folder. Raises OSError."""
+
+
+def variables_of(
+    service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: list[str]
+) -> tuple[str, ...]:
+    """Return NAME=value entries; of a name given twice the last value counts, and `environment:` before any file.
+
+    Raises InvalidStackFile.
+    """
+    values: dict[str, str] = {}
+    for name, given, place in (*_from_files(service, environment, read_text, warnings), *service.pairs("environment")):
+        value = environment.get(name) if given is None else given
+        if value is None:
+            warnings.append(f"{place}: variable {name} is not set: leaving it out")
+        else:
+            values[name] = value
+    return tuple(f"{name}={value}" for name, value in values.items())
+
+
+def with_files_read(services: Table, environment: Mapping[str, str], read_text: ReadText) -> Table:
+    """Return services that name no `env_file` in the long spelling, which Docker's `stack deploy` refuses: those have
+    the variables themselves. Raises InvalidStackFile."""
+    entries = dict(services.entries)
+    for name, service in services.entries.items():
+        if not isinstance(service, Table) or not _has_long_spelling(service.entries.get("env_file")):
+            continue
+        values = variables_of(Section(service, f"services.{name}"), environment, read_text, [])
+        listed = Sequence(tuple(Scalar(text, service.place, is_plain=False) for text in values), service.place)
+        kept = {key: node for key, node in service.entries.items() if key != "env_file"}
+        entries[name] = Table({**kept, "environment": listed}, service.keys, service.place)
+    return Table(entries, services.keys, services.place)
+
+
+def _has_long_spelling(node: Node | None) -> bool:
+    return any(isinstance(named, Table) for named in (node.items if isinstance(node, Sequence) else (node,)))
+
+
+def _from_files(
+    service: Section, environment: Mapping[str, str], read_text: ReadText, warnings: list[str]
+) -> Iterator[tuple[str, str | None, FilePosition]]:
+    node = service.get("env_file")
+    if node is None:
+        return
+    for named in node.items if isinstance(node, Sequence) else (node,):
+        file, is_raw, is_required = _env_file(service, named, warnings)
+        try:
+            text = read_text(file)
+            # Docker's `stack deploy` knows the short spelling alone, and takes what is in such a file as it is.
+            entries = parse_env_file(file, text) if is_raw else _pairs(parse_dot_env(file, text, environment))
+        except InvalidArgument as error:
+            raise failure(named.place, f"{service.name('env_file')}: {error.message}", error.remedy) from error
+        except OSError as error:
+            if isinstance(error, FileNotFoundError) and not is_required:
+                continue
+            raise failure(
+                named.place,
+                f"{service.name('env_file')}: cannot read {file}: {error.strerror}",
+                "Paths count from the stack file's folder.",
+            ) from error
+        for entry in entries:
+            name, equals, value = entry.partition("=")
+            yield name, value if equals else None, named.place
+
+
+def _env_file(service: Section, node: Node, warnings: list[str]) -> tuple[str, bool, bool]:
+    """Return (path, whether it is taken as it is, whether it must be there)."""
+    if not isinstance(node, Table):
+        return service.text_of("env_file", node), True, True
+    entry = Section(node, service.name("env_file"))
+    entry.check_keys(ENV_FILE, warnings)
+    if entry.get("path") is None:
+        raise failure(entry.place, f"{entry.path} has no path", "Write path: FILE.")
+    is_raw = entry.choice("format", {"raw": True}, default=False)
+    return entry.text("path"), is_raw, entry.get("required") is None or entry.flag("required")
+
+
+def _pairs(values: Mapping[str, str]) -> list[str]:
+    return [f"{name}={value}" for name, value in values.items()]

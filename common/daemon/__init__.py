@@ -1,0 +1,3 @@
+"""What pyswarmd and the daemons it supervises share: socket handover, liveness heartbeat, one-shot commands and the
+supervisor client.
+"""

@@ -1,0 +1,158 @@
+"""A service's spec as the Docker API shows it: without pyswarm-only fields, and as the client sent it.
+
+Docker omits defaults that were not sent, and echoes fields that have no effect. pyswarm's specs cannot distinguish a
+default from an explicit value, so `AsSent` stores that difference and nothing else of a request.
+"""
+
+import hashlib
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from pyswarm.common.docker_api.cluster.meta_json import Json
+from pyswarm.common.docker_api.cluster.service_json import spec_json
+from pyswarm.common.docker_api.cluster.template_json import template_json
+from pyswarm.common.values.standalone_ids import built_in_id
+from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.objects import AS_SENT_BYTES_MAX, AsSent
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
+
+_PYSWARM_TEMPLATE_FIELDS: Final = (
+    *(
+        f"ContainerSpec.{name}"
+        for name in ("Readiness", "PreStop", "DrainDelay", "Domainname", "Confinement", "Tuning")
+    ),
+    "ContainerSpec.Mounts.Exclusive",
+    *(f"Placement.{name}" for name in ("Affinities", "Strategy", "Priority")),
+    "RestartPolicy.MaxDelay",
+)
+PYSWARM_FIELDS: Final = (
+    *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn"),
+    *(f"{config}.{name}" for config in ("UpdateConfig", "RollbackConfig") for name in ("ProgressDeadline", "Canary")),
+    *(f"TaskTemplate.{path}" for path in _PYSWARM_TEMPLATE_FIELDS),
+)
+"""The fields that `pyswarm inspect` shows in addition to Docker's."""
+
+_OPTIONAL: Final = (
+    "UpdateConfig",
+    "RollbackConfig",
+    "EndpointSpec",
+    "TaskTemplate.RestartPolicy",
+    "TaskTemplate.ContainerSpec.StopGracePeriod",
+    "UpdateConfig.Monitor",
+    "RollbackConfig.Monitor",
+    "TaskTemplate.RestartPolicy.Delay",
+    "TaskTemplate.RestartPolicy.Window",
+)
+"""Fields that Docker shows only if they were sent. `AsSent.left_out` has a bit for each, so only append here."""
+
+_RESOLVED: Final = ("TaskTemplate.Networks", "TaskTemplate.ContainerSpec.Secrets", "TaskTemplate.ContainerSpec.Configs")
+"""Managers fill in ids there, so they are shown as they are stored."""
+
+_HASH_BYTES: Final = 8
+
+
+def docker_template(task: TaskSpec) -> Json:
+    return _completed(without(template_json(task), _PYSWARM_TEMPLATE_FIELDS))
+
+
+def docker_spec(spec: ServiceSpec) -> Json:
+    """Return the spec with all its defaults."""
+    document = without(spec_json(spec), PYSWARM_FIELDS)
+    _completed(document["TaskTemplate"])
+    return document
+
+
+def _completed(document: Json) -> Json:
+    """Add what Docker always writes, and what its clients count on."""
+    document.setdefault("ForceUpdate", 0)
+    container = document.setdefault("ContainerSpec", {})
+    container["Isolation"] = "default"
+    container.setdefault("StopGracePeriod", 0)
+    for kind, name in (("Secrets", "SecretName"), ("Configs", "ConfigName")):
+        for each in container.get(kind, ()):
+            each["File"] = {
+                **without(each["File"], ("Propagation", "Signal")),
+                "Name": each["File"]["Name"] or each[name],
+            }
+    for each in document.get("Networks", ()):
+        if each.get("Target") in BUILT_IN:
+            each["Target"] = built_in_id(each["Target"])
+    return document
+
+
+def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:
+    """Return how a request differs from the resulting spec. `request` holds the fields that were read from it."""
+    full, defaults = docker_spec(spec), docker_spec(ServiceSpec())
+    left_out = sum(
+        1 << bit
+        for bit, path in enumerate(_OPTIONAL)
+        if at(request, path) is None and at(full, path) == at(defaults, path)
+    )
+    more = without(_extra_fields(request, full), (*_RESOLVED, "Networks"))
+    kept = msgspec.json.encode(more, order="sorted") if more else b""
+    return AsSent(_hash(full), left_out, kept if len(kept) + _HASH_BYTES <= AS_SENT_BYTES_MAX else b"")
+
+
+def shown_spec(spec: ServiceSpec, as_sent: AsSent | None, *, insert_defaults: bool = False) -> Json:
+    """Return the spec as it was sent while it is the one that was sent; else with all its defaults."""
+    document = docker_spec(spec)
+    if as_sent is not None and as_sent.spec_hash == _hash(document):
+        if not insert_defaults:
+            without(document, tuple(path for bit, path in enumerate(_OPTIONAL) if as_sent.left_out >> bit & 1))
+        _add(document, msgspec.json.decode(as_sent.kept or b"{}"))
+    if insert_defaults:
+        for name in ("Resources", "Placement"):
+            document["TaskTemplate"].setdefault(name, {})
+    return document
+
+
+def _hash(full: Json) -> bytes:
+    text = msgspec.json.encode(without(msgspec.to_builtins(full), _RESOLVED), order="sorted")
+    return hashlib.sha256(text).digest()[:_HASH_BYTES]
+
+
+def _extra_fields(request: Json, full: Json) -> Json:
+    """Return the fields of `request` that `full` lacks. Mounts are matched by target."""
+    more: Json = {}
+    for name, value in request.items():
+        if name not in full:
+            more[name] = value
+        elif name == "Mounts":
+            more |= {name: within} if (within := _extra_fields(_by_target(value), _by_target(full[name]))) else {}
+        elif isinstance(value, dict) and isinstance(full[name], dict) and (within := _extra_fields(value, full[name])):
+            more[name] = within
+    return more
+
+
+def _add(document: Json, more: Json) -> None:
+    for name, value in more.items():
+        if name not in document:
+            document[name] = value
+        elif isinstance(value, dict) and isinstance(document[name], dict | list):
+            _add(_by_target(document[name]) if name == "Mounts" else document[name], value)
+
+
+def _by_target(mounts: list[Json]) -> Json:
+    return {mount.get("Target", ""): mount for mount in mounts}
+
+
+def at(found: Json, path: str) -> Any:
+    """Return the field at a dotted path, or None."""
+    return next((parent.get(name) for parent, name in _parents(found, path)), None)
+
+
+def without(document: Json, paths: tuple[str, ...]) -> Json:
+    """Remove the fields at dotted paths from `document`, and return it. A path applies to every element of a list."""
+    for path in paths:
+        for parent, name in _parents(document, path):
+            parent.pop(name, None)
+    return document
+
+
+def _parents(document: Any, path: str) -> Iterator[tuple[Json, str]]:
+    name, _, rest = path.partition(".")
+    for each in document if isinstance(document, list) else [document]:
+        if isinstance(each, dict):
+            yield from _parents(each.get(name), rest) if rest else [(each, name)]

@@ -1,0 +1,22 @@
+"""The metadata fields that all cluster objects share in Docker's JSON, and omission of empty fields."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from pyswarm.common.docker_api.times import rfc3339_micros
+from pyswarm.proto.model.objects import Cluster, Config, Network, Node, Secret, Service, Task
+
+Json = dict[str, Any]
+
+
+def meta_json(stored: Service | Node | Task | Network | Secret | Config | Cluster) -> Json:
+    return {
+        "ID": stored.id,
+        "Version": {"Index": stored.version},
+        "CreatedAt": rfc3339_micros(stored.created_at),
+        "UpdatedAt": rfc3339_micros(stored.updated_at),
+    }
+
+
+def without_empty(fields: Mapping[str, Any]) -> Json:
+    return {key: value for key, value in fields.items() if value not in (None, "", 0, False, [], {})}

@@ -1,0 +1,115 @@
+"""Parse a service's `ContainerSpec` from Docker's JSON. validation/specs.py validates the result."""
+
+from typing import Final
+
+from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.docker_api.mount_options import OPTIONS, TYPES, read_mount
+from pyswarm.proto.model.confinement import UNCONFINED, Confinement
+from pyswarm.proto.model.spec import (
+    ConfigReference,
+    ContainerSpec,
+    FileTarget,
+    HealthConfig,
+    Mount,
+    SecretReference,
+    Ulimit,
+)
+from pyswarm.proto.model.states import MountType
+
+_CONSISTENCIES: Final = dict.fromkeys(("default", "consistent", "cached", "delegated"))
+"""They matter where a virtual machine lies between the files and the container."""
+
+
+def read_container(body: RecordingObject) -> ContainerSpec:
+    """Raises InvalidArgument naming the field that is malformed or not supported."""
+    body.choice("Isolation", {"default": None}, None)
+    names = body.inner("DNSConfig")
+    return ContainerSpec(
+        image=body.text("Image"),
+        labels=body.text_map("Labels"),
+        command=body.texts("Command"),
+        args=body.texts("Args"),
+        hostname=body.text("Hostname"),
+        env=body.texts("Env"),
+        dir=body.text("Dir"),
+        user=body.text("User"),
+        groups=body.texts("Groups"),
+        init=body.flag("Init"),
+        tty=body.flag("TTY"),
+        open_stdin=body.flag("OpenStdin"),
+        read_only=body.flag("ReadOnly"),
+        stop_signal=body.text("StopSignal"),
+        stop_grace_period_seconds=body.seconds("StopGracePeriod", ContainerSpec().stop_grace_period_seconds),
+        mounts=tuple(map(_mount, body.each("Mounts"))),
+        secrets=tuple(
+            SecretReference(each.text("SecretID"), each.text("SecretName"), _file(each))
+            for each in body.each("Secrets")
+        ),
+        configs=tuple(
+            ConfigReference(each.text("ConfigID"), each.text("ConfigName"), _file(each))
+            for each in body.each("Configs")
+        ),
+        healthcheck=_health(body.inner("Healthcheck")),
+        extra_hosts=tuple(host for line in body.texts("Hosts") for host in _hosts(line)),
+        dns_servers=names.texts("Nameservers"),
+        dns_search=names.texts("Search"),
+        dns_options=names.texts("Options"),
+        sysctls=body.text_map("Sysctls"),
+        capability_add=body.texts("CapabilityAdd"),
+        capability_drop=body.texts("CapabilityDrop"),
+        ulimits=tuple(Ulimit(u.text("Name"), u.integer("Soft"), u.integer("Hard")) for u in body.each("Ulimits")),
+        oom_score_adj=body.integer("OomScoreAdj"),
+        confinement=_confinement(body.inner("Privileges")),
+    )
+
+
+def _hosts(line: str) -> list[str]:
+    """Docker has lines of /etc/hosts here. One without a name is handed on as it is, to be refused."""
+    address, *names = line.split() or [""]
+    return [f"{name}:{address}" for name in names] or [line]
+
+
+def _health(body: RecordingObject) -> HealthConfig:
+    return HealthConfig(
+        test=body.texts("Test"),
+        interval_seconds=body.seconds("Interval"),
+        timeout_seconds=body.seconds("Timeout"),
+        retries=body.integer("Retries"),
+        start_period_seconds=body.seconds("StartPeriod"),
+        start_interval_seconds=body.seconds("StartInterval"),
+    )
+
+
+def _file(reference: RecordingObject) -> FileTarget:
+    if "Runtime" in reference:
+        raise reference.unsupported("Runtime", "That is for credential specs of Windows: give a File.")
+    body = reference.inner("File")
+    return FileTarget(
+        body.text("Name"), body.text("UID") or "0", body.text("GID") or "0", body.integer_or("Mode", FileTarget().mode)
+    )
+
+
+def _confinement(body: RecordingObject) -> Confinement | None:
+    credentials, context, seccomp = body.inner("CredentialSpec"), body.inner("SELinuxContext"), body.inner("Seccomp")
+    if any(credentials.text(name) for name in ("Config", "File", "Registry")):
+        raise body.unsupported("CredentialSpec", "It is for containers of Windows: leave it out.")
+    context.flag("Disable")
+    if any(context.text(name) for name in ("User", "Role", "Type", "Level")):
+        raise body.unsupported("SELinuxContext", "Containers get no SELinux labels here: leave it out.")
+    # Go clients send false whenever they send Privileges at all, so false cannot be a request for new privileges.
+    body.flag("NoNewPrivileges")
+    profile = seccomp.data("Profile").decode(errors="replace")
+    confinement = Confinement(
+        seccomp=seccomp.choice("Mode", {"default": "", "unconfined": UNCONFINED, "custom": profile or "{}"}, ""),
+        apparmor=body.inner("AppArmor").choice("Mode", {"default": "", "disabled": UNCONFINED}, ""),
+    )
+    return None if confinement == Confinement() else confinement
+
+
+def _mount(body: RecordingObject) -> Mount:
+    kind = body.choice("Type", TYPES, MountType.BIND)
+    body.choice("Consistency", _CONSISTENCIES, None)
+    for name in ("ClusterOptions", "ImageOptions", *(name for owner, name in OPTIONS.items() if owner is not kind)):
+        if body.value(name):
+            raise body.unsupported(name, f"A mount of type {kind.name.lower()} has none: leave them out.")
+    return read_mount(kind, body)

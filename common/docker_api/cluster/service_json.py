@@ -1,0 +1,157 @@
+"""A service as the JSON of Docker's API, with its field names, nanoseconds and RFC 3339 timestamps.
+
+Empty fields are omitted, as in Docker.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without_empty
+from pyswarm.common.docker_api.cluster.network_json import with_prefix
+from pyswarm.common.docker_api.cluster.template_json import template_json
+from pyswarm.common.docker_api.times import nanoseconds, rfc3339_micros
+from pyswarm.proto.model.objects import JobStatus, Network, Service
+from pyswarm.proto.model.spec import (
+    MoveConfig,
+    PortConfig,
+    ServiceMode,
+    ServiceSpec,
+    UpdateConfig,
+)
+from pyswarm.proto.model.states import UpdateOrder, UpdateState, VolumePolicy
+
+
+def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
+    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id."""
+    result: Json = {
+        **meta_json(service),
+        "Spec": spec_json(service.spec),
+        "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
+        "Endpoint": {"Spec": _endpoint(service.spec), "Ports": ports_json(service.ports)},
+    }
+    if service.virtual_addresses:
+        result["Endpoint"]["VirtualIPs"] = [
+            {"NetworkID": each.network_id, "Addr": with_prefix(each.address, networks.get(each.network_id))[0]}
+            for each in service.virtual_addresses
+        ]
+    status = service.update_status
+    if status.state is not UpdateState.UNSET:
+        result["UpdateStatus"] = without_empty(
+            {
+                "State": status.state.name.lower(),
+                "StartedAt": rfc3339_micros(status.started_at),
+                "CompletedAt": rfc3339_micros(status.completed_at) if status.completed_at else None,
+                "Message": status.message,
+            }
+        )
+    job = service.job_status
+    if service.spec.mode.is_job:
+        result["JobStatus"] = _run(job)
+    if service.spec.schedule is not None:
+        cron = service.cron
+        result["CronStatus"] = without_empty(
+            {"LastMoment": rfc3339_micros(cron.last_at) if cron.last_at else None, "Message": cron.message}
+        )
+        result["EarlierRuns"] = [_run(run) for run in service.runs]
+    return without_empty(result)
+
+
+def _run(run: JobStatus) -> Json:
+    return without_empty(
+        {
+            "JobIteration": {"Index": run.iteration},
+            "LastExecution": rfc3339_micros(run.started_at) if run.started_at else None,
+            "ScheduledAt": rfc3339_micros(run.scheduled_at) if run.scheduled_at else None,
+            "State": run.state.name.lower(),
+            "EndedAt": rfc3339_micros(run.ended_at) if run.ended_at else None,
+            "Message": run.message,
+        }
+    )
+
+
+def spec_json(spec: ServiceSpec) -> Json:
+    """Return a service's spec. A mode is written even when it has no fields; a job has no update settings."""
+    result = {
+        "Name": spec.name,
+        "Labels": dict(spec.labels),
+        "TaskTemplate": template_json(spec.task_template),
+        "Mode": _mode(spec.mode),
+        "UpdateConfig": _update(spec.update_config),
+        "RollbackConfig": _update(spec.rollback_config),
+        "EndpointSpec": _endpoint(spec),
+    }
+    if (schedule := spec.schedule) is not None:
+        result["Schedule"] = without_empty(
+            {
+                "Cron": schedule.expression,
+                "TimeZone": schedule.time_zone,
+                "Concurrency": schedule.concurrency.name.lower(),
+                "MissedRunWindow": nanoseconds(schedule.missed_run_window_seconds),
+                "KeepCompleted": schedule.keep_completed,
+                "KeepFailed": schedule.keep_failed,
+                "Suspended": schedule.suspended,
+            }
+        )
+    if spec.move_config != MoveConfig():
+        result["MoveConfig"] = without_empty(
+            {
+                "Parallelism": spec.move_config.parallelism,
+                "Order": move_order(spec.move_config),
+                "Rebalance": "auto" if spec.move_config.rebalances else "",
+            }
+        )
+    if spec.volume_policy is not VolumePolicy.UNSET:
+        result["VolumePolicy"] = spec.volume_policy.name.lower()
+    if spec.depends_on:
+        result["DependsOn"] = {
+            each.service: {"Condition": each.condition.name.lower(), "Required": not each.is_optional}
+            for each in spec.depends_on
+        }
+    if spec.mode.is_job:
+        del result["UpdateConfig"], result["RollbackConfig"]
+    return result
+
+
+def _mode(mode: ServiceMode) -> Json:
+    if mode.global_mode is not None:
+        return {"Global": {}}
+    if mode.global_job is not None:
+        return {"GlobalJob": {}}
+    if (job := mode.replicated_job) is not None:
+        return {"ReplicatedJob": {"MaxConcurrent": job.max_concurrent, "TotalCompletions": job.total_completions}}
+    return {"Replicated": {"Replicas": mode.replicated.replicas}} if mode.replicated is not None else {}
+
+
+def _update(config: UpdateConfig) -> Json:
+    return {
+        "Parallelism": config.parallelism,
+        "Delay": nanoseconds(config.delay_seconds),
+        "FailureAction": config.failure_action.name.lower(),
+        "Monitor": nanoseconds(config.monitor_seconds),
+        "MaxFailureRatio": config.max_failure_ratio,
+        "Order": config.order.name.lower().replace("_", "-"),
+        "ProgressDeadline": nanoseconds(config.progress_deadline_seconds),
+        **({"Canary": list(config.canary)} if config.canary else {}),
+    }
+
+
+def _endpoint(spec: ServiceSpec) -> Json:
+    return without_empty({"Mode": spec.endpoint_spec.mode, "Ports": ports_json(spec.endpoint_spec.ports)})
+
+
+def ports_json(ports: Sequence[PortConfig]) -> list[Json]:
+    return [
+        without_empty(
+            {
+                "Name": port.name,
+                "Protocol": port.protocol,
+                "TargetPort": port.target_port,
+                "PublishedPort": port.published_port,
+                "PublishMode": port.publish_mode.name.lower(),
+            }
+        )
+        for port in ports
+    ]
+
+
+def move_order(config: MoveConfig) -> str:
+    return "" if config.order is UpdateOrder.UNSET else config.order.name.lower().replace("_", "-")

@@ -1,0 +1,211 @@
+"""A service's task template as the JSON of Docker's API, including pyswarm-only fields."""
+
+import base64
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from pyswarm.common.docker_api.cluster.meta_json import Json, without_empty
+from pyswarm.common.docker_api.times import nanoseconds
+from pyswarm.proto.model.confinement import UNCONFINED, Confinement
+from pyswarm.proto.model.resources import PIDS_MAX, Resources
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    FileTarget,
+    HealthConfig,
+    Mount,
+    TaskSpec,
+    VolumeSpec,
+)
+from pyswarm.proto.model.states import PlacementStrategy
+
+
+def template_json(task: TaskSpec) -> Json:
+    restart, placement, tuning = task.restart_policy, task.placement, task.container_spec.tuning
+    return without_empty(
+        {
+            "ContainerSpec": _container(task.container_spec),
+            "Resources": without_empty(
+                {
+                    "Limits": resources_json(task.resources.limits),
+                    "Reservations": resources_json(task.resources.reservations),
+                    "SwapBytes": task.resources.limits.swap_bytes,
+                }
+            )
+            | ({"MemorySwappiness": int(tuning.swappiness)} if tuning and tuning.swappiness else {}),
+            "RestartPolicy": {
+                "Condition": restart.condition.name.lower().replace("_", "-"),
+                "Delay": nanoseconds(restart.delay_seconds),
+                "MaxAttempts": restart.max_attempts,
+                "Window": nanoseconds(restart.window_seconds),
+                "MaxDelay": nanoseconds(restart.max_delay_seconds),
+            },
+            "Placement": without_empty(
+                {
+                    "Constraints": list(placement.constraints),
+                    "Preferences": [{"Spread": {"SpreadDescriptor": key}} for key in placement.preferences],
+                    "MaxReplicas": placement.max_replicas,
+                    "Platforms": [
+                        without_empty({"Architecture": each.architecture, "OS": each.os})
+                        for each in placement.platforms
+                    ],
+                    "Affinities": list(placement.affinities),
+                    "Strategy": "binpack" if placement.strategy is PlacementStrategy.BINPACK else "",
+                    "Priority": placement.priority,
+                }
+            ),
+            "Networks": [
+                without_empty(
+                    {
+                        "Target": use.network_id or use.network_name,
+                        "Aliases": list(use.aliases),
+                        "DriverOpts": dict(use.options),
+                    }
+                )
+                for use in task.networks
+            ],
+            "ForceUpdate": task.force_update,
+            "LogDriver": without_empty({"Name": task.log_driver.name, "Options": dict(task.log_driver.options)}),
+            "Runtime": "container",
+        }
+    )
+
+
+def _file(file: FileTarget) -> Json:
+    result: Json = {"Name": file.name, "UID": file.uid, "GID": file.gid, "Mode": file.mode}
+    if file.in_place:
+        result |= {"Propagation": "in-place", "Signal": file.signal}
+    return result
+
+
+def _container(container: ContainerSpec) -> Json:
+    return without_empty(
+        {
+            "Image": container.image,
+            "Labels": dict(container.labels),
+            "Command": list(container.command),
+            "Args": list(container.args),
+            "Hostname": container.hostname,
+            "Env": list(container.env),
+            "Dir": container.dir,
+            "User": container.user,
+            "TTY": container.tty,
+            "OpenStdin": container.open_stdin,
+            "Groups": list(container.groups),
+            "OomScoreAdj": container.oom_score_adj,
+            "Privileges": _privileges(container),
+            "Init": container.init,
+            "ReadOnly": container.read_only,
+            "Mounts": [_mount(mount) for mount in container.mounts],
+            "Secrets": [
+                {"File": _file(s.file), "SecretID": s.secret_id, "SecretName": s.secret_name} for s in container.secrets
+            ],
+            "Configs": [
+                {"File": _file(c.file), "ConfigID": c.config_id, "ConfigName": c.config_name} for c in container.configs
+            ],
+            "StopSignal": container.stop_signal,
+            "StopGracePeriod": nanoseconds(container.stop_grace_period_seconds),
+            "CapabilityAdd": list(container.capability_add),
+            "CapabilityDrop": list(container.capability_drop),
+            "DNSConfig": without_empty(
+                {
+                    "Nameservers": list(container.dns_servers),
+                    "Search": list(container.dns_search),
+                    "Options": list(container.dns_options),
+                }
+            ),
+            "Hosts": [" ".join(reversed(host.split(":", 1))) for host in container.extra_hosts],
+            "Sysctls": dict(container.sysctls),
+            "Ulimits": [{"Name": u.name, "Soft": u.soft, "Hard": u.hard} for u in container.ulimits],
+            "Healthcheck": _health(container.healthcheck),
+            "Readiness": _health(container.readiness),
+            "PreStop": list(container.pre_stop),
+            "DrainDelay": nanoseconds(container.drain_delay_seconds),
+            "Domainname": container.domainname,
+            "Confinement": _named(container.confinement),
+            "Tuning": _named(container.tuning),
+        }
+    )
+
+
+def _privileges(container: ContainerSpec) -> Json:
+    privileges: Json = {"NoNewPrivileges": False} if container.new_privileges else {}
+    confinement = container.confinement or Confinement()
+    if confinement.seccomp == UNCONFINED:
+        privileges["Seccomp"] = {"Mode": UNCONFINED}
+    elif confinement.seccomp:
+        privileges["Seccomp"] = {"Mode": "custom", "Profile": base64.b64encode(confinement.seccomp.encode()).decode()}
+    if confinement.apparmor == UNCONFINED:
+        privileges["AppArmor"] = {"Mode": "disabled"}
+    return privileges
+
+
+def _named(value: Any) -> Any:
+    """Convert a pyswarm-only record, with its fields named in Docker's style."""
+    if isinstance(value, Struct):
+        return without_empty({name.title().replace("_", ""): _named(each) for name, each in asdict(value).items()})
+    return [_named(each) for each in value] if isinstance(value, tuple) else value
+
+
+def _mount(mount: Mount) -> Json:
+    volume = mount.volume or VolumeSpec()
+    driver = without_empty({"Name": volume.driver, "Options": dict(volume.options)})
+    modes = [each.removeprefix("mode=") for each in mount.tmpfs_options if each.startswith("mode=")]
+    options: dict[str, Json] = {
+        "BindOptions": {
+            "Propagation": "rslave" if mount.rslave else mount.propagation,
+            "NonRecursive": mount.non_recursive,
+            "CreateMountpoint": mount.create_source,
+            "ReadOnlyNonRecursive": mount.read_only_non_recursive,
+        },
+        "VolumeOptions": {
+            "NoCopy": mount.no_copy,
+            "Labels": dict(volume.labels),
+            "Subpath": mount.subpath,
+            "DriverConfig": driver,
+        },
+        "TmpfsOptions": {
+            "SizeBytes": mount.tmpfs_size_bytes,
+            "Mode": int(modes[-1], 8) if modes else 0,
+            "Options": [each.split("=", 1) for each in mount.tmpfs_options if not each.startswith("mode=")],
+        },
+    }
+    basics = {"Type": mount.type.name.lower(), "Source": mount.source, "Target": mount.target}
+    return without_empty(
+        {
+            **basics,
+            "ReadOnly": mount.read_only,
+            "Exclusive": mount.exclusive,
+            **{name: without_empty(each) for name, each in options.items()},
+        }
+    )
+
+
+def _health(config: HealthConfig) -> Json:
+    return without_empty(
+        {
+            "Test": list(config.test),
+            "Interval": nanoseconds(config.interval_seconds),
+            "Timeout": nanoseconds(config.timeout_seconds),
+            "Retries": config.retries,
+            "StartPeriod": nanoseconds(config.start_period_seconds),
+            "StartInterval": nanoseconds(config.start_interval_seconds),
+        }
+    )
+
+
+def resources_json(resources: Resources) -> Json:
+    return without_empty(
+        {
+            "NanoCPUs": resources.nano_cpus,
+            "MemoryBytes": resources.memory_bytes,
+            "Pids": resources.pids if resources.pids < PIDS_MAX else 0,
+            "GenericResources": [
+                {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.name}}
+                if resource.name
+                else {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
+                for resource in resources.generic
+            ],
+        }
+    )

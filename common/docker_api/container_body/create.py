@@ -1,0 +1,169 @@
+"""Parse the body of `POST /containers/create`: `Config`, and the `HostConfig` fields that no sibling module handles."""
+
+import json
+from typing import Final
+
+from pyswarm.common.docker_api.container_body.confinement import confinement_of
+from pyswarm.common.docker_api.container_body.endpoints import endpoints_of, exposed_ports, port_bindings
+from pyswarm.common.docker_api.container_body.limits import limit_warnings, limits_of, restart_of, tuning_of
+from pyswarm.common.docker_api.container_body.mounts import mounts_of
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.security_options import parse_security_options
+from pyswarm.common.validation.host_settings import parse_host
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import OF_THE_NODE, Tuning
+from pyswarm.proto.model.own_containers import OwnSpec
+from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, LogDriver, Ulimit
+
+Version = tuple[int, int]
+
+RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
+"""Names that all mean the one runtime there is."""
+DEFAULT_GRACE_SECONDS: Final = 10
+ATTACHED: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
+"""These only record which streams the client attaches to at start; the node ignores them."""
+_REFUSED: Final = {
+    "StorageOpt": ("--storage-opt is not supported", "Limit what it writes with --tmpfs or a volume."),
+    "Cgroup": ("HostConfig.Cgroup is not supported", "Give both containers one CgroupParent."),
+    "IOMaximumIOps": (
+        "Invalid QoS settings: linux does not support configuration of maximum IOPs",
+        "Use --device-write-iops.",
+    ),
+    "IOMaximumBandwidth": (
+        "Invalid QoS settings: linux does not support configuration of maximum bandwidth",
+        "Use --device-write-bps.",
+    ),
+}
+
+
+def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tuple[OwnSpec, list[str]]:
+    """Return the container that is asked for, and warnings. Raises InvalidArgument."""
+    if not body.text("Image"):
+        message = "no image was specified" if body else "Config cannot be empty in order to create a container"
+        raise InvalidArgument(message, remedy="Name the image in the member Image.")
+    host = body.inner("HostConfig")
+    _refuse_unsupported(host)
+    for member in ATTACHED:
+        body.flag(member)
+    endpoints, ports, warnings = endpoints_of(body, version), port_bindings(host), limit_warnings(host, version)
+    is_on_node = endpoints[0].network == OF_THE_NODE
+    if ports and is_on_node:
+        warnings.append("Published ports are discarded when using host network mode")
+    restart, log = restart_of(host), host.inner("LogConfig")
+    if host.flag("AutoRemove") and restart.name not in ("", "no"):
+        raise InvalidArgument("can't create 'AutoRemove' container with restart policy", remedy="Leave out either.")
+    spec = OwnSpec(
+        name=name.removeprefix("/"),
+        container_spec=_container_spec(body, host, version),
+        limits=limits_of(host),
+        log_driver=LogDriver(log.text("Type"), log.text_map("Config")),
+        restart=restart,
+        auto_remove=host.flag("AutoRemove"),
+        stdin_once=body.flag("StdinOnce"),
+        no_entrypoint="Entrypoint" in body and not _entrypoint(body),
+        endpoints=endpoints,
+        ports=() if is_on_node else ports,
+        exposed_ports=exposed_ports(body),
+        publish_all=host.flag("PublishAllPorts") and not is_on_node,
+        volumes_from=host.texts("VolumesFrom"),
+        annotations=host.text_map("Annotations") if version >= (1, 43) else {},
+        console_size=_console_size(host) if version >= (1, 42) else (),
+        as_sent=json.dumps(body.sent, separators=(",", ":")),
+    )
+    return spec, warnings
+
+
+def _refuse_unsupported(host: JsonObject) -> None:
+    for member, (words, remedy) in _REFUSED.items():
+        if host.value(member):
+            raise InvalidArgument(words, remedy=remedy)
+    if (runtime := host.text("Runtime")) not in ("", *RUNTIMES):
+        raise InvalidArgument(f"Unknown runtime specified {runtime}", remedy="Leave it out; GPUs come with --gpus.")
+    if (isolation := host.text("Isolation")).lower() not in ("", "default"):
+        raise InvalidArgument(
+            f"Invalid isolation: \"{isolation}\" - linux only supports 'default'", remedy="Leave it out."
+        )
+    if (users := host.text("UsernsMode")) not in ("", OF_THE_NODE):
+        raise InvalidArgument(f"invalid userns mode: {users}", remedy="Containers have the node's users: leave it out.")
+    host.text("ContainerIDFile")  # the client writes that file
+
+
+def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> ContainerSpec:
+    security, tuning = parse_security_options(host.texts("SecurityOpt")), tuning_of(host)
+    grace = body.integer("StopTimeout") if "StopTimeout" in body else DEFAULT_GRACE_SECONDS
+    return ContainerSpec(
+        image=body.text("Image"),
+        command=_entrypoint(body),
+        args=body.words("Cmd"),
+        env=body.texts("Env"),
+        dir=_working_directory(body.text("WorkingDir")),
+        user=body.text("User"),
+        hostname=body.text("Hostname"),
+        domainname=body.text("Domainname"),
+        labels=body.text_map("Labels"),
+        mounts=mounts_of(body, host, version),
+        stop_signal=body.text("StopSignal"),
+        stop_grace_period_seconds=float(max(grace, -1)),
+        capability_add=host.words("CapAdd"),
+        capability_drop=host.words("CapDrop"),
+        read_only=host.flag("ReadonlyRootfs"),
+        init=host.flag("Init"),
+        tty=body.flag("Tty"),
+        open_stdin=body.flag("OpenStdin"),
+        healthcheck=_healthcheck(body.inner("Healthcheck"), version),
+        dns_servers=host.texts("Dns"),
+        dns_search=host.texts("DnsSearch"),
+        dns_options=host.texts("DnsOptions"),
+        extra_hosts=tuple(map(parse_host, host.texts("ExtraHosts"))),
+        sysctls=host.text_map("Sysctls"),
+        ulimits=tuple(
+            Ulimit(each.text("Name"), each.integer("Soft"), each.integer("Hard")) for each in host.each("Ulimits")
+        ),
+        groups=host.texts("GroupAdd"),
+        oom_score_adj=host.integer("OomScoreAdj"),
+        new_privileges=security.new_privileges is not False,
+        confinement=confinement_of(host, security),
+        tuning=None if tuning == Tuning() else tuning,
+    )
+
+
+def _entrypoint(body: JsonObject) -> tuple[str, ...]:
+    """`--entrypoint ""` is sent as one empty word, and does without the image's command too."""
+    words = body.words("Entrypoint")
+    if words == ("",) and not body.words("Cmd"):
+        raise InvalidArgument("No command specified", remedy="Give a command, or keep the image's entrypoint.")
+    return () if words == ("",) else words
+
+
+def _working_directory(path: str) -> str:
+    if path and not path.startswith("/"):
+        raise InvalidArgument(
+            f"the working directory '{path}' is invalid, it needs to be an absolute path", remedy="Give it from / on."
+        )
+    return path
+
+
+def _healthcheck(check: JsonObject, version: Version) -> HealthConfig:
+    test = check.texts("Test")
+    seconds = {name: check.integer(name) / 1e9 for name in ("Interval", "Timeout", "StartPeriod", "StartInterval")}
+    retries = check.integer("Retries")
+    if test[:1] == ("NONE",):
+        return HealthConfig(test=("NONE",))
+    for name, length in seconds.items():
+        if length and length < 0.001:
+            raise InvalidArgument(f"{name} in Healthcheck cannot be less than 1ms", remedy="Give it in nanoseconds.")
+    return HealthConfig(
+        test=test,
+        interval_seconds=seconds["Interval"],
+        timeout_seconds=seconds["Timeout"],
+        retries=retries,
+        start_period_seconds=seconds["StartPeriod"],
+        start_interval_seconds=seconds["StartInterval"] if version >= (1, 44) else 0.0,
+    )
+
+
+def _console_size(host: JsonObject) -> tuple[int, ...]:
+    size = host.integers("ConsoleSize")
+    if size and (len(size) != 2 or not all(0 <= count <= 0xFFFF for count in size)):
+        raise InvalidArgument("invalid HostConfig.ConsoleSize", remedy="Write [rows, columns].")
+    return size if any(size) else ()

@@ -1,0 +1,133 @@
+"""Parse a container's resource limits and restart policy: the fields that an update may change."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.device_text import merged_limits
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import DeviceLimits, Tuning
+from pyswarm.proto.model.own_containers import RESTART_POLICIES, OwnRestart
+from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
+
+RATES: Final = {
+    "BlkioDeviceReadBps": "read_bytes",
+    "BlkioDeviceWriteBps": "written_bytes",
+    "BlkioDeviceReadIOps": "reads",
+    "BlkioDeviceWriteIOps": "writes",
+}
+TUNED: Final = {
+    "CpuShares": "cpu_shares",
+    "CpuQuota": "cpu_quota_us",
+    "CpuPeriod": "cpu_period_us",
+    "CpuRealtimeRuntime": "cpu_realtime_runtime_us",
+    "CpuRealtimePeriod": "cpu_realtime_period_us",
+    "MemoryReservation": "memory_reservation_bytes",
+    "BlkioWeight": "blkio_weight",
+}
+"""Docker's names of the numbers in `Tuning`."""
+
+
+def limits_of(host: JsonObject) -> Resources:
+    """Without `MemorySwap`, which counts memory and swap together, it may swap as much as it has memory."""
+    memory, both = _memory(host), host.integer("MemorySwap")
+    if both > 0 and not memory:
+        raise InvalidArgument(
+            "You should always set the Memory limit when using Memoryswap limit, see usage", remedy="Give both."
+        )
+    swap = _swap(memory, both) if memory and both else memory
+    return Resources(_nano_cpus(host), memory, _pids(host), swap_bytes=swap)
+
+
+def updated_limits(host: JsonObject, old: Resources) -> Resources:
+    """Return the limits after an update, in which 0 leaves a field unchanged, including `MemorySwap`."""
+    memory = _memory(host) or old.memory_bytes
+    both = host.integer("MemorySwap") or memory_and_swap(old)
+    if not memory and both > 0:
+        return limits_of(host)  # which refuses that
+    if not host.integer("MemorySwap") and 0 < both < memory:
+        raise InvalidArgument(
+            "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time",
+            remedy="",
+        )
+    return replace(
+        old,
+        nano_cpus=_nano_cpus(host) or old.nano_cpus,
+        memory_bytes=memory,
+        pids=_pids(host) if "PidsLimit" in host else old.pids,
+        swap_bytes=_swap(memory, both) if memory and both else memory,
+    )
+
+
+def memory_and_swap(limits: Resources) -> int:
+    """Return Docker's `MemorySwap`."""
+    return -1 if limits.swap_bytes < 0 else limits.memory_bytes and limits.memory_bytes + limits.swap_bytes
+
+
+def _memory(host: JsonObject) -> int:
+    memory = host.integer("Memory")
+    if memory and memory < MEMORY_LIMIT_MIN_BYTES:
+        raise InvalidArgument("Minimum memory limit allowed is 6MB", remedy="Give more, or no limit.")
+    return memory
+
+
+def _swap(memory: int, both: int) -> int:
+    if 0 < both < memory:
+        raise InvalidArgument(
+            "Minimum memoryswap limit should be larger than memory limit, see usage", remedy="It counts both together."
+        )
+    return -1 if both < 0 else both - memory
+
+
+def _nano_cpus(host: JsonObject) -> int:
+    if host.integer("NanoCpus") < 0:
+        raise InvalidArgument("Range of CPUs is from 0.01 to the number that the node has", remedy="Give 0 for all.")
+    return host.integer("NanoCpus")
+
+
+def _pids(host: JsonObject) -> int:
+    return min(host.integer("PidsLimit"), PIDS_MAX) if host.integer("PidsLimit") > 0 else PIDS_MAX
+
+
+def tuning_of(host: JsonObject) -> Tuning:
+    weights = [
+        DeviceLimits(each.text("Path"), weight=each.integer("Weight")) for each in host.each("BlkioWeightDevice")
+    ]
+    rates = [
+        DeviceLimits(each.text("Path"), **{field: each.integer("Rate")})
+        for member, field in RATES.items()
+        for each in host.each(member)
+    ]
+    has_swappiness = "MemorySwappiness" in host and host.integer("MemorySwappiness") != -1
+    tuning = Tuning(
+        cpuset_cpus=host.text("CpusetCpus"),
+        cpuset_mems=host.text("CpusetMems"),
+        swappiness=str(host.integer("MemorySwappiness")) if has_swappiness else "",
+        oom_kill_disable=host.flag("OomKillDisable"),
+        device_limits=merged_limits([*weights, *rates]),
+        cgroup_parent=host.text("CgroupParent"),
+    )
+    return replace(tuning, **{field: host.integer(member) for member, field in TUNED.items()})
+
+
+def limit_warnings(host: JsonObject, version: tuple[int, int]) -> list[str]:
+    """Return warnings for fields that have no effect on any node."""
+    warnings = [f"{name} is for Windows. It is discarded." for name in ("CpuCount", "CpuPercent") if host.integer(name)]
+    if (host.integer("KernelMemory") and version < (1, 42)) or host.integer("KernelMemoryTCP"):
+        warnings.append("A kernel memory limit is not supported. Limitation discarded.")
+    return warnings
+
+
+def restart_of(host: JsonObject) -> OwnRestart:
+    policy = host.inner("RestartPolicy")
+    name, count = policy.text("Name"), policy.integer("MaximumRetryCount")
+    if name not in ("", *RESTART_POLICIES):
+        raise InvalidArgument(f"invalid restart policy '{name}'", remedy=f"Use {', '.join(RESTART_POLICIES)}.")
+    if count and name not in ("", "on-failure"):
+        raise InvalidArgument(
+            f"maximum retry count cannot be used with restart policy '{name}'", remedy="Use on-failure."
+        )
+    if count < 0:
+        raise InvalidArgument("maximum retry count cannot be negative", remedy="Give 0 to never give up.")
+    return OwnRestart(name, count if name else 0)

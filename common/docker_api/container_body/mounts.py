@@ -1,0 +1,62 @@
+"""Parse the four fields that define mounts: `Binds`, `Mounts`, `Tmpfs`, and the config's `Volumes`."""
+
+import posixpath
+
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.docker_api.mount_options import OPTIONS, TYPES, read_mount
+from pyswarm.common.specs.mount_text import parse_volume, tmpfs_mount
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import Mount, VolumeSpec
+from pyswarm.proto.model.states import MountType
+
+
+def mounts_of(body: JsonObject, host: JsonObject, version: tuple[int, int]) -> tuple[Mount, ...]:
+    """A path of `Volumes` gets a volume without a name, unless something else is mounted there."""
+    driver = host.text("VolumeDriver")
+    requested = [
+        *(_with_driver(parse_volume(text), driver) for text in host.texts("Binds")),
+        *(_mount(each, version) for each in host.each("Mounts")),
+        *(tmpfs_mount(target, options.split(",")) for target, options in host.text_map("Tmpfs").items()),
+    ]
+    by_target: dict[str, Mount] = {}
+    for mount in requested:
+        target = clean_path(mount.target)
+        if target in by_target:
+            raise InvalidArgument(f"Duplicate mount point: {target}", remedy="Mount each path once.")
+        # Before 1.44 what is mounted below a read-only directory stays writable.
+        is_shallow = version < (1, 44) and mount.read_only and mount.type is MountType.BIND
+        by_target[target] = replace(
+            mount, target=target, read_only_non_recursive=is_shallow or mount.read_only_non_recursive
+        )
+    for path in body.by_key("Volumes"):
+        target = clean_path(path)
+        by_target.setdefault(target, _with_driver(Mount(MountType.VOLUME, "", target), driver))
+    return tuple(by_target.values())
+
+
+def clean_path(path: str) -> str:
+    return posixpath.normpath("/" + path.lstrip("/")) if path.startswith("/") else path
+
+
+def _with_driver(mount: Mount, driver: str) -> Mount:
+    is_driven = mount.type is MountType.VOLUME and driver not in ("", LOCAL)
+    return replace(mount, volume=VolumeSpec(driver)) if is_driven else mount
+
+
+def _mount(request: JsonObject, version: tuple[int, int]) -> Mount:
+    name = request.text("Type")
+    error_prefix = f'invalid mount config for type "{name}"'
+    if name not in TYPES:
+        raise InvalidArgument(f"{error_prefix}: mount type unknown", remedy=f"Use {', '.join(TYPES)}.")
+    kind = TYPES[name]
+    for owner, other in OPTIONS.items():
+        if owner is not kind and other in request and (version >= (1, 42) or request.inner(other)):
+            raise InvalidArgument(f"{error_prefix}: field {other} must not be specified", remedy="Leave it out.")
+    for needed in ("Target", "Source") if kind is MountType.BIND else ("Target",):
+        if not request.text(needed):
+            raise InvalidArgument(f"{error_prefix}: field {needed} must not be empty", remedy="Give a path from / on.")
+    request.text("Consistency")  # for desktops: it has no effect on Linux
+    return read_mount(kind, request)

@@ -1,0 +1,243 @@
+"""Docker's container inspect JSON, built from the runtime's record, the worker's record and the image config (pure).
+
+A task's container has no standalone spec, so one is reconstructed from its runtime config.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from pyswarm.common.docker_api.container_body.create import ATTACHED, DEFAULT_GRACE_SECONDS
+from pyswarm.common.docker_api.container_body.mounts import clean_path
+from pyswarm.common.docker_api.container_networks_mounts import (
+    all_exposed_ports,
+    mounts_json,
+    networks_json,
+    open_ports,
+)
+from pyswarm.common.docker_api.container_state import UP, ContainerView
+from pyswarm.common.docker_api.host_config_json import host_config_json
+from pyswarm.common.docker_api.json_object import JsonObject, parse_json
+from pyswarm.common.docker_api.times import nanoseconds, rfc3339
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.confinement import Confinement, Tuning
+from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, LogDriver, Mount, Ulimit
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+Json = dict[str, Any]
+
+STORAGE_DRIVER: Final = "overlay2"
+_FLAT: Final = {
+    "EndpointID": "", "Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0, "IPAddress": "",
+    "IPPrefixLen": 0, "IPv6Gateway": "", "MacAddress": "",
+}  # fmt: skip
+"""The fields of the network `bridge` that `NetworkSettings` repeats at its top level."""
+
+
+def inspect_json(
+    record: ContainerView, image: Mapping[str, Any], *, version: tuple[int, int] = (1, 44), exec_ids: Sequence[str] = ()
+) -> Json:
+    """`image` is the field `config` of the image's config."""
+    container, spec = record.container, spec_of(record)
+    sent = JsonObject(parse_json(spec.as_sent)) if spec.as_sent else None
+    host = None if sent is None else sent.inner("HostConfig")
+    return {
+        "Id": record.id,
+        "Created": rfc3339(container.created_at),
+        "Path": container.command[0] if container.command else "",
+        "Args": list(container.command[1:]),
+        "State": _state(container, record.state),
+        "Image": container.image_id,
+        **dict.fromkeys(("ResolvConfPath", "HostnamePath", "HostsPath", "LogPath"), ""),
+        "Name": f"/{record.name}",
+        "RestartCount": record.standalone.restart_count,
+        "Driver": STORAGE_DRIVER,
+        "Platform": "linux",
+        "MountLabel": "",
+        "ProcessLabel": "",
+        "AppArmorProfile": container.config.confinement.apparmor,
+        "ExecIDs": list(exec_ids) or None,
+        "HostConfig": host_config_json(spec, host, version),
+        "GraphDriver": {"Data": {}, "Name": STORAGE_DRIVER},
+        "Mounts": _mounts(container, host),
+        "Config": _config(record, spec, sent, image),
+        "NetworkSettings": _network_settings(record, image, version),
+    }
+
+
+def spec_of(record: ContainerView) -> OwnSpec:
+    if record.is_standalone:
+        return from_message(record.standalone.spec, OwnSpec)
+    config = record.container.config
+    inner = ContainerSpec(
+        image=config.image,
+        command=tuple(config.entrypoint),
+        args=tuple(config.args),
+        env=tuple(config.env),
+        dir=config.dir,
+        user=config.user,
+        domainname=config.domainname,
+        labels=dict(config.labels),
+        mounts=tuple(from_message(each, Mount) for each in config.mounts),
+        stop_signal=config.stop_signal,
+        stop_grace_period_seconds=config.stop_grace_period_seconds,
+        capability_add=tuple(config.capability_add),
+        capability_drop=tuple(config.capability_drop),
+        read_only=config.read_only,
+        init=config.init,
+        tty=config.tty,
+        open_stdin=config.open_stdin,
+        dns_servers=tuple(config.dns_servers),
+        dns_search=tuple(config.dns_search),
+        dns_options=tuple(config.dns_options),
+        extra_hosts=tuple(config.extra_hosts),
+        sysctls=dict(config.sysctls),
+        ulimits=tuple(from_message(each, Ulimit) for each in config.ulimits),
+        groups=tuple(config.groups),
+        oom_score_adj=config.oom_score_adj,
+        new_privileges=config.new_privileges,
+        confinement=from_message(config.confinement, Confinement),
+        tuning=from_message(config.tuning, Tuning),
+    )
+    return OwnSpec(
+        name=record.name,
+        container_spec=inner,
+        limits=from_message(record.container.limits, Resources),
+        log_driver=from_message(config.log_driver, LogDriver),
+        no_entrypoint=config.no_entrypoint,
+        endpoints=(OwnEndpoint(record.network_mode),),
+    )
+
+
+def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
+    """`Mode` is what followed the second colon of `-v`. A tmpfs is shown if it was asked for in `Mounts`."""
+    result = mounts_json(container)
+    if host is None:
+        return result
+    binds = (text.split(":") for text in host.texts("Binds"))
+    modes = {clean_path(parts[1]): parts[2] for parts in binds if len(parts) == 3}
+    named = {each.mount.source for each in container.mounts if not each.anonymous}
+
+    def usual(mount: Json) -> str:
+        return "z" if mount["Type"] == "volume" and mount["Name"] in named else ""
+
+    in_memory = [
+        {
+            "Type": "tmpfs",
+            "Source": "",
+            "Destination": each.text("Target"),
+            "Mode": "",
+            "RW": not each.flag("ReadOnly"),
+            "Propagation": "",
+        }
+        for each in host.each("Mounts")
+        if each.text("Type") == "tmpfs"
+    ]
+    return [*({**each, "Mode": modes.get(each["Destination"], usual(each))} for each in result), *in_memory]
+
+
+def _state(container: pb.Container, state: str) -> Json:
+    result: Json = {
+        "Status": state,
+        "Running": state in UP,
+        "Paused": state == "paused",
+        "Restarting": state == "restarting",
+        "OOMKilled": container.oom_killed,
+        "Dead": False,
+        "Pid": container.pid if state in ("running", "paused") else 0,
+        "ExitCode": container.exit_code,
+        "Error": container.error,
+        "StartedAt": rfc3339(container.started_at),
+        "FinishedAt": rfc3339(container.finished_at),
+    }
+    if container.HasField("health"):
+        health = container.health
+        probes = [
+            {
+                "Start": rfc3339(each.started_at),
+                "End": rfc3339(each.finished_at),
+                "ExitCode": each.exit_code,
+                "Output": each.output,
+            }
+            for each in health.probes
+        ]
+        log = probes or ([{"Output": health.output}] if health.output else [])
+        result["Health"] = {"Status": health.status, "FailingStreak": health.failing_streak, "Log": log}
+    return result
+
+
+def _config(record: ContainerView, spec: OwnSpec, sent: JsonObject | None, image: Mapping[str, Any]) -> Json:
+    """The requested values, with the image's as defaults."""
+    inner = spec.container_spec
+    named = {text.partition("=")[0] for text in inner.env}
+    inherited = [text for text in image.get("Env") or () if text.partition("=")[0] not in named]
+    unnamed = [each.target for each in inner.mounts if each.type is MountType.VOLUME and not each.source]
+    volumes = [*(unnamed if sent is None else sent.by_key("Volumes")), *(image.get("Volumes") or ())]
+    result: Json = {
+        "Hostname": record.container.config.hostname or inner.hostname,
+        "Domainname": inner.domainname,
+        "User": inner.user or image.get("User") or "",
+        **{member: sent is not None and sent.flag(member) for member in ATTACHED},
+        "Tty": inner.tty,
+        "OpenStdin": inner.open_stdin,
+        "StdinOnce": spec.stdin_once,
+        "Env": [*inner.env, *inherited] or None,
+        "Cmd": list(inner.args) or (None if inner.command else image.get("Cmd") or None),
+        "Image": inner.image,
+        "Volumes": {path: {} for path in volumes} or None,
+        "WorkingDir": inner.dir or image.get("WorkingDir") or "",
+        "Entrypoint": [] if spec.no_entrypoint else list(inner.command) or image.get("Entrypoint") or None,
+        "OnBuild": None,
+        "Labels": {**(image.get("Labels") or {}), **inner.labels},
+    }
+    optional: Json = {
+        "ExposedPorts": {port: {} for port in all_exposed_ports(record, image.get("ExposedPorts") or ())},
+        "Healthcheck": _healthcheck(inner.healthcheck, image.get("Healthcheck")),
+        "StopSignal": inner.stop_signal or image.get("StopSignal"),
+        "MacAddress": spec.endpoints[0].hardware_address if spec.endpoints else "",
+        "NetworkDisabled": sent is not None and sent.flag("NetworkDisabled"),
+    }
+    grace = inner.stop_grace_period_seconds
+    if grace != DEFAULT_GRACE_SECONDS or (sent is not None and "StopTimeout" in sent):
+        result["StopTimeout"] = round(grace)
+    return result | {name: value for name, value in optional.items() if value}
+
+
+def _healthcheck(check: HealthConfig, of_image: object) -> Json:
+    configured = {
+        "Test": list(check.test),
+        "Interval": nanoseconds(check.interval_seconds),
+        "Timeout": nanoseconds(check.timeout_seconds),
+        "StartPeriod": nanoseconds(check.start_period_seconds),
+        "StartInterval": nanoseconds(check.start_interval_seconds),
+        "Retries": check.retries,
+    }
+    return {
+        **(of_image if isinstance(of_image, dict) else {}),
+        **{name: value for name, value in configured.items() if value},
+    }
+
+
+def _network_settings(record: ContainerView, image: Mapping[str, Any], version: tuple[int, int]) -> Json:
+    is_up = record.state in ("running", "paused")
+    networks = networks_json(record, version, is_up=is_up)
+    ports = open_ports(record, image.get("ExposedPorts") or ()) if is_up else {}
+    bridge = networks.get("bridge", _FLAT)
+    return {
+        "Bridge": "",
+        "SandboxID": record.id if is_up else "",
+        "SandboxKey": record.container.config.network_namespace if is_up else "",
+        "Ports": {
+            key: [{"HostIp": address, "HostPort": str(port)} for address, port in published] or None
+            for key, published in ports.items()
+        },
+        "HairpinMode": False,
+        "LinkLocalIPv6Address": "",
+        "LinkLocalIPv6PrefixLen": 0,
+        "SecondaryIPAddresses": None,
+        "SecondaryIPv6Addresses": None,
+        **{name: bridge[name] for name in _FLAT},
+        "Networks": networks,
+    }

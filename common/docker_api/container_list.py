@@ -1,0 +1,245 @@
+"""Docker's container list: apply its filters and build its rows (pure)."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from pyswarm.common.docker_api.container_networks_mounts import (
+    all_exposed_ports,
+    mounts_json,
+    networks_json,
+    open_ports,
+)
+from pyswarm.common.docker_api.container_state import STATES, TASK_LABEL, UP, ContainerView, status_text
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.image_list import find_image
+from pyswarm.common.rules.reference_resolution import (
+    any_refers_to,
+    container_candidate,
+    resolve,
+    service_in,
+)
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+
+Json = dict[str, Any]
+Images = Mapping[str, pb.Image]
+"""By id, with their details."""
+
+FILTERS: Final = (
+    "ancestor", "before", "exited", "expose", "health", "id", "isolation", "is-task", "label", "name", "network",
+    "publish", "since", "status", "volume",
+)  # fmt: skip
+NEED_IMAGES: Final = ("ancestor", "expose", "label", "label!")
+NEED_WORKER: Final = ("expose", "network", "publish")
+"""The filters that read the images' details, and those that read the worker's records."""
+_HEALTHS: Final = ("starting", "healthy", "unhealthy", "none")
+_NO_IMAGE: Final = pb.Image()
+
+
+def filter_containers(
+    containers: Sequence[ContainerView], images: Images, filters: Filters, *, include_all: bool
+) -> list[ContainerView]:
+    """Return the containers that match the filters: only running ones, unless `include_all` or a status is given.
+
+    Raises InvalidArgument, and NotFound for a container that `before` or `since` names.
+    """
+    tests = [_TESTS[key](filters, containers, images) for key in filters.given if key in _TESTS]
+    include_all = include_all or "status" in filters
+    return [each for each in containers if (include_all or each.state in UP) and all(test(each) for test in tests)]
+
+
+def list_json(
+    containers: Iterable[ContainerView],
+    images: Images,
+    *,
+    now: float,
+    version: tuple[int, int],
+    written: Mapping[str, int] | None = None,
+) -> list[Json]:
+    """`written`: bytes in the writable layers, by the runtime's ids, where sizes are asked for."""
+    rows = []
+    is_named: dict[tuple[str, str], bool] = {}
+    for record in containers:
+        container = record.container
+        image = images.get(container.image_id, _NO_IMAGE)
+        reference = container.config.image
+        key = (reference, container.image_id)
+        if key not in is_named:
+            # A tag that has moved to another image would mislead; a digest cannot move.
+            is_named[key] = "@" in reference or bool(find_image(reference, [image]).id)
+        row = _row(record, image.details, reference if is_named[key] else container.image_id, now, version)
+        if written is not None:
+            row["SizeRw"] = written.get(container.id, 0)
+            row["SizeRootFs"] = row["SizeRw"] + image.details.unpacked_bytes
+        rows.append(row)
+    return rows
+
+
+def _row(record: ContainerView, image: pb.ImageDetails, reference: str, now: float, version: tuple[int, int]) -> Json:
+    container, state = record.container, record.state
+    is_up = state in ("running", "paused")
+    return {
+        "Id": record.id,
+        "Names": [f"/{record.name}"],
+        "Image": reference,
+        "ImageID": container.image_id,
+        "Command": " ".join(f"'{word}'" if " " in word else word for word in container.command),
+        "Created": int(container.created_at),
+        "Ports": _ports(open_ports(record, image.exposed_ports)) if is_up else [],
+        "Labels": {**image.labels, **container.config.labels},
+        "State": state,
+        "Status": status_text(container, state, now),
+        "HostConfig": {"NetworkMode": record.network_mode},
+        "NetworkSettings": {"Networks": networks_json(record, version, is_up=is_up)},
+        "Mounts": mounts_json(container),
+    }
+
+
+def _ports(ports: Mapping[str, Sequence[tuple[str, int]]]) -> list[Json]:
+    entries = []
+    for key, published in ports.items():
+        number, _, protocol = key.partition("/")
+        if private := whole_number(number, most=65535):  # an image may expose anything
+            port = {"PrivatePort": private, "Type": protocol}
+            entries += [{"IP": address, "PublicPort": public, **port} for address, public in published] or [port]
+    return entries
+
+
+def labels_of(record: ContainerView, images: Images) -> dict[str, str]:
+    return {**images.get(record.container.image_id, _NO_IMAGE).details.labels, **record.container.config.labels}
+
+
+_Test = Callable[[ContainerView], bool]
+
+
+def _status(filters: Filters, *_: object) -> _Test:
+    for value in filters.values("status"):
+        if value not in STATES:
+            raise InvalidArgument(f"Invalid filter 'status={value}'", remedy=f"There are: {', '.join(STATES)}.")
+    return lambda each: filters.exact("status", each.state)
+
+
+def _health(filters: Filters, *_: object) -> _Test:
+    for value in filters.values("health"):
+        if value not in _HEALTHS:
+            raise InvalidArgument(
+                f"Unrecognised filter value for health: {value}", remedy=f"Use {', '.join(_HEALTHS)}."
+            )
+    return lambda each: filters.exact("health", each.container.health.status or "none")
+
+
+def _exited(filters: Filters, *_: object) -> _Test:
+    codes = {whole_number(value, most=2**31) for value in filters.values("exited")}
+    if None in codes:
+        raise InvalidArgument(f"Invalid filter 'exited={','.join(filters.values('exited'))}'", remedy="Give a number.")
+    return lambda each: each.state == "exited" and each.container.exit_code in codes
+
+
+def _is_task(filters: Filters, *_: object) -> _Test:
+    wanted = filters.flag("is-task")
+    return lambda each: (TASK_LABEL in each.container.config.labels) == wanted
+
+
+def _ancestor(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
+    """An image's descendants are those that begin with all its layers."""
+    named = [find_image(value, images.values()) for value in filters.values("ancestor")]
+    tops = {chain for image in named for chain in image.details.chains[-1:]}
+    ids = {image.id for image in named} | {id for id, each in images.items() if tops & {*each.details.chains[:-1]}}
+    # An image that a task pulled as TAG@DIGEST is not stored under the tag.
+    unknown = {value for value, image in zip(filters.values("ancestor"), named, strict=True) if not image.id}
+    return lambda each: each.container.image_id in ids or without_digest(each.container.config.image) in unknown
+
+
+def _created_filter(key: str, sign: int) -> Callable[[Filters, Sequence[ContainerView], Images], _Test]:
+    def test(filters: Filters, containers: Sequence[ContainerView], _: Images) -> _Test:
+        bound = max(sign * _find_container(containers, name).container.created_at for name in filters.values(key))
+        return lambda each: sign * each.container.created_at > bound
+
+    return test
+
+
+def _find_container(containers: Sequence[ContainerView], name: str) -> ContainerView:
+    match = resolve(name, [container_candidate(each.container)._replace(name=each.name) for each in containers])
+    if match is None:
+        raise NotFound(f"No such container: {name}", remedy="Give its name, or enough of its id.")
+    return next(each for each in containers if each.container.id == match.id)
+
+
+def _id(filters: Filters, *_: object) -> _Test:
+    prefixes = tuple(value.removeprefix("^") for value in filters.values("id"))
+    return lambda each: each.container.id.startswith(prefixes) or each.id.startswith(prefixes)
+
+
+def _name(filters: Filters, *_: object) -> _Test:
+    references = [value for value in filters.values("name") if service_in(value)]
+    return lambda each: (
+        filters.pattern("name", each.name, f"/{each.name}")
+        or any_refers_to(references, container_candidate(each.container))
+    )
+
+
+def _volume(filters: Filters, *_: object) -> _Test:
+    def test(seen: ContainerView) -> bool:
+        # A runtime of the first release reports only the configured mounts.
+        effective = [each.mount for each in seen.container.mounts] or seen.container.config.mounts
+        mounts = (mount for mount in effective if mount.type != types_pb2.TMPFS)
+        return filters.exact("volume", *(text for mount in mounts for text in (mount.source, mount.target)))
+
+    return test
+
+
+def _network(filters: Filters, *_: object) -> _Test:
+    return lambda each: any(
+        filters.exact("network", link.network_name) or filters.begins("network", link.network_id)
+        for link in each.standalone.links
+    )
+
+
+def _expose(filters: Filters, _: Sequence[ContainerView], images: Images) -> _Test:
+    is_wanted = _port_test("expose", filters.values("expose"))
+
+    def test(seen: ContainerView) -> bool:
+        keys = all_exposed_ports(seen, images.get(seen.container.image_id, _NO_IMAGE).details.exposed_ports)
+        ports = (key.partition("/") for key in keys)
+        return seen.state in UP and any(is_wanted(whole_number(n, most=65535) or 0, kind) for n, _, kind in ports)
+
+    return test
+
+
+def _publish(filters: Filters, *_: object) -> _Test:
+    is_wanted = _port_test("publish", filters.values("publish"))
+    return lambda each: any(is_wanted(port.host_port, port.protocol or "tcp") for port in each.standalone.ports)
+
+
+def _port_test(key: str, values: Collection[str]) -> Callable[[int, str], bool]:
+    ranges = []
+    for value in values:
+        numbers, _, protocol = value.partition("/")
+        low, dash, high = numbers.partition("-")
+        first, last = whole_number(low, most=65535), whole_number(high if dash else low, most=65535)
+        if first is None or last is None:
+            raise InvalidArgument(f"Invalid filter '{key}={value}'", remedy="Write PORT[-LAST][/PROTOCOL].")
+        ranges.append((range(first, last + 1), protocol or "tcp"))
+    return lambda port, kind: any(port in ports and kind == protocol for ports, protocol in ranges)
+
+
+_TESTS: Final[Mapping[str, Callable[[Filters, Sequence[ContainerView], Images], _Test]]] = {
+    "ancestor": _ancestor,
+    "before": _created_filter("before", -1),
+    "since": _created_filter("since", 1),
+    "exited": _exited,
+    "expose": _expose,
+    "publish": _publish,
+    "health": _health,
+    "is-task": _is_task,
+    "network": _network,
+    "status": _status,
+    "volume": _volume,
+    "id": _id,
+    "name": _name,
+    "label": lambda filters, _, images: lambda each: filters.labels(labels_of(each, images)),
+}
+"""The predicate factory for each filter. `isolation` has only one value on Linux, so it matches everything."""

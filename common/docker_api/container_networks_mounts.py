@@ -1,0 +1,91 @@
+"""A container's networks, ports and mounts in Docker's JSON, shared by inspect and list (pure)."""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.proto.v1 import local_pb2, types_pb2
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+Json = dict[str, Any]
+
+_BUILT_IN: Final = ("bridge", "host", "none")
+_DEFAULT_ENDPOINT: Final = local_pb2.OwnEndpoint()
+
+
+def networks_json(record: ContainerView, version: tuple[int, int], *, is_up: bool) -> Json:
+    """Return `NetworkSettings.Networks`. A container in the network of another has none."""
+    requested = record.standalone.spec.endpoints
+    networks = {}
+    for position, link in enumerate(record.standalone.links):
+        if link.network_name and not link.network_name.startswith("container:"):
+            endpoint = requested[position] if position < len(requested) else _DEFAULT_ENDPOINT
+            networks[link.network_name] = _endpoint(record, link, endpoint, version, is_up)
+    return networks
+
+
+def _endpoint(
+    record: ContainerView,
+    link: local_pb2.OwnLink,
+    endpoint: local_pb2.OwnEndpoint,
+    version: tuple[int, int],
+    is_up: bool,
+) -> Json:
+    address, _, length = link.address.partition("/")
+    address6, _, length6 = link.address6.partition("/")
+    has_names = link.network_name not in _BUILT_IN
+    aliases = list(dict.fromkeys((*endpoint.aliases, *link.aliases, record.id[:12]))) if has_names else None
+    fixed = {"IPv4Address": endpoint.address, "IPv6Address": endpoint.address6}
+    settings = {
+        "IPAMConfig": {name: text for name, text in fixed.items() if text} or None,
+        "Links": (list(endpoint.links) or None) if has_names else None,
+        "Aliases": aliases,
+        "MacAddress": link.hardware_address,
+        "DriverOpts": dict(endpoint.options) or None,
+        "NetworkID": link.network_id,
+        "EndpointID": record.id if is_up else "",
+        "Gateway": link.gateway,
+        "IPAddress": address,
+        "IPPrefixLen": int(length or 0),
+        "IPv6Gateway": link.gateway6,
+        "GlobalIPv6Address": address6,
+        "GlobalIPv6PrefixLen": int(length6 or 0),
+    }
+    if version >= (1, 44):
+        settings["DNSNames"] = aliases and list(dict.fromkeys((record.name, *aliases)))
+    return settings
+
+
+def all_exposed_ports(record: ContainerView, of_image: Iterable[str]) -> list[str]:
+    """Return all its ports, as "80/tcp"."""
+    standalone = record.standalone
+    published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*standalone.spec.ports, *standalone.ports))
+    named = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *of_image))
+    return sorted({*named, *published})
+
+
+def open_ports(record: ContainerView, of_image: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
+    """Return the host (address, port) pairs for each port of a running container; none in another's network."""
+    if not any(link.address or link.address6 for link in record.standalone.links) and not record.standalone.ports:
+        return {}
+    bindings: dict[str, list[tuple[str, int]]] = {key: [] for key in all_exposed_ports(record, of_image)}
+    for port in record.standalone.ports:
+        bindings[f"{port.target_port}/{port.protocol or 'tcp'}"].append(
+            (port.host_address or "0.0.0.0", port.host_port)
+        )
+    return bindings
+
+
+def mounts_json(container: pb.Container) -> list[Json]:
+    """A tmpfs is left out: `HostConfig` has those."""
+    return [_mount(each) for each in container.mounts if each.mount.type != types_pb2.TMPFS]
+
+
+def _mount(effective: pb.MountInForce) -> Json:
+    mount = effective.mount
+    common = {"Destination": mount.target, "Mode": "ro" if mount.read_only else "", "RW": not mount.read_only}
+    if mount.type == types_pb2.BIND:
+        propagation = mount.propagation or ("rslave" if mount.rslave else "rprivate")
+        return {"Type": "bind", "Source": mount.source, **common, "Propagation": propagation}
+    volume = {"Name": mount.source, "Source": effective.directory, "Driver": effective.driver or "local"}
+    return {"Type": "volume", **volume, **common, "Propagation": ""}

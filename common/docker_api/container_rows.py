@@ -1,0 +1,41 @@
+"""Cache the encoded rows of Docker's container list, for clients that poll every second (pure).
+
+Building a row costs ten times as much as checking that its records are unchanged.
+"""
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from pyswarm.common.docker_api.container_list import Images, list_json
+from pyswarm.common.docker_api.container_state import ContainerView, status_text
+
+
+class RowCache:
+    def __init__(self) -> None:
+        self._rows: dict[str, tuple[int, bytes]] = {}
+        """By a container's id: a hash of all that its row depends on, and the row up to the value of `Status`."""
+
+    def encoded(
+        self, containers: Sequence[ContainerView], images: Images, *, now: float, version: tuple[int, int]
+    ) -> bytes:
+        """Return the JSON of what `list_json` returns."""
+        names = {image_id: tuple(image.references) for image_id, image in images.items()}
+        rows = []
+        for record in containers:
+            container = record.container
+            # The records themselves would take more memory than the rows.
+            records = container.SerializeToString(), record.standalone.SerializeToString()
+            fingerprint = hash((records, names.get(container.image_id), version))
+            cached_fingerprint, head = self._rows.get(container.id, (None, b""))
+            if cached_fingerprint != fingerprint:
+                (row,) = list_json([record], images, now=now, version=version)
+                del row["Status"]
+                head = msgspec.json.encode(row)[:-1] + b',"Status":'
+                self._rows[container.id] = (fingerprint, head)
+            rows.append(head + msgspec.json.encode(status_text(container, record.state, now)) + b"}")
+        return b"[" + b",".join(rows) + b"]\n"
+
+    def retain(self, containers: Iterable[ContainerView]) -> None:
+        ids = {each.container.id for each in containers}
+        self._rows = {container_id: row for container_id, row in self._rows.items() if container_id in ids}

@@ -1,0 +1,92 @@
+"""A container as the Docker API sees it: the runtime's and the worker's records, with its id, name and state (pure).
+
+Both records stay protobuf messages, because a list reads only a few fields of hundreds of them.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.values.container_name import container_name
+from pyswarm.common.values.human import ago, length
+from pyswarm.proto.v1 import local_pb2
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+STATES: Final = ("created", "restarting", "running", "removing", "paused", "exited", "dead")
+UP: Final = ("running", "paused", "restarting")
+"""The states that Docker counts as running."""
+TASK_LABEL: Final = "pyswarm.task"
+_BUILD_LABEL: Final = "pyswarm.build"
+_NO_RECORD: Final = local_pb2.OwnContainer()
+
+
+class ContainerView(NamedTuple):
+    """`standalone` is the worker's record. For a task's container it has only networks and ports."""
+
+    container: pb.Container
+    standalone: local_pb2.OwnContainer = _NO_RECORD
+
+    @property
+    def is_standalone(self) -> bool:
+        return bool(self.standalone.spec.name)
+
+    @property
+    def id(self) -> str:
+        return shown_id(self.container.id)
+
+    @property
+    def name(self) -> str:
+        return self.standalone.spec.name or name_of(self.container)
+
+    @property
+    def network_mode(self) -> str:
+        """Its first network, or `host`, `none`, "container:NAME"."""
+        if self.standalone.spec.endpoints:
+            return self.standalone.spec.endpoints[0].network
+        if self.standalone.links:
+            return self.standalone.links[0].network_name
+        return "host" if self.container.config.network_namespace == "host" else "default"
+
+    @property
+    def state(self) -> str:
+        """One of STATES."""
+        state = self.container.state
+        if state == pb.CONTAINER_RUNNING:
+            return "running"
+        if state == pb.CONTAINER_PAUSED:
+            return "paused"
+        if self.standalone.is_removing:
+            return "removing"
+        if self.standalone.is_restarting:
+            return "restarting"
+        # One that has run, and whose next start has failed, is CREATED again.
+        return "exited" if state == pb.STOPPED or self.container.started_at else "created"
+
+
+def name_of(container: pb.Container) -> str:
+    return container_name(container.id, container.config)
+
+
+def join_records(
+    containers: Iterable[pb.Container], records: local_pb2.ListOwnContainersResponse
+) -> list[ContainerView]:
+    """Return a node's containers, newest first, without build steps and partly created containers."""
+    by_id = {each.id: each for each in (*records.containers, *records.tasks)}
+    views = [
+        ContainerView(each, by_id.get(each.id, _NO_RECORD))
+        for each in containers
+        if each.config.restartable or _BUILD_LABEL not in each.config.labels
+    ]
+    complete = [each for each in views if each.standalone is not _NO_RECORD or not each.container.config.restartable]
+    return sorted(complete, key=lambda each: (-each.container.created_at, each.container.id))
+
+
+def status_text(container: pb.Container, state: str, now: float) -> str:
+    """Return what `docker ps` shows: `Up 3 hours (healthy)`."""
+    if state in ("exited", "restarting"):
+        return f"{state.capitalize()} ({container.exit_code}) {ago(container.finished_at, now)}"
+    if state in ("created", "removing"):
+        return "Created" if state == "created" else "Removal In Progress"
+    health = container.health.status
+    remark = "Paused" if state == "paused" else "health: starting" if health == "starting" else health
+    return f"Up {length(max(0.0, now - container.started_at))}{f' ({remark})' if remark else ''}"

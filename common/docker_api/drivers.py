@@ -1,0 +1,12 @@
+"""The drivers that every node has built in, which Docker's API lists as plugins."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from pyswarm.common.specs.log_settings import LOG_DRIVERS, NONE
+
+DRIVERS: Final[Mapping[str, tuple[str, ...]]] = {
+    "Log": tuple(sorted(set(LOG_DRIVERS) - {NONE})),
+    "Network": ("bridge", "host", "null", "overlay"),
+    "Volume": ("local",),
+}

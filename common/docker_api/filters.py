@@ -1,0 +1,107 @@
+"""The `filters` of an API query, and `--filter` of the CLI.
+
+The values of one key are alternatives, but all labels must match. A key that is not given matches everything.
+"""
+
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from pyswarm.common.docker_api.json_object import parse_json
+from pyswarm.common.docker_api.times import parse_time_or_age
+from pyswarm.proto.errors import InvalidArgument
+
+_REPEATS_MAX = 3
+_CHOICES_MAX = 8
+_GROUP_REPEATED = re.compile(r"\)\s*[*+{#]")
+_FORM = 'Filters read {"label": ["a=b"]} or {"label": {"a=b": true}}.'
+
+
+@dataclass(frozen=True)
+class Filters:
+    given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+    def __contains__(self, key: str) -> bool:
+        return key in self.given
+
+    def values(self, key: str) -> tuple[str, ...]:
+        return self.given.get(key, ())
+
+    def adding(self, key: str, value: str) -> "Filters":
+        return Filters({**self.given, key: (*self.values(key), value)})
+
+    def exact(self, key: str, *candidates: str) -> bool:
+        """Whether one of the candidates is among the values."""
+        return key not in self.given or any(each in self.given[key] for each in candidates)
+
+    def begins(self, key: str, *candidates: str) -> bool:
+        """Whether one of the candidates begins with one of the values."""
+        return key not in self.given or any(each.startswith(self.given[key]) for each in candidates)
+
+    def part(self, key: str, *candidates: str) -> bool:
+        """Whether one of the values is a part of one of the candidates."""
+        return key not in self.given or any(value in each for value in self.given[key] for each in candidates)
+
+    def pattern(self, key: str, *candidates: str) -> bool:
+        """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
+        return self.exact(key, *candidates) or any(
+            _regex_matches(v, each) for v in self.given[key] for each in candidates
+        )
+
+    def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
+        """Whether all of `name` and `name=value` are there, and not all of those under `label!`."""
+        unwanted = self.values(key + "!")
+        if unwanted and all(_has(labels, each) for each in unwanted):
+            return False
+        return all(_has(labels, each) for each in self.values(key))
+
+    def flag(self, key: str) -> bool | None:
+        """Return the value of a boolean filter such as `dangling`, or None if it is not given."""
+        truths = {_TRUTH.get(value.lower()) for value in self.values(key)}
+        if None in truths or len(truths) > 1:
+            raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
+        return truths.pop() if truths else None
+
+    def until(self, now: float, *, key: str = "until") -> float:
+        """Return the timestamp before which objects match, or infinity if the filter is not given."""
+        if len(self.values(key)) > 1:
+            raise InvalidArgument(f"more than one {key} filter specified", remedy="Give one.")
+        return parse_time_or_age(self.values(key)[0], now=now) if key in self else float("inf")
+
+
+_TRUTH = {"true": True, "1": True, "false": False, "0": False}
+
+
+def parse_filters(text: str, known: Collection[str]) -> Filters:
+    """Return the filters in either form. Raises InvalidArgument, also for a key that is not `known`."""
+    sent = parse_json(text, what="filter") if text else None
+    if not isinstance(sent, dict | None):
+        raise InvalidArgument("invalid filter", remedy=_FORM)
+    given = {}
+    for key, values in (sent or {}).items():
+        if key not in known:
+            raise InvalidArgument(f"Invalid filter '{key}'", remedy=f"There are: {', '.join(sorted(known))}.")
+        if not isinstance(values, dict | list | None) or not all(isinstance(each, str) for each in values or ()):
+            raise InvalidArgument("invalid filter", remedy=_FORM)
+        if values:
+            given[key] = tuple(values)
+    return Filters(given)
+
+
+def _has(labels: Mapping[str, str], wanted: str) -> bool:
+    name, has_value, value = wanted.partition("=")
+    return name in labels and (not has_value or labels[name] == value)
+
+
+def _regex_matches(pattern: str, text: str) -> bool:
+    # Python's regex engine backtracks, and a slow pattern would block all other clients.
+    repeats, choices = sum(map(pattern.count, "*+{")), sum(map(pattern.count, "?("))
+    if repeats > _REPEATS_MAX or choices > _CHOICES_MAX or _GROUP_REPEATED.search(pattern):
+        raise InvalidArgument(
+            f"Invalid filter: the pattern {pattern!r} may take too long",
+            remedy=f"Repeat no group, and use at most {_REPEATS_MAX} of * + {{ and {_CHOICES_MAX} of ? (.",
+        )
+    try:
+        return re.search(pattern, text) is not None
+    except (re.error, RecursionError, OverflowError):
+        return False

@@ -1,0 +1,72 @@
+"""Docker's multiplexed stream format (stdcopy), used without a TTY: each chunk has a header with stream and length."""
+
+import struct
+from collections.abc import Collection
+from functools import lru_cache
+from operator import add
+from typing import Final
+from urllib.parse import quote_plus
+
+from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+STDOUT: Final = 1
+STDERR: Final = 2
+FAILURE: Final = 3
+"""The frame that clients raise as an error."""
+
+_HEADER: Final = struct.Struct(">BxxxI")
+
+
+def frame(stream: int, data: bytes) -> bytes:
+    return _HEADER.pack(stream, len(data)) + data
+
+
+def log_bytes(
+    record: pb.LogRecord,
+    streams: Collection[int],
+    *,
+    framed: bool,
+    timestamps: bool = False,
+    details: bool = False,
+    by_lines: bool = True,
+) -> bytes:
+    """Encode the chunks of a log record that belong to these streams.
+
+    With `by_lines`, each line gets its own frame: Portainer cuts eight bytes off every line, and log collectors treat a
+    frame as a line.
+    """
+    details_prefix = _details(record.details) if details else b""
+    written: list[bytes] = []
+    for chunk in record.pieces:
+        stream = STDERR if chunk.stream == "stderr" else STDOUT
+        if stream not in streams:
+            continue
+        data = chunk.data
+        if prefix := (f"{rfc3339(chunk.timestamp)} ".encode() if timestamps else b"") + details_prefix:
+            data = prefix + data.replace(b"\n", b"\n" + prefix)
+        end = b"" if chunk.unfinished else b"\n"
+        if not framed:
+            written += data, end
+        elif by_lines:
+            written.append(_by_lines(stream, data, end))
+        else:
+            written += _HEADER.pack(stream, len(data) + len(end)), data, end
+    return b"".join(written)
+
+
+def _by_lines(stream: int, data: bytes, end: bytes) -> bytes:
+    # No Python-level loop over lines: a log has millions.
+    lines = data.split(b"\n")
+    last = frame(stream, lines.pop() + end)
+    return b"\n".join([*map(add, map(_LINE_HEADER[stream], map(len, lines)), lines), last])
+
+
+_LINE_HEADER: Final = {
+    stream: lru_cache(1024)(lambda length, stream=stream: _HEADER.pack(stream, length + 1))
+    for stream in (STDOUT, STDERR)
+}
+
+
+def _details(details: str) -> bytes:
+    return f"{quote_plus(details, safe='=,')} ".encode()

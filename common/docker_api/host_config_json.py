@@ -1,0 +1,200 @@
+"""A container's `HostConfig` in Docker's inspect JSON (pure).
+
+It is built from the typed spec. Fields that a client sent to the API are echoed unchanged, unless the node fills them
+in or they may have been updated since.
+"""
+
+from typing import Any, Final
+
+from pyswarm.common.docker_api.container_body.limits import RATES, TUNED, memory_and_swap
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.mount_text import propagation_of
+from pyswarm.common.specs.security_options import security_texts
+from pyswarm.proto.model.confinement import MASKED_PATHS, READONLY_PATHS, Confinement, Tuning
+from pyswarm.proto.model.own_containers import OwnSpec, PortBinding
+from pyswarm.proto.model.resources import PIDS_MAX
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
+
+Json = dict[str, Any]
+
+_DEFAULT_SHM_BYTES: Final = 64 << 20
+_AS_SENT: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
+DnsSearch ExtraHosts GroupAdd PublishAllPorts SecurityOpt UsernsMode Runtime ConsoleSize Isolation Devices Init PidMode
+DeviceCgroupRules DeviceRequests Ulimits CpuCount CpuPercent""".split()  # noqa: SIM905
+_MOUNTING: Final = ("Binds", "Mounts", "Tmpfs")
+
+
+def host_config_json(spec: OwnSpec, sent: JsonObject | None, version: tuple[int, int]) -> Json:
+    """`sent` is the `HostConfig` that the API was given; None for a container that was made in another way."""
+    inner = spec.container_spec
+    config = {
+        **_mounts(inner.mounts),
+        "ContainerIDFile": "",
+        "LogConfig": {"Type": spec.log_driver.name or "json-file", "Config": dict(spec.log_driver.options)},
+        "NetworkMode": spec.endpoints[0].network if spec.endpoints and sent is None else "default",
+        "PortBindings": _bindings(spec.ports),
+        "RestartPolicy": {"Name": spec.restart.name or "no", "MaximumRetryCount": spec.restart.max_attempts},
+        "AutoRemove": spec.auto_remove,
+        "VolumeDriver": "",
+        "VolumesFrom": list(spec.volumes_from) or None,
+        "ConsoleSize": list(spec.console_size or (0, 0)),
+        "CapAdd": list(inner.capability_add) or None,
+        "CapDrop": list(inner.capability_drop) or None,
+        "Dns": list(inner.dns_servers) or None,
+        "DnsOptions": list(inner.dns_options) or None,
+        "DnsSearch": list(inner.dns_search) or None,
+        "ExtraHosts": list(inner.extra_hosts) or None,
+        "GroupAdd": list(inner.groups) or None,
+        "Cgroup": "",
+        "Links": _links(spec) or None,
+        "OomScoreAdj": inner.oom_score_adj,
+        "PublishAllPorts": spec.publish_all,
+        "ReadonlyRootfs": inner.read_only,
+        "UsernsMode": "",
+        "Runtime": "runc",
+        "Isolation": "",
+        "Ulimits": [{"Name": each.name, "Hard": each.hard, "Soft": each.soft} for each in inner.ulimits] or None,
+        **_confinement(inner.confinement or Confinement(), new_privileges=inner.new_privileges),
+        **_limits(spec),
+        **({"KernelMemory": 0, "KernelMemoryTCP": 0} if version < (1, 42) else {}),
+    }
+    optional = {"Sysctls": dict(inner.sysctls), "Annotations": dict(spec.annotations), "Init": inner.init}
+    config |= {name: value for name, value in optional.items() if value}
+    if sent is not None:
+        config = {name: value for name, value in config.items() if name not in _MOUNTING} | {"Binds": None}
+        config |= {name: sent.value(name) for name in _AS_SENT if sent.value(name) not in (None, "")}
+    return config
+
+
+def _links(spec: OwnSpec) -> list[str]:
+    links = (link.partition(":") for each in spec.endpoints if each.network == "bridge" for link in each.links)
+    return [f"/{name}:/{spec.name}/{alias or name}" for name, _, alias in links]
+
+
+def _bindings(ports: tuple[PortBinding, ...]) -> Json:
+    bindings: Json = {}
+    for port in ports:
+        published = f"{port.host_port or ''}{f'-{port.host_port_last}' if port.host_port_last else ''}"
+        key = f"{port.target_port}/{port.protocol or 'tcp'}"
+        bindings.setdefault(key, []).append({"HostIp": port.host_address, "HostPort": published})
+    return bindings
+
+
+def _confinement(confinement: Confinement, *, new_privileges: bool) -> Json:
+    masked, read_only = (
+        (confinement.masked_paths, confinement.read_only_paths)
+        if confinement.own_paths
+        else (MASKED_PATHS, READONLY_PATHS)
+    )
+    options = [text for text in security_texts(confinement) if not text.startswith("systempaths")]
+    devices = [
+        {
+            "PathOnHost": each.source,
+            "PathInContainer": each.target or each.source,
+            "CgroupPermissions": each.permissions or "rwm",
+        }
+        for each in confinement.devices
+    ]
+    requests = [
+        {
+            "Driver": each.driver,
+            "Count": each.count,
+            "DeviceIDs": list(each.ids) or None,
+            "Capabilities": [list(each.capabilities)] if each.capabilities else None,
+            "Options": dict(each.options),
+        }
+        for each in confinement.device_requests
+    ]
+    return {
+        "Privileged": confinement.privileged,
+        "SecurityOpt": [*options, *(() if new_privileges else ["no-new-privileges"])] or None,
+        "CgroupnsMode": confinement.cgroup_namespace or "private",
+        "IpcMode": confinement.ipc_namespace or "private",
+        "PidMode": confinement.pid_namespace,
+        "UTSMode": confinement.uts_namespace,
+        "ShmSize": confinement.shm_size_bytes or _DEFAULT_SHM_BYTES,
+        "Devices": devices or None,
+        "DeviceCgroupRules": list(confinement.device_rules) or None,
+        "DeviceRequests": requests or None,
+        "MaskedPaths": None if confinement.privileged else list(masked),
+        "ReadonlyPaths": None if confinement.privileged else list(read_only),
+    }
+
+
+def _limits(spec: OwnSpec) -> Json:
+    limits, tuning = spec.limits, spec.container_spec.tuning or Tuning()
+    devices = tuning.device_limits
+    return {
+        "Memory": limits.memory_bytes,
+        "MemorySwap": memory_and_swap(limits),
+        "NanoCpus": limits.nano_cpus,
+        "PidsLimit": limits.pids if 0 < limits.pids < PIDS_MAX else None,
+        **{member: getattr(tuning, field) for member, field in TUNED.items()},
+        "CpusetCpus": tuning.cpuset_cpus,
+        "CpusetMems": tuning.cpuset_mems,
+        "CgroupParent": tuning.cgroup_parent,
+        "MemorySwappiness": int(tuning.swappiness) if tuning.swappiness else None,
+        "OomKillDisable": tuning.oom_kill_disable,
+        "BlkioWeightDevice": [{"Path": each.path, "Weight": each.weight} for each in devices if each.weight] or None,
+        **{
+            member: [{"Path": each.path, "Rate": getattr(each, field)} for each in devices if getattr(each, field)]
+            or None
+            for member, field in RATES.items()
+        },
+        **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
+    }
+
+
+def _mounts(mounts: tuple[Mount, ...]) -> Json:
+    """Mounts that `-v` and `--tmpfs` can express are shown in that form. Anonymous volumes are in `Config.Volumes`."""
+    binds, tmpfs, others = [], {}, []
+    for mount in mounts:
+        if mount.type is MountType.TMPFS:
+            size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
+            tmpfs[mount.target] = ",".join([*(["ro"] if mount.read_only else ()), *size, *mount.tmpfs_options])
+        elif not _is_short(mount):
+            others.append(_mount(mount))
+        elif mount.source:
+            modes = ["ro"] * mount.read_only + ["nocopy"] * mount.no_copy + [propagation_of(mount)]
+            mode = ",".join(word for word in modes if word != "rprivate")
+            binds.append(":".join(filter(None, (mount.source, mount.target, mode))))
+    return {"Binds": binds or None, **({"Tmpfs": tmpfs} if tmpfs else {}), **({"Mounts": others} if others else {})}
+
+
+def _is_short(mount: Mount) -> bool:
+    if ":" in mount.source + mount.target or mount.volume or mount.subpath:
+        return False
+    if mount.type is MountType.BIND:
+        return mount.create_source and not (mount.non_recursive or mount.read_only_non_recursive)
+    return bool(mount.source) or not (mount.read_only or mount.no_copy)
+
+
+def _mount(mount: Mount) -> Json:
+    volume = mount.volume
+    bind = {
+        "Propagation": "" if propagation_of(mount) == "rprivate" else propagation_of(mount),
+        "NonRecursive": mount.non_recursive,
+        "CreateMountpoint": mount.create_source,
+        "ReadOnlyNonRecursive": mount.read_only_non_recursive,
+    }
+    of_volume = {
+        "NoCopy": mount.no_copy,
+        "Subpath": mount.subpath,
+        "Labels": volume and dict(volume.labels),
+        "DriverConfig": volume and _without_empty({"Name": volume.driver, "Options": dict(volume.options)}),
+    }
+    return _without_empty(
+        {
+            "Type": mount.type.name.lower(),
+            "Source": mount.source,
+            "Target": mount.target,
+            "ReadOnly": mount.read_only,
+            "BindOptions": _without_empty(bind),
+            "VolumeOptions": _without_empty(of_volume),
+        }
+    )
+
+
+def _without_empty(fields: Json) -> Json:
+    return {name: value for name, value in fields.items() if value}

@@ -1,0 +1,113 @@
+"""Images in Docker's JSON: list summary, inspect, history and distribution inspect (pure).
+
+Images are the runtime's messages, with details and sizes. `config` is the image's config document.
+"""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from pyswarm.common.docker_api.image_list import names_of
+from pyswarm.common.docker_api.times import NEVER, rfc3339
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+Json = dict[str, Any]
+
+_EMPTY_CONFIG: Final[Json] = {
+    "Hostname": "", "Domainname": "", "User": "", "AttachStdin": False, "AttachStdout": False, "AttachStderr": False,
+    "Tty": False, "OpenStdin": False, "StdinOnce": False, "Env": None, "Cmd": None, "Image": "", "Volumes": None,
+    "WorkingDir": "", "Entrypoint": None, "OnBuild": None, "Labels": None,
+}  # fmt: skip
+
+
+def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int = -1, is_shared: bool = False) -> Json:
+    """`containers` counts those that use the image; `is_shared` includes `SharedSize`. -1 means "not counted"."""
+    tags, digests = names_of(image)
+    is_old = version < (1, 43)
+    if is_old and not tags and not digests:
+        tags, digests = ["<none>:<none>"], ["<none>@<none>"]
+    return {
+        "Containers": containers,
+        "Created": int(image.created_at),
+        "Id": image.id,
+        "Labels": dict(image.details.labels) or None,
+        "ParentId": "",
+        "RepoDigests": digests or (None if is_old else []),
+        "RepoTags": tags or (None if is_old else []),
+        "SharedSize": image.details.shared_bytes if is_shared else -1,
+        **_sizes(image, version),
+    }
+
+
+def inspect_json(image: pb.Image, config: Mapping[str, Any], version: tuple[int, int]) -> Json:
+    tags, digests = names_of(image)
+    steps = _steps(config)
+    variant = {"Variant": str(config["variant"])} if config.get("variant") else {}
+    return {
+        "Id": image.id,
+        "RepoTags": tags,
+        "RepoDigests": digests,
+        "Parent": "",
+        "Comment": str(config.get("comment") or (steps[-1].get("comment") if steps else "") or ""),
+        "Created": str(config["created"]) if image.created_at else NEVER,
+        "Container": str(config.get("container") or ""),
+        "ContainerConfig": _settings(config.get("container_config")),
+        "DockerVersion": str(config.get("docker_version") or ""),
+        "Author": str(config.get("author") or ""),
+        "Config": _settings(config.get("config")),
+        "Architecture": image.platform.architecture,
+        **variant,
+        "Os": image.platform.os or "linux",
+        **_sizes(image, version),
+        "GraphDriver": {"Data": {}, "Name": "overlay2"},
+        "RootFS": {"Type": "layers", "Layers": list((config.get("rootfs") or {}).get("diff_ids") or ())},
+        "Metadata": {"LastTagTime": rfc3339(image.details.tagged_at)},
+    }
+
+
+def history_json(image: pb.Image, config: Mapping[str, Any], sizes: Sequence[int]) -> list[Json]:
+    """Return the steps, the newest first, which alone is an image. `sizes` are the layers', the lowest first."""
+    layers = iter(sizes)
+    rows: list[Json] = [
+        {
+            "Comment": str(step.get("comment") or ""),
+            "Created": _seconds(step.get("created")),
+            "CreatedBy": str(step.get("created_by") or ""),
+            "Id": "<missing>",
+            "Size": 0 if step.get("empty_layer") else next(layers, 0),
+            "Tags": None,
+        }
+        for step in _steps(config) or [{"created": config.get("created")} for _ in sizes]
+    ]
+    rows.reverse()
+    return [{**row, "Id": image.id, "Tags": names_of(image)[0] or None} for row in rows[:1]] + rows[1:]
+
+
+def distribution_json(remote: pb.RemoteImage) -> Json:
+    platforms = [
+        dict(zip(("os", "architecture", "variant"), text.split("/"), strict=False)) for text in remote.platforms
+    ]
+    return {
+        "Descriptor": {"mediaType": remote.media_type, "digest": remote.digest, "size": remote.size_bytes},
+        "Platforms": platforms,
+    }
+
+
+def _sizes(image: pb.Image, version: tuple[int, int]) -> Json:
+    return dict.fromkeys(("Size", "VirtualSize") if version < (1, 44) else ("Size",), image.details.unpacked_bytes)
+
+
+def _settings(given: object) -> Json:
+    settings = given if isinstance(given, dict) else {}
+    return {**_EMPTY_CONFIG, **{name: value for name, value in settings.items() if value}}
+
+
+def _steps(config: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    return [step for step in config.get("history") or () if isinstance(step, dict)]
+
+
+def _seconds(text: object) -> int:
+    try:
+        return int(datetime.fromisoformat(str(text or "")).timestamp())
+    except (ValueError, OverflowError):
+        return 0

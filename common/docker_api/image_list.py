@@ -1,0 +1,111 @@
+"""Find images by name or id, and apply the filters of Docker's image list (pure).
+
+Images are the runtime's messages, with their details.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Final
+
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.values.image_reference import ImageReference, parse_reference
+from pyswarm.proto.errors import InvalidReference, NotFound
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+FILTERS: Final = ("before", "dangling", "label", "reference", "since", "until")
+_NO_IMAGE: Final = pb.Image()
+
+
+def names_of(image: pb.Image) -> tuple[list[str], list[str]]:
+    """Return `RepoTags` and `RepoDigests`. What a service has pulled as `x:1@sha256:…` has the digest alone."""
+    references = [parse_reference(name) for name in (*image.references, *image.details.digests)]
+    pinned = {ImageReference(each.registry, each.repository, "", each.digest) for each in references if each.digest}
+    return sorted(each.familiar for each in references if not each.digest), sorted(each.familiar for each in pinned)
+
+
+def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
+    """Return the image with this name, or with an id that begins so; an empty one if there is none."""
+    with suppress(InvalidReference):
+        reference = parse_reference(name)
+        whole, pinned = str(reference), f"{reference.name}@{reference.digest}"
+        for image in images:
+            if whole in image.references or pinned in image.details.digests:
+                return image
+    start = "sha256:" + name.removeprefix("sha256:")
+    matching = [image for image in images if image.id.startswith(start)] if name else []
+    return matching[0] if len(matching) == 1 else _NO_IMAGE
+
+
+def is_called(image: pb.Image, name: str) -> bool:
+    """Whether `name`, by which the image was found, is a name of it and not its id."""
+    return not image.id.startswith("sha256:" + name.removeprefix("sha256:"))
+
+
+def no_such_image(name: str) -> NotFound:
+    """Clients pull the image when they see this message."""
+    with suppress(InvalidReference):
+        name = name if name.startswith("sha256:") else parse_reference(name).familiar
+    return NotFound(f"No such image: {name}", remedy="")
+
+
+def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.Image]:
+    """Return the matching images, newest first, with only the names that match `reference`.
+
+    Raises InvalidArgument, and NotFound for an image that `before` or `since` names.
+    """
+    dangling = filters.flag("dangling")
+    before = min([filters.until(now), *(_created_at(name, images) for name in filters.values("before"))])
+    since = max((_created_at(name, images) for name in filters.values("since")), default=float("-inf"))
+    matching = [
+        _narrowed(image, filters.values("reference"))
+        for image in images
+        if since < image.created_at < before
+        and dangling in (None, is_dangling(image))
+        and filters.labels(image.details.labels)
+    ]
+    named = [image for image in matching if "reference" not in filters or image.references or image.details.digests]
+    return sorted(named, key=lambda image: (-image.created_at, image.id))
+
+
+def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
+    """Return how much is in the layers that only the images with these ids have."""
+    gone: dict[str, int] = {}
+    kept: set[str] = set()
+    for image in images:
+        if image.id in deleted:
+            gone.update(zip(image.details.chains, image.details.layer_bytes, strict=False))
+        else:
+            kept.update(image.details.chains)
+    return sum(size for chain, size in gone.items() if chain not in kept)
+
+
+def is_dangling(image: pb.Image) -> bool:
+    return not image.references
+
+
+def _created_at(name: str, images: Sequence[pb.Image]) -> float:
+    image = find_image(name, images)
+    if not image.id:
+        raise no_such_image(name)
+    return image.created_at
+
+
+def _narrowed(image: pb.Image, patterns: Sequence[str]) -> pb.Image:
+    if not patterns:
+        return image
+    narrow = pb.Image()
+    narrow.CopyFrom(image)
+    for names in (narrow.references, narrow.details.digests):
+        names[:] = [name for name in names if any(matches_reference(parse_reference(name), each) for each in patterns)]
+    return narrow
+
+
+def matches_reference(reference: ImageReference, pattern: str) -> bool:
+    """As a shell matches paths: a star does not stand for a slash."""
+    bare = ImageReference(reference.registry, reference.repository)
+    wanted = pattern.split("/")
+    return any(
+        len(parts) == len(wanted) and all(map(fnmatchcase, parts, wanted))
+        for parts in (text.split("/") for text in (reference.familiar, bare.familiar, str(reference), bare.name))
+    )

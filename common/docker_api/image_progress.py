@@ -1,0 +1,132 @@
+"""Pull and push progress as the JSON messages from which Docker's clients draw progress bars (pure)."""
+
+from typing import Any, Final
+
+from pyswarm.common.values.human import size
+from pyswarm.common.values.image_reference import ImageReference, parse_reference
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, PermissionDenied
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+Json = dict[str, Any]
+
+_BAR: Final = 50
+_ARCHITECTURES: Final = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armhf": "arm", "i386": "386"}
+
+
+def reference_in(name: str, tag: str) -> tuple[ImageReference, bool]:
+    """Return the image that a query names, and whether it means all tags. `tag` may be a digest.
+
+    Raises InvalidReference, with Docker's words.
+    """
+    try:
+        reference = parse_reference(name)
+        if tag:
+            reference = parse_reference(f"{reference.name}{'@' if ':' in tag else ':'}{tag}")
+    except InvalidReference as error:
+        raise InvalidReference(f"invalid reference format: {error.message}", remedy=error.remedy) from error
+    return reference, not tag and not reference.digest and ":" not in name.rpartition("/")[2]
+
+
+def platform_in(text: str) -> str:
+    """Return linux/ARCHITECTURE[/VARIANT] for a query's `platform`; "" for this machine's. Raises InvalidArgument."""
+    parts = text.lower().split("/") if text else ["linux"]
+    if parts[0] != "linux" and len(parts) == 1 and parts[0] not in ("windows", "darwin", "freebsd"):
+        parts.insert(0, "linux")
+    if parts[0] != "linux" or len(parts) > 3 or not all(parts):
+        raise InvalidArgument(f"the platform {text} is not supported", remedy="Write linux/ARCHITECTURE[/VARIANT].")
+    return "/".join(("linux", _ARCHITECTURES.get(parts[1], parts[1]), *parts[2:])) if len(parts) > 1 else ""
+
+
+def platform_mismatch(name: str, image: pb.Image, platform: str) -> str:
+    """Return Docker's message if an image is for another architecture than requested, otherwise ""."""
+    if not platform or image.platform.architecture in ("", platform.split("/")[1]):
+        return ""
+    return (
+        f"image with reference {name} was found but does not match the specified platform: wanted {platform}, "
+        f"actual: linux/{image.platform.architecture}"
+    )
+
+
+class PullLines:
+    """The progress lines of one pull. The runtime does not report when a layer starts or finishes downloading."""
+
+    def __init__(self, wanted: ImageReference) -> None:
+        self._wanted = wanted
+        self._begun: set[str] = set()
+        self._has_head = False
+
+    def of(self, step: pb.PullProgress) -> list[Json]:
+        lines: list[Json] = []
+        is_head = not step.layer and step.status.startswith("Pulling from")
+        if is_head:
+            return lines  # sent with the next line: a missing image must be an HTTP status, before any output
+        if not self._has_head:
+            self._has_head = True
+            wanted = self._wanted
+            lines.append({"status": f"Pulling from {wanted.repository}", "id": wanted.digest or wanted.tag})
+        if step.HasField("image"):
+            return [*lines, *self._digest(step.image)]
+        if not step.layer:
+            return [*lines, {"status": step.status}]
+        if step.layer not in self._begun and step.status != "Already exists":
+            self._begun.add(step.layer)
+            lines.append(_layer_line("Pulling fs layer", step.layer))
+        if step.status == "Downloading" and not step.current_bytes:
+            return lines  # dockerd reports a download only once bytes have arrived
+        if step.status == "Extracting":
+            lines.append(_layer_line("Download complete", step.layer))
+        return [*lines, _layer_line(step.status, step.layer, step.current_bytes, step.total_bytes)]
+
+    def _digest(self, image: pb.Image) -> list[Json]:
+        known = [name.partition("@") for name in image.details.digests]
+        digests = [digest for name, _, digest in known if name == self._wanted.name]
+        return [{"status": f"Digest: {self._wanted.digest or (digests[-1] if digests else image.digest)}"}]
+
+
+def pulled_line(name: str, *, is_newer: bool) -> Json:
+    return {"status": f"Status: {'Downloaded newer image' if is_newer else 'Image is up to date'} for {name}"}
+
+
+def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
+    """Docker returns 404 for both, and clients distinguish them by the message."""
+    if isinstance(error, PermissionDenied):
+        repository = ImageReference(wanted.registry, wanted.repository).familiar
+        return NotFound(
+            f"pull access denied for {repository}, repository does not exist or may require 'docker login': "
+            f"denied: {error.message}",
+            remedy="",
+        )
+    if error.message.startswith("image with reference"):
+        return error
+    if " is not made for " in error.message:
+        return NotFound(f"no matching manifest in the manifest list entries: {error.message}", remedy=error.remedy)
+    return NotFound(f"manifest for {wanted.familiar} not found: manifest unknown: {error.message}", remedy=error.remedy)
+
+
+def loaded_lines(loaded: pb.LoadImageResponse) -> list[Json]:
+    names = dict.fromkeys(loaded.names)
+    nameless = [image.id for image in loaded.images if not any(name in names for name in image.references)]
+    return [
+        *({"stream": f"Loaded image: {parse_reference(name).familiar}\n"} for name in names),
+        *({"stream": f"Loaded image ID: {image_id}\n"} for image_id in nameless),
+    ]
+
+
+def push_lines(step: pb.PushProgress) -> list[Json]:
+    if step.digest:
+        return [
+            {"status": f"{step.tag}: digest: {step.digest} size: {step.size_bytes}"},
+            {"progressDetail": {}, "aux": {"Tag": step.tag, "Digest": step.digest, "Size": step.size_bytes}},
+        ]
+    return [_layer_line(step.status, step.layer, step.current_bytes) if step.layer else {"status": step.status}]
+
+
+def _layer_line(status: str, layer: str, current: int = 0, total: int = 0) -> Json:
+    line = {"status": status, "progressDetail": {}, "id": layer}
+    if not current:
+        return line
+    if total <= 0:
+        return {**line, "progressDetail": {"current": current}, "progress": f"{size(current, 4):>8}"}
+    done = min(_BAR, _BAR * current // total)
+    bar = f"[{'=' * done}>{' ' * (_BAR - done)}] {size(current, 4):>8}/{size(total, 4)}"
+    return {**line, "progressDetail": {"current": current, "total": total}, "progress": bar}

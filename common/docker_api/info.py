@@ -1,0 +1,120 @@
+"""The response of Docker's `/info` for a node."""
+
+import ipaddress
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from pyswarm.common.docker_api.drivers import DRIVERS
+from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.docker_api.versions import docker_release
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rules import kernel_support
+from pyswarm.common.specs.log_settings import JSON_FILE
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+Json = dict[str, Any]
+
+_NO_COMMIT: Final = {"ID": "N/A", "Expected": "N/A"}
+_LOOPBACK: Final = "127.0.0.0/8"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Machine:
+    """`os_release` is what /etc/os-release holds, `root` where the node keeps its images and containers."""
+
+    id: str
+    name: str
+    architecture: str
+    os_release: Mapping[str, str]
+    root: str
+    forwards: bool
+
+
+def info_json(
+    machine: Machine,
+    runtime: pb.RuntimeVersion,
+    containers: Iterable[pb.Container],
+    settings: NodeSettings,
+    *,
+    images: int,
+    now: float,
+    newest: tuple[int, int],
+) -> Json:
+    """Return all but `Swarm` and `Warnings`."""
+    states = Counter(each.state for each in containers)
+    running, paused = states[pb.CONTAINER_RUNNING], states[pb.CONTAINER_PAUSED]
+    is_v2 = "2" in runtime.cgroup_version
+    return {
+        "ID": machine.id,
+        "Containers": states.total(),
+        "ContainersRunning": running,
+        "ContainersPaused": paused,
+        "ContainersStopped": states.total() - running - paused,
+        "Images": images,
+        "Driver": "overlayfs",
+        "DriverStatus": [],
+        "Plugins": {**{kind: list(names) for kind, names in DRIVERS.items()}, "Authorization": None},
+        **dict.fromkeys(("MemoryLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "PidsLimit"), True),
+        **dict.fromkeys(("KernelMemory", "KernelMemoryTCP", "Debug", "ExperimentalBuild"), False),
+        "SwapLimit": kernel_support.SWAP not in runtime.lacks,
+        "CPUSet": kernel_support.CPUSET not in runtime.lacks,
+        "OomKillDisable": kernel_support.OOM_KILL_DISABLE not in runtime.lacks,
+        "IPv4Forwarding": machine.forwards,
+        # Nothing here needs them, and older clients warn when they are false.
+        "BridgeNfIptables": True,
+        "BridgeNfIp6tables": True,
+        **dict.fromkeys(("NFd", "NGoroutines", "NEventsListener"), 0),
+        "SystemTime": rfc3339(now),
+        "LoggingDriver": JSON_FILE,
+        "CgroupDriver": "cgroupfs",
+        "CgroupVersion": "2" if is_v2 else "1",
+        "KernelVersion": runtime.kernel,
+        "OperatingSystem": machine.os_release.get("PRETTY_NAME", "Linux"),
+        "OSVersion": machine.os_release.get("VERSION_ID", ""),
+        "OSType": "linux",
+        "Architecture": machine.architecture,
+        "IndexServerAddress": "https://index.docker.io/v1/",
+        "RegistryConfig": _registries(settings.insecure_registries),
+        "NCPU": runtime.capacity.nano_cpus // 1_000_000_000,
+        "MemTotal": runtime.capacity.memory_bytes,
+        "GenericResources": [
+            {"NamedResourceSpec": {"Kind": each.kind, "Value": each.name}}
+            if each.name
+            else {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.count}}
+            for each in settings.node_generic_resources
+        ]
+        or None,
+        "DockerRootDir": machine.root,
+        **dict.fromkeys(("HttpProxy", "HttpsProxy", "NoProxy", "Isolation", "InitBinary"), ""),
+        "Name": machine.name,
+        "Labels": [f"{name}={value}" for name, value in settings.labels],
+        "ServerVersion": docker_release(newest),
+        # Clients ask for it by this name, and are given ours.
+        "Runtimes": {"runc": {"path": "pyswarm-runtime"}},
+        "DefaultRuntime": "runc",
+        "LiveRestoreEnabled": True,
+        **dict.fromkeys(("ContainerdCommit", "RuncCommit", "InitCommit"), _NO_COMMIT),
+        "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=cgroupns"] if is_v2 else [])],
+    }
+
+
+def _registries(insecure: Iterable[str]) -> Json:
+    networks, hosts = [_LOOPBACK], {"docker.io": True}
+    for each in insecure:
+        if "/" not in each:
+            hosts[each] = False
+            continue
+        # Clients parse these strictly; what is no network matches no registry either.
+        with suppress(ValueError):
+            networks.append(str(ipaddress.ip_network(each, strict=False)))
+    return {
+        "InsecureRegistryCIDRs": networks,
+        "IndexConfigs": {
+            host: {"Name": host, "Mirrors": [], "Secure": is_secure, "Official": host == "docker.io"}
+            for host, is_secure in hosts.items()
+        },
+        "Mirrors": [],
+    }

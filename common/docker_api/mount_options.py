@@ -1,0 +1,66 @@
+"""Parse the options of an element of `Mounts`, which are the same for containers and services.
+
+The callers validate a mount's type and fields, each with Docker's messages for that endpoint.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.mount_text import tmpfs_mount, with_propagation
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import Mount, VolumeSpec
+from pyswarm.proto.model.states import MountType
+
+TYPES: Final[Mapping[str, MountType]] = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
+OPTIONS: Final[Mapping[MountType, str]] = {
+    MountType.BIND: "BindOptions",
+    MountType.VOLUME: "VolumeOptions",
+    MountType.TMPFS: "TmpfsOptions",
+}
+
+
+def read_mount(kind: MountType, request: JsonObject) -> Mount:
+    """Raises InvalidArgument."""
+    mount = Mount(kind, request.text("Source"), request.text("Target"), request.flag("ReadOnly"))
+    read = {MountType.BIND: _bind, MountType.VOLUME: _volume, MountType.TMPFS: _tmpfs}[kind]
+    return read(mount, request.inner(OPTIONS[kind]))
+
+
+def _bind(mount: Mount, options: JsonObject) -> Mount:
+    is_shallow, is_deep = options.flag("ReadOnlyNonRecursive"), options.flag("ReadOnlyForceRecursive")
+    if is_shallow and is_deep:
+        raise InvalidArgument("ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict", remedy="Leave out either.")
+    return replace(
+        with_propagation(mount, options.text("Propagation")),
+        non_recursive=options.flag("NonRecursive"),
+        read_only_non_recursive=is_shallow and mount.read_only,
+        create_source=options.flag("CreateMountpoint"),
+    )
+
+
+def _volume(mount: Mount, options: JsonObject) -> Mount:
+    driver = options.inner("DriverConfig")
+    volume = VolumeSpec(driver.text("Name"), driver.text_map("Options"), options.text_map("Labels"))
+    return replace(
+        mount,
+        no_copy=options.flag("NoCopy"),
+        subpath=options.text("Subpath"),
+        volume=None if volume == VolumeSpec() else volume,
+    )
+
+
+def _tmpfs(mount: Mount, options: JsonObject) -> Mount:
+    texts = [f"mode={mode:o}"] if (mode := options.integer("Mode")) else []
+    texts += (
+        "=".join(JsonObject({"Options": each}, "TmpfsOptions").words("Options")) for each in options.values("Options")
+    )
+    checked = tmpfs_mount(mount.target, texts)
+    return replace(
+        mount,
+        read_only=mount.read_only or checked.read_only,
+        tmpfs_size_bytes=options.integer("SizeBytes") or checked.tmpfs_size_bytes,
+        tmpfs_options=checked.tmpfs_options,
+    )

@@ -1,0 +1,126 @@
+"""Select what a prune removes, as dockerd does (pure). The command line and Docker's API both use these functions.
+
+With several `label!` filters, dockerd spares only an object that has all of those labels.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from pyswarm.common.docker_api.container_list import Images, labels_of
+from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.image_list import is_dangling
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, why_kept
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import BUILT_IN, INGRESS
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.v1 import build_pb2
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+COMMON_FILTERS: Final = ("until", "label", "label!")
+"""Those of containers, networks and `system prune`."""
+IMAGE_FILTERS: Final = (*COMMON_FILTERS, "dangling")
+VOLUME_FILTERS: Final = ("label", "label!", "all")
+BUILD_CACHE_FILTERS: Final = (*COMMON_FILTERS, "unused-for", "id", "type")
+
+
+class VolumeSelection(NamedTuple):
+    removed: list[str]
+    spared: dict[str, str]
+    """Unused volumes that match the filters but stay, with the reason."""
+
+
+def select_containers(
+    containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
+) -> list[ContainerView]:
+    """A container also has the labels of its image. A task's container that has not started yet is about to."""
+    until = filters.until(now)
+    return [
+        each
+        for each in containers
+        if (each.state == "exited" or (each.is_standalone and each.state == "created"))
+        and each.container.created_at < until
+        and filters.labels(labels_of(each, images))
+    ]
+
+
+def select_images(
+    images: Iterable[pb.Image], filters: Filters, *, used_ids: Collection[str], kept: Mapping[str, str], now: float
+) -> list[pb.Image]:
+    """Select unused images without a name, or all unused ones with `dangling=false`.
+
+    `kept` is the node's file of kept images: those that it holds for the cluster may exist in no registry.
+    """
+    with_named, until = filters.flag("dangling") is False, filters.until(now)
+    return [
+        image
+        for image in images
+        if image.id not in used_ids
+        and why_kept(image.digest, image.references, kept) != FOR_THE_CLUSTER
+        and (with_named or is_dangling(image))
+        and image.created_at < until
+        and filters.labels(image.details.labels)
+    ]
+
+
+def select_volumes(
+    volumes: Iterable[pb.Volume], filters: Filters, *, service_data: Mapping[str, str], now: float
+) -> VolumeSelection:
+    """Select unused anonymous volumes, or with `all=true` named ones too.
+
+    `service_data` maps a volume to the service whose data it holds: no container uses it while the service waits or
+    is scaled to zero.
+    """
+    with_named, until = filters.flag("all"), filters.until(now)
+    selection = VolumeSelection([], {})
+    for volume in volumes:
+        matches = (with_named or volume.anonymous) and volume.created_at < until and filters.labels(volume.labels)
+        if volume.containers or not matches:
+            continue
+        if volume.name in service_data:
+            selection.spared[volume.name] = f"service {service_data[volume.name]} has its data in it"
+        elif volume.driver not in ("", LOCAL):
+            selection.spared[volume.name] = f"other nodes may have it from {volume.driver}, too"
+        elif volume.options:
+            selection.spared[volume.name] = "it mounts another file system, so removing it frees nothing"
+        else:
+            selection.removed.append(volume.name)
+    return selection
+
+
+def select_networks(
+    networks: Iterable[Network], filters: Filters, *, used_ids: Collection[str], now: float
+) -> list[Network]:
+    until = filters.until(now)
+    return [
+        network
+        for network in networks
+        if network.id not in used_ids
+        and network.spec.name not in (*BUILT_IN, INGRESS)
+        and not network.spec.config_only
+        and network.created_at < until
+        and filters.labels(network.spec.labels)
+    ]
+
+
+def build_cache_request(
+    filters: Filters, *, everything: bool, keep_bytes: int, now: float
+) -> build_pb2.PruneBuildCacheRequest:
+    """The cache has no labels. Like dockerd, ignore `label` and `label!`, which `system prune` passes on."""
+    if "until" in filters and "unused-for" in filters:
+        raise InvalidArgument('conflicting filters: "until" and "unused-for"', remedy="Give only until.")
+    until = filters.until(now, key="unused-for" if "unused-for" in filters else "until")
+    return build_pb2.PruneBuildCacheRequest(
+        all=everything,
+        unused_seconds=max(0.0, now - until),
+        keep_bytes=keep_bytes,
+        ids=filters.values("id"),
+        kinds=filters.values("type"),
+    )
+
+
+def prune_event(kind: str, reclaimed_bytes: int) -> pb.ContainerEvent:
+    """`kind` is container, image, volume or network."""
+    attributes = {"reclaimed": str(reclaimed_bytes)}
+    return pb.ContainerEvent(kind="" if kind == "container" else kind, action="prune", attributes=attributes)

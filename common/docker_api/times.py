@@ -1,0 +1,62 @@
+"""Timestamps and durations in the Docker API's formats. pyswarm uses seconds, and timestamps since the epoch."""
+
+import re
+from datetime import UTC, datetime
+from typing import Final
+
+from pyswarm.common.values.units import parse_duration
+from pyswarm.proto.errors import InvalidArgument
+
+NEVER: Final = "0001-01-01T00:00:00Z"
+
+_SECONDS = re.compile(r"-?[0-9]{1,11}(?:\.[0-9]{1,18})?")
+
+
+def rfc3339(timestamp: float) -> str:
+    """Format a timestamp in UTC with nine decimals; 0 means never."""
+    return rfc3339_of_nanoseconds(nanoseconds(timestamp)) if timestamp else NEVER
+
+
+def rfc3339_of_nanoseconds(timestamp_ns: int) -> str:
+    seconds, nanos = divmod(timestamp_ns, 1_000_000_000)
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanos:09d}Z"
+
+
+def nanoseconds(seconds: float) -> int:
+    # In two parts: a timestamp times 1e9 has more digits than a float holds.
+    whole, fraction = divmod(seconds, 1)
+    return int(whole) * 1_000_000_000 + round(fraction * 1e9)
+
+
+def parse_timestamp(text: str, *, what: str) -> float:
+    """Parse a query's `since` or `until`: fractional seconds or RFC 3339. An empty text gives 0."""
+    if not text:
+        return 0.0
+    if _SECONDS.fullmatch(text):
+        return float(text)
+    try:
+        parsed = datetime.fromisoformat(text)
+        return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp()
+    except (ValueError, OverflowError) as error:
+        raise InvalidArgument(
+            f"invalid value for {what}: {text!r}", remedy="Write seconds since the epoch, as 1700000000.5."
+        ) from error
+
+
+def parse_time_or_age(text: str, *, now: float) -> float:
+    """Parse a timestamp, a date, or an age such as `24h`. A date without a zone is local, as in Docker."""
+    try:
+        return float(text) if text.replace(".", "", 1).isdigit() and text.isascii() else now - parse_duration(text)
+    except InvalidArgument:
+        pass  # not an age, so perhaps a date
+    try:
+        return datetime.fromisoformat(text).timestamp()
+    except (ValueError, OverflowError) as error:
+        raise InvalidArgument(
+            f'"{text}" is neither a timestamp nor a length of time', remedy="Write 2026-01-02T13:23:37Z or 42m."
+        ) from error
+
+
+def rfc3339_micros(timestamp: float) -> str:
+    """As `rfc3339` with six digits, as the cluster's objects have it."""
+    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if timestamp else NEVER

@@ -1,0 +1,39 @@
+"""Volumes in Docker's JSON, and which of them a list's filters select (pure)."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+FILTERS: Final = ("dangling", "driver", "label", "name")
+
+
+def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> dict[str, Any]:
+    """With `sizes`, by name, it has `UsageData`; -1 is the size of a volume that is mounted from elsewhere."""
+    result: dict[str, Any] = {
+        "CreatedAt": rfc3339(int(volume.created_at)).replace(".000000000", ""),
+        "Driver": volume.driver or LOCAL,
+        "Labels": dict(volume.labels) or None,
+        "Mountpoint": volume.directory,
+        "Name": volume.name,
+        "Options": dict(volume.options) or None,
+        "Scope": "local",
+    }
+    if sizes is not None:
+        result["UsageData"] = {"RefCount": len(volume.containers), "Size": sizes.get(volume.name, -1)}
+    return result
+
+
+def filter_volumes(volumes: Iterable[pb.Volume], filters: Filters) -> list[pb.Volume]:
+    dangling = filters.flag("dangling")
+    return [
+        each
+        for each in volumes
+        if dangling in (None, not each.containers)
+        and filters.exact("driver", each.driver or LOCAL)
+        and filters.pattern("name", each.name)
+        and filters.labels(each.labels)
+    ]

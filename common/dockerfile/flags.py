@@ -1,0 +1,178 @@
+"""Parse the values of instruction flags after variable expansion: mounts, modes and platforms."""
+
+import csv
+import re
+from collections.abc import Callable, Mapping
+from ipaddress import ip_address
+
+from msgspec import Struct
+
+from pyswarm.common.dockerfile.location import SourceLocation
+from pyswarm.common.values.units import parse_bytes, whole_number
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import HOST_GATEWAY
+
+_SPELLINGS = {"src": "source", "dst": "target", "destination": "target", "readonly": "ro", "readwrite": "rw"}
+_OWNED = ("id", "target", "mode", "uid", "gid")
+_OPTIONS: Mapping[str, tuple[str, ...]] = {
+    "bind": ("target", "source", "from", "ro", "rw"),
+    "cache": (*_OWNED, "source", "from", "ro", "rw", "sharing"),
+    "tmpfs": ("target", "size", "ro", "rw"),
+    "secret": (*_OWNED, "source", "required", "env", "ro"),
+    "ssh": (*_OWNED, "required", "ro"),
+}
+_MODES = {"cache": 0o755, "secret": 0o400, "ssh": 0o600}
+_TRUTHS = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
+_OCTAL = re.compile(r"0*[0-7]{1,4}")
+_CLAUSE = re.compile(r"([ugoa]*+)([-+=][-+=rwxXst]*+)")
+_ACTION = re.compile(r"([-+=])([rwxXst]*)")
+_CLASSES = {"u": 0o4700, "g": 0o2070, "o": 0o1007, "a": 0o7777}
+_RIGHTS = {"r": 0o444, "w": 0o222, "x": 0o111, "s": 0o6000, "t": 0o1000}
+_PLATFORM = re.compile(r"(?:(linux|windows|darwin|freebsd|wasi|wasip1)(?:/|$))?([a-z0-9_-]*+)(?:/([a-z0-9.]++))?")
+_ARCHITECTURES = {
+    "x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm",
+    **{name: name for name in ("amd64", "arm64", "arm", "386", "ppc64le", "s390x", "riscv64", "loong64", "mips64le")},
+}  # fmt: skip
+
+
+class RunMount(Struct, frozen=True):
+    """One `--mount` of a RUN. `origin` is what `from` names."""
+
+    kind: str
+    target: str
+    source: str = ""
+    origin: str = ""
+    id: str = ""
+    is_writable: bool = False
+    sharing: str = "shared"
+    is_required: bool = False
+    env: str = ""
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    size_bytes: int = 0
+
+
+def run_mount(text: str, expanded: Callable[[str], str], place: SourceLocation) -> RunMount:
+    """Raises InvalidDockerfile."""
+    try:
+        written = fields(text)
+        if "$" in written.get("from", ""):
+            raise InvalidArgument("`from` takes no variable", remedy="Name a stage of its own: FROM $IMAGE AS name.")
+        return _mount({_SPELLINGS.get(name, name): expanded(value) for name, value in written.items()})
+    except InvalidArgument as error:
+        if type(error) is not InvalidArgument:
+            raise  # it already has its source location
+        raise place.error(f"invalid --mount: {error.message}", error.remedy, text) from error
+
+
+def fields(text: str) -> dict[str, str]:
+    """Return `a=b,"c=d,e",f` by name; a name alone is "true". Raises InvalidArgument."""
+    try:
+        row = next(csv.reader([text], strict=True), [])
+    except csv.Error as error:
+        raise InvalidArgument(f"{text} cannot be read: {error}", remedy="Write name=value,name=value.") from error
+    parts = (field.partition("=") for field in row if field)
+    return {name.lower(): value if equals else "true" for name, equals, value in parts}
+
+
+def _mount(given: dict[str, str]) -> RunMount:
+    kind = given.pop("type", "bind").lower()
+    if kind not in _OPTIONS:
+        raise InvalidArgument(f"unsupported mount type {kind!r}", remedy=f"There are {', '.join(_OPTIONS)}.")
+    for name in sorted(given.keys() - {*_OPTIONS[kind]}):
+        raise InvalidArgument(f"unexpected key {name!r}", remedy=f"type={kind} has {', '.join(_OPTIONS[kind])}.")
+    target, source, name = given.get("target", ""), given.get("source", ""), given.get("id", "")
+    if kind == "secret":
+        name, source = source or name or target.rstrip("/").rpartition("/")[2] or given.get("env", ""), ""
+        if not name:
+            raise InvalidArgument("a secret has neither id nor target", remedy="Add id=NAME.")
+        target = target or ("" if "env" in given else f"/run/secrets/{name.rpartition('/')[2]}")
+    elif kind == "ssh":
+        name = name or "default"
+    else:
+        target = target or "."  # as in BuildKit: docker/cli has been built with `--mount=ro`
+    sharing = given.get("sharing", "shared").lower()
+    if sharing not in ("shared", "private", "locked"):
+        raise InvalidArgument(f"unsupported sharing value {sharing!r}", remedy="There are shared, private and locked.")
+    if "mode" in given and not _OCTAL.fullmatch(given["mode"]):
+        raise InvalidArgument(f"invalid value {given['mode']} for mode", remedy="Give an octal number, such as 0755.")
+    is_writable = _truth(given, "rw", not _truth(given, "ro", kind not in ("cache", "tmpfs")))
+    return RunMount(
+        kind, target, source, given.get("from", ""), name, is_writable, sharing, _truth(given, "required", False),
+        given.get("env", ""), int(given["mode"], 8) if "mode" in given else _MODES.get(kind, 0),
+        _owner(given, "uid"), _owner(given, "gid"), parse_bytes(given.get("size", "0")),
+    )  # fmt: skip
+
+
+def _truth(given: Mapping[str, str], name: str, otherwise: bool) -> bool:
+    if name in given and given[name].lower() not in _TRUTHS:
+        raise InvalidArgument(f"invalid value for {name}: {given[name]}", remedy="Give true or false.")
+    return _TRUTHS[given[name].lower()] if name in given else otherwise
+
+
+def _owner(given: Mapping[str, str], name: str) -> int:
+    number = whole_number(given.get(name, "0"), most=2**31 - 1)
+    if number is None:
+        raise InvalidArgument(f"invalid value {given[name]} for {name}", remedy="Give a number.")
+    return number
+
+
+def changed_mode(text: str, mode: int, *, is_directory: bool) -> int | None:
+    """Return the rights that `--chmod` makes of `mode`: `0644`, or `u+x,go=rX`. None if it is neither."""
+    if _OCTAL.fullmatch(text):
+        return int(text, 8)
+    is_executable = is_directory or mode & 0o111  # for X: before any clause, as POSIX has it
+    for clause in text.split(","):
+        match = _CLAUSE.fullmatch(clause)
+        if match is None:
+            return None
+        whose = 0
+        for letter in match[1] or "a":
+            whose |= _CLASSES[letter]
+        for action, letters in _ACTION.findall(match[2]):
+            named = set(letters.replace("X", "x" if is_executable else ""))
+            rights = sum(_RIGHTS[letter] for letter in named) & whose
+            mode = mode & ~rights if action == "-" else (mode & ~whose if action == "=" else mode) | rights
+    return mode
+
+
+class Platform(Struct, frozen=True):
+    """Always Linux."""
+
+    architecture: str
+    variant: str = ""
+
+    def __str__(self) -> str:
+        return "/".join(filter(None, ("linux", self.architecture, self.variant)))
+
+
+def parse_platform(text: str, native: Platform) -> Platform:
+    """Return the platform of `linux/arm64/v8`, `arm64` or `linux`; "" means `native`. Raises InvalidArgument."""
+    if "," in text:
+        raise InvalidArgument("an image is built for one platform at a time", remedy="Build each with its own tag.")
+    match = _PLATFORM.fullmatch(text.lower())
+    if match and match[1] not in (None, "linux"):
+        raise InvalidArgument(f"images for {match[1]} cannot be made here", remedy="Use a platform of linux.")
+    if match is None or (match[2] and match[2] not in _ARCHITECTURES):
+        raise InvalidArgument(f"{text!r} is no platform", remedy="Write linux/amd64, linux/arm64 or linux/arm/v7.")
+    if not match[2]:
+        return native
+    architecture, variant = _ARCHITECTURES[match[2]], match[3] or ""
+    if (architecture, variant) in (("arm64", "v8"), ("amd64", "v1")):
+        return Platform(architecture)
+    return Platform(architecture, variant or ("v7" if architecture == "arm" else ""))
+
+
+def extra_host(text: str) -> str:
+    """Return `name:address` of that, or of `name=address`. Raises InvalidArgument."""
+    name, _, address = text.partition("=" if "=" in text else ":")
+    try:
+        address = address if address == HOST_GATEWAY else str(ip_address(address.strip("[]")))
+    except ValueError:
+        name = ""
+    if not name or not name.isprintable() or " " in name:
+        raise InvalidArgument(
+            f"invalid host {text}", remedy="Write NAME=ADDRESS, such as db=10.0.0.5 or node=host-gateway."
+        )
+    return f"{name}:{address}"

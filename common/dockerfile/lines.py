@@ -1,0 +1,179 @@
+"""Split a Dockerfile into instructions, handling directives, comments, line continuations and heredocs."""
+
+import re
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct, structs
+
+from pyswarm.common.dockerfile.location import InvalidDockerfile, SourceLocation
+from pyswarm.common.dockerfile.values import cut_flags, cut_keyword, raw_words, values_of
+from pyswarm.common.dockerfile.words import unquoted
+
+BYTES_MAX = 4 * 1024 * 1024
+LINES_MAX = 200_000
+INSTRUCTIONS_MAX = 10_000
+INSTRUCTION_CHARACTERS_MAX = 1024 * 1024
+WORDS_MAX = 100_000
+"""Flags and values of all instructions. Each takes far more memory than the characters that it is written with."""
+
+_DIRECTIVE = re.compile(r"#\s*+([a-zA-Z][a-zA-Z0-9]*+)\s*+=(.+)")
+_DIRECTIVES = ("syntax", "escape", "check")
+_HEREDOC = re.compile(r"\d*+<<(-?)\s*+([^<]+)")
+_HEREDOC_MARK = re.compile(r"\d*+<<-?")
+_WITH_HEREDOCS = ("ADD", "COPY", "RUN")
+_USE_FILES = "Move scripts and data into files of the context, and COPY them."
+
+
+class Heredoc(Struct, frozen=True):
+    """`written` is its text with the tabs that `<<-` takes from `text`."""
+
+    name: str
+    written: str
+    strips_tabs: bool
+    is_expanded: bool
+
+    @property
+    def text(self) -> str:
+        if not self.strips_tabs:
+            return self.written
+        return "\n".join(line.lstrip("\t") for line in self.written.split("\n"))
+
+
+class Instruction(Struct, frozen=True):
+    """`keyword` is in upper case; `written` is all of it on one line, without heredocs. `values` still have their
+    quotes and variables, unless they were JSON. `trigger` is what stands after ONBUILD."""
+
+    keyword: str
+    flags: tuple[str, ...]
+    values: tuple[str, ...]
+    is_json: bool
+    written: str
+    place: SourceLocation
+    heredocs: tuple[Heredoc, ...] = ()
+    trigger: "Instruction | None" = None
+
+
+class Lines(Struct, frozen=True):
+    instructions: tuple[Instruction, ...]
+    directives: Mapping[str, tuple[str, SourceLocation]]
+    escape: str
+    warnings: tuple[str, ...]
+
+
+def read_lines(text: str, file: str = "Dockerfile") -> Lines:
+    """Return the instructions of a text, including unknown ones. Raises InvalidDockerfile."""
+    if len(text) > BYTES_MAX:
+        raise InvalidDockerfile(f"{file} is longer than {BYTES_MAX >> 20} MiB", remedy="Is it a Dockerfile at all?")
+    if text.count("\n") > LINES_MAX:
+        raise InvalidDockerfile(f"{file} has more than {LINES_MAX:,} lines", remedy=_USE_FILES)
+    rows = text.removeprefix("\ufeff").split("\n")
+    if not rows[-1]:
+        rows.pop()
+    directives = _directives(rows, file)
+    escape = directives["escape"][0] if "escape" in directives else "\\"
+    instructions: list[Instruction] = []
+    warnings, at, word_count = [], 0, 0
+    while at < len(rows):
+        start = at
+        written, at, has_gap = _joined(rows, at, escape)
+        if not written.strip():
+            continue
+        place = SourceLocation(file, start + 1, tuple(row.rstrip("\r") for row in rows[start:at]))
+        if "\0" in written:
+            raise place.error("the instruction holds a NUL character", "Save the file as UTF-8.", "\0")
+        if has_gap:
+            warnings.append(f"{file}:{start + 1}: an empty line continues the instruction")
+        if len(written) > INSTRUCTION_CHARACTERS_MAX:
+            raise place.error(f"the instruction is longer than {INSTRUCTION_CHARACTERS_MAX:,} characters", _USE_FILES)
+        if len(instructions) == INSTRUCTIONS_MAX:
+            raise place.error(f"the file has more than {INSTRUCTIONS_MAX:,} instructions", _USE_FILES)
+        instruction = _instruction(written, place, escape)
+        word_count += len((instruction.trigger or instruction).values) + len((instruction.trigger or instruction).flags)
+        if word_count > WORDS_MAX:
+            raise place.error(f"the instructions up to here have more than {WORDS_MAX:,} arguments", _USE_FILES)
+        heredocs, at = _heredocs(instruction, rows, at, escape)
+        if instruction.keyword == "RUN" and any("\r\n" in each.written for each in heredocs):
+            warnings.append(
+                f"{file}:{start + 1}: the heredoc's lines end with CR LF, and a shell takes CR for a letter"
+            )
+        if "\N{REPLACEMENT CHARACTER}" in written:
+            warnings.append(f"{file}:{start + 1}: a character is not UTF-8, and is replaced")
+        instructions.append(structs.replace(instruction, heredocs=heredocs) if heredocs else instruction)
+    return Lines(tuple(instructions), directives, escape, tuple(warnings))
+
+
+def _directives(rows: Sequence[str], file: str) -> dict[str, tuple[str, SourceLocation]]:
+    directives: dict[str, tuple[str, SourceLocation]] = {}
+    for number, row in enumerate(rows, start=1):
+        match = _DIRECTIVE.fullmatch(row.strip())
+        if match is None or match[1].lower() not in _DIRECTIVES:
+            break
+        name, value, place = match[1].lower(), match[2].strip(), SourceLocation(file, number, (row.rstrip("\r"),))
+        if name in directives:
+            raise place.error(f"only one {name} parser directive can be used", "Remove one of them.", match[1])
+        if name == "escape" and value not in ("\\", "`"):
+            raise place.error(f"invalid escape token {value!r}", "Use \\ or `.", value)
+        directives[name] = value, place
+    return directives
+
+
+def _joined(rows: Sequence[str], at: int, escape: str) -> tuple[str, int, bool]:
+    """Return the instruction that begins in a row, the row after it, and whether an empty one was among its own."""
+    first = rows[at].rstrip("\r").lstrip()
+    part, continues = _continued("" if first.startswith("#") else first, escape)
+    parts, has_gap = [part], False
+    at += 1
+    while continues and at < len(rows):
+        row = rows[at].rstrip("\r")
+        at += 1
+        if not row.strip():
+            has_gap = True
+        elif not row.lstrip().startswith("#"):
+            part, continues = _continued(row, escape)
+            parts.append(part)
+    return "".join(parts), at, has_gap
+
+
+def _continued(row: str, escape: str) -> tuple[str, bool]:
+    bare = row.rstrip(" \t")
+    return (bare[:-1], True) if bare.endswith(escape) and not bare.endswith(escape * 2) else (row, False)
+
+
+def _instruction(written: str, place: SourceLocation, escape: str, *, is_trigger: bool = False) -> Instruction:
+    keyword, rest = cut_keyword(written)
+    keyword = keyword.upper()
+    flags, rest = cut_flags(rest, escape)
+    if keyword == "ONBUILD":
+        trigger = _instruction(rest, place, escape, is_trigger=True) if rest and not is_trigger else None
+        return Instruction(keyword, flags, (), False, written, place, trigger=trigger)
+    values, is_json = values_of(keyword, rest, escape, place)
+    return Instruction(keyword, flags, values, is_json, written, place)
+
+
+def heredoc_name(word: str) -> str:
+    """Return the name of the heredoc that a word begins, "" if it begins none."""
+    match = _HEREDOC.fullmatch(word)
+    return unquoted(match[2]) if match else ""
+
+
+def _heredocs(instruction: Instruction, rows: Sequence[str], at: int, escape: str) -> tuple[tuple[Heredoc, ...], int]:
+    """Return the heredocs that an instruction begins, and the row after the last."""
+    effective = instruction.trigger or instruction
+    if effective.keyword not in _WITH_HEREDOCS or effective.is_json or "<<" not in instruction.written:
+        return (), at
+    heredocs = []
+    words = iter(raw_words(instruction.written, escape))
+    for word in words:
+        opening = f"{word} {next(words, '')}" if _HEREDOC_MARK.fullmatch(word) else word
+        match, name = _HEREDOC.fullmatch(opening), heredoc_name(opening)
+        if match is None or not name:
+            continue
+        start, strips_tabs = at, bool(match[1])
+        while at < len(rows) and (rows[at].lstrip("\t") if strips_tabs else rows[at]).rstrip("\r") != name:
+            at += 1
+        if at == len(rows):
+            raise instruction.place.error("unterminated heredoc", f"End it with a line that is {name} alone.", word)
+        written = "".join(f"{row}\n" for row in rows[start:at])
+        heredocs.append(Heredoc(name, written, strips_tabs, is_expanded=not {"'", '"'} & set(match[2])))
+        at += 1
+    return tuple(heredocs), at

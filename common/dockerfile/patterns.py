@@ -1,0 +1,192 @@
+"""Match path patterns: those of `.dockerignore`, of `--exclude`, and of the sources of COPY.
+
+The syntax is Go's: `*`, `?`, `[a-z]` and `[^a]` within a name, and `**` for any number of directories. A tree is
+matched name by name while it is walked, so a file costs only the patterns that can still match it.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from pyswarm.common.dockerfile.image_config import clean_path
+from pyswarm.proto.errors import InvalidArgument
+
+PATTERNS_MAX = 10_000
+PATTERN_CHARACTERS_MAX = 4096
+IGNORE_FILE_CHARACTERS_MAX = 1024 * 1024
+STEPS_PER_PATH_MAX = 5000
+"""How many patterns may be tried on a path on average, once the first `_FREE_STEPS` are used up."""
+
+_FREE_STEPS = 500_000
+_FEWER_PATTERNS = "Name directories instead of their files, and use `**` only where it is needed."
+_ANY_DEPTH = "**"
+Children = Callable[[str], Iterable[tuple[str, bool]]]
+"""Returns the names in a directory ("" is the top), each with whether it is a directory itself."""
+
+
+def has_wildcard(pattern: str) -> bool:
+    return any(letter in pattern for letter in "*?[")
+
+
+def matches(name: str, pattern: str) -> bool:
+    """Whether one name of a path matches one of a pattern."""
+    return fnmatchcase(name, _for_fnmatch(pattern))
+
+
+def _for_fnmatch(pattern: str) -> str:
+    parts, letters, is_in_class = [], iter(pattern), False
+    for letter in letters:
+        if letter == "\\":
+            escaped = next(letters, "\\")
+            parts.append(f"[{escaped}]" if escaped in "*?[" and not is_in_class else escaped)
+        elif letter == "^" and is_in_class and parts[-1] == "[":
+            parts.append("!")
+        else:
+            is_in_class = letter == "[" or (is_in_class and letter != "]")
+            parts.append(letter)
+    return "".join(parts)
+
+
+def ignore_patterns(text: str) -> list[str]:
+    """Return the patterns of an ignore file. Raises InvalidArgument for one that would silently ignore nothing."""
+    if "\0" in text:
+        raise InvalidArgument(
+            ".dockerignore holds a NUL character: no file would be left out",
+            remedy="Save it as UTF-8. PowerShell's `>` writes UTF-16.",
+        )
+    if len(text) > IGNORE_FILE_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f".dockerignore is longer than {IGNORE_FILE_CHARACTERS_MAX:,} characters", remedy=_FEWER_PATTERNS
+        )
+    patterns: list[str] = []
+    lines = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    for number, line in enumerate(lines, start=1):
+        if not line or line.startswith("#") or line.strip() in ("", "!"):
+            continue
+        if len(line) > PATTERN_CHARACTERS_MAX or len(patterns) == PATTERNS_MAX:
+            limits = f"{PATTERNS_MAX:,} patterns of at most {PATTERN_CHARACTERS_MAX:,} characters each"
+            raise InvalidArgument(f".dockerignore:{number}: the limit is {limits}", remedy=_FEWER_PATTERNS)
+        patterns.append(line.strip())
+    return patterns
+
+
+class State(NamedTuple):
+    """The match state at a path.
+
+    `last` is the last pattern that matched it or a parent directory (-1 for none). `pending` holds the patterns that
+    may match below it, each with the number of its names consumed so far.
+    """
+
+    last: int
+    pending: frozenset[tuple[int, int]]
+
+
+class Patterns:
+    """The last matching pattern wins; one that begins with `!` negates."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._is_negated = [pattern.startswith("!") for pattern in patterns]
+        self._names = [_names(pattern.removeprefix("!").strip()) for pattern in patterns]
+        self._wildcards = {name for names in self._names for name in names if has_wildcard(name)}
+        self._steps_left = _FREE_STEPS
+        self.top = self._settled(-1, ((number, 0) for number, names in enumerate(self._names) if names))
+
+    def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
+        """Return the state of what has this name in a directory. `keeps_all`: also patterns that a later one beats.
+
+        Raises InvalidArgument when the patterns take too long to match.
+        """
+        self._steps_left += STEPS_PER_PATH_MAX - len(state.pending)
+        if self._steps_left < 0:
+            raise InvalidArgument(
+                f"the patterns of .dockerignore or COPY take more than {STEPS_PER_PATH_MAX:,} steps for each file",
+                remedy=_FEWER_PATTERNS,
+            )
+        if not state.pending:
+            return state
+        moved = []
+        for number, used in state.pending:
+            wanted = self._names[number][used]
+            if wanted == _ANY_DEPTH:
+                moved += [(number, used), (number, used + 1)]
+            elif fnmatchcase(name, wanted) if wanted in self._wildcards else name == wanted:
+                moved.append((number, used + 1))
+        return self._settled(state.last, moved, keeps_all)
+
+    def _settled(self, last: int, positions: Iterable[tuple[int, int]], keeps_all: bool = False) -> State:
+        pending = set()
+        for number, used in positions:
+            names = self._names[number]
+            if used == len(names):
+                last = max(last, number)
+                continue
+            pending.add((number, used))
+            if names[used] == _ANY_DEPTH and used + 1 < len(names):
+                pending.add((number, used + 1))
+        return State(last, frozenset(position for position in pending if keeps_all or position[0] > last))
+
+    def is_matched(self, state: State) -> bool:
+        return state.last >= 0 and not self._is_negated[state.last]
+
+    def is_on_the_way(self, state: State) -> bool:
+        """Whether a pattern without `**` so far leads through this path."""
+        return any(_ANY_DEPTH not in self._names[number][: used + 1] for number, used in state.pending)
+
+    def may_change(self, state: State) -> bool:
+        """Whether a path below may match differently than the directory itself."""
+        return any(self._is_negated[number] == self.is_matched(state) for number, _ in state.pending)
+
+
+def _names(pattern: str) -> list[str]:
+    names: list[str] = []
+    for name in filter(None, clean_path(pattern).split("/")):
+        if name.startswith(_ANY_DEPTH) and names[-1:] != [_ANY_DEPTH]:
+            names.append(_ANY_DEPTH)
+        if name.strip("*") or name == "*":
+            names.append(_for_fnmatch(name))
+    return names
+
+
+def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the paths of a tree, parents first, except those that match `without`.
+
+    If `only` is given, yield just what it matches. A directory is included if something in it is, and so is a
+    non-directory on the way to a pattern of `only`.
+    """
+    left_out = Patterns(without)
+    wanted = Patterns([f"/{each}" for each in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])
+    waiting = [("", left_out.top, wanted.top, iter(children("")))]
+    yielded = 1  # so many of the directories in `waiting` have been yielded
+    while waiting:
+        folder, above, wanted_above, rest = waiting[-1]
+        name, is_directory = next(rest, ("", False))
+        if not name:
+            waiting.pop()
+            yielded = min(yielded, len(waiting))
+            continue
+        path = f"{folder}/{name}" if folder else name
+        state, wanted_state = left_out.below(above, name), wanted.below(wanted_above, name)
+        is_wanted = wanted.is_matched(wanted_state) or (not is_directory and wanted.is_on_the_way(wanted_state))
+        is_kept = is_wanted and not left_out.is_matched(state)
+        if is_kept:
+            yield from (each[0] for each in waiting[yielded:])
+            yielded = len(waiting)
+            yield path
+        is_closed = left_out.is_matched(state) and not left_out.may_change(state)
+        if is_directory and not is_closed and (wanted.is_matched(wanted_state) or wanted_state.pending):
+            waiting.append((path, state, wanted_state, iter(children(path))))
+            yielded += is_kept
+
+
+def is_reached(paths: Iterable[str], only: Sequence[str]) -> bool:
+    """Whether one of some paths is what a pattern names, or on the way there; not merely in a directory that is."""
+    wanted = Patterns([f"/{each}" for each in only if clean_path(each) != "/"])
+    for path in paths:
+        *folders, name = path.split("/")
+        state = wanted.top
+        for folder in folders:
+            state = State(-1, wanted.below(state, folder, keeps_all=True).pending)
+        state = wanted.below(state, name, keeps_all=True)
+        if wanted.is_matched(state) or state.pending:
+            return True
+    return False

@@ -1,0 +1,54 @@
+"""Validate the data path and address pool flags of `init` and `join` before anything is created."""
+
+import ipaddress
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+from pyswarm.common.node.addresses import InterfaceAddress, listen_address
+from pyswarm.proto.errors import InvalidArgument
+
+_REMEDY = "Give --data-path-addr an address at which the other nodes reach this one: `ip address` shows those it has."
+
+
+def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dict[str, str]:
+    """Return pyswarmd's request fields for `--data-path-addr` (an address or interface). Raises InvalidArgument."""
+    if not wanted:
+        return {}
+    if wanted.count(":") == 1 and all(each.interface != wanted for each in addresses):
+        raise InvalidArgument(
+            f'the data path address "{wanted}" has a port', remedy="Leave it out: `init --data-path-port` sets it."
+        )
+    address = ipaddress.ip_address(listen_address(wanted, addresses))
+    if address.is_unspecified or address.is_multicast or address.is_loopback or address.is_link_local:
+        raise InvalidArgument(f"{address} is no address for packets between nodes", remedy=_REMEDY)
+    # Unlike the advertise address, this cannot be a NAT router's: it is the tunnels' source address.
+    if not (
+        any(each.address == str(address) for each in addresses) if address.version == 4 else _can_bind(str(address))
+    ):
+        raise InvalidArgument(f"this machine has no address {address}", remedy=_REMEDY)
+    return {"data_path_addr": str(address)}
+
+
+def network_settings(pools: Sequence[str], *, mask_length: int | None, port: int | None) -> dict[str, Any]:
+    """Return pyswarmd's request fields for the network flags of `init`. Raises InvalidArgument."""
+    listed = tuple(each.strip() for pool in pools for each in pool.split(","))
+    settings = {"default_addr_pools": listed, "subnet_size": mask_length, "data_path_port": port}
+    settings = {name: value for name, value in settings.items() if value}
+    if settings:
+        # Imported lazily: the model takes longer to import than everything else these commands need.
+        from pyswarm.common.validation.specs import validate_cluster_spec
+        from pyswarm.proto.model.spec import ClusterSpec
+
+        spec = ClusterSpec(default_address_pools=listed, subnet_size=mask_length or 0, data_path_port=port or 0)
+        validate_cluster_spec(spec)
+    return settings
+
+
+def _can_bind(address6: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as probe:
+            probe.bind((address6, 0))
+    except OSError:
+        return False
+    return True

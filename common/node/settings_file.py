@@ -1,0 +1,125 @@
+"""Load a node's `config.toml`, and fall back to the last valid settings if it has errors.
+
+A machine whose file has an error cannot become a node. An existing node logs the errors and continues with the settings
+last in force, or with the file's valid keys if there are none yet. A typo, or a key that release 7de8cba ignored, must
+not take its containers down (docs/decisions/072-mistakes-in-settings.md).
+"""
+
+import argparse
+import json
+import os
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyswarm.common.log import configure, get_logger
+from pyswarm.common.node_config.parse import ParsedConfig, complete, read_given, read_text
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.paths import NodePaths
+
+log = get_logger(__name__)
+
+REMEDY = "Correct the file, then restart pyswarmd: `pyswarmd --validate` checks it."
+
+
+def load_startup_settings(paths: NodePaths, *, component: str) -> NodeSettings:
+    """Return the settings for a starting daemon, configure logging from them, and log the file's errors."""
+    written = _read_config(paths.config_file)
+    saved = _read_saved(paths.settings_in_force)
+    reading = _choose(written, saved)
+    configure(component=component, level=reading.settings.log_level)
+    for mistake in written.mistakes:
+        log.error("config.toml has a mistake", file=paths.config_file, mistake=mistake, remedy=REMEDY)
+    if saved is None or reading.given != saved.given:
+        _save(paths.settings_in_force, reading)
+    return reading.settings
+
+
+def peek_startup_settings(paths: NodePaths) -> NodeSettings:
+    """Return the same settings as `load_startup_settings`, without logging or writing anything."""
+    return _choose(_read_config(paths.config_file), _read_saved(paths.settings_in_force)).settings
+
+
+def _choose(written: ParsedConfig, saved: ParsedConfig | None) -> ParsedConfig:
+    return written if not written.mistakes or saved is None else saved
+
+
+def check_settings(paths: NodePaths) -> None:
+    """Raise InvalidArgument that names the file and all its mistakes."""
+    if mistakes := _read_config(paths.config_file).mistakes:
+        raise InvalidArgument(f"{paths.config_file}: " + "\n".join(mistakes), remedy="Correct the file and try again.")
+
+
+@dataclass(frozen=True)
+class SettingsInForce:
+    """`settings` are by key, as written in the file. `warnings` report where the file differs from them."""
+
+    settings: dict[str, object]
+    warnings: tuple[str, ...] = ()
+
+
+def settings_in_force(paths: NodePaths) -> SettingsInForce:
+    """Return what this node's daemons were last started with."""
+    written, saved = _read_config(paths.config_file), _read_saved(paths.settings_in_force)
+    in_force = written if saved is None else saved
+    if written.mistakes:
+        wrong = (f"{paths.config_file}: {mistake}" for mistake in written.mistakes)
+        warnings: tuple[str, ...] = (*wrong, f"Until it is right, this node keeps the settings shown here. {REMEDY}")
+    elif written.settings != in_force.settings:
+        warnings = (f"{paths.config_file} has changed: restart pyswarmd to have it in force.",)
+    else:
+        warnings = ()
+    return SettingsInForce(complete(in_force.given), warnings)
+
+
+def _read_config(file: Path) -> ParsedConfig:
+    try:
+        return read_text(file.read_bytes())
+    except FileNotFoundError:
+        return read_given({})
+    except OSError as error:
+        reading = read_given({})
+        return ParsedConfig(reading.settings, reading.given, (f"it cannot be read: {error.strerror}",))
+
+
+def _read_saved(file: Path) -> ParsedConfig | None:
+    """Return the settings last in force; None if no daemon of this version has run, or the file is damaged."""
+    try:
+        reading = read_given(json.loads(file.read_bytes()))
+    except (OSError, ValueError, AttributeError):
+        return None
+    return reading
+
+
+def _save(file: Path, reading: ParsedConfig) -> None:
+    """Save the settings in force for the next start. A failure is only logged."""
+    temporary = file.with_suffix(f".{os.getpid()}")
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with temporary.open("w") as output:
+            json.dump(dict(reading.given), output, indent=1)
+            output.flush()
+            os.fsync(output.fileno())
+        temporary.rename(file)
+    except OSError as error:
+        with suppress(OSError):
+            temporary.unlink()
+        log.warning("failed to save the config.toml settings in force", file=file, reason=error)
+
+
+def main() -> None:
+    """Validate the file; `pyswarmd --validate` runs this."""
+    parser = argparse.ArgumentParser(description="check config.toml")
+    parser.add_argument("--root", default=None, help="where state and sockets live (PYSWARM_ROOT, /)")
+    paths = NodePaths.from_environment(parser.parse_args().root)
+    try:
+        check_settings(paths)
+    except InvalidArgument as error:
+        sys.exit(str(error))
+    print(f"{paths.config_file} is right" if paths.config_file.exists() else f"{paths.config_file} does not exist")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,168 @@
+"""Validators for the values in `config.toml`. Each returns the parsed value, or raises ValueError."""
+
+import ipaddress
+from collections.abc import Callable
+from pathlib import PurePosixPath
+
+from pyswarm.common.specs.generic_resources import parse_inventory
+from pyswarm.common.values.capability_names import CAPABILITIES
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.resources import GenericResource
+
+Check = Callable[[object], object]
+
+SECONDS_MAX = 86_400.0
+
+_LOG_LEVELS = ("debug", "info", "warning", "error", "critical", "warn", "fatal", "notset")
+"""The last three are aliases from Python's logging, which the first release accepted."""
+
+
+def texts(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(isinstance(text, str) for text in value):
+        raise ValueError("not a list of texts")
+    return tuple(value)
+
+
+def labels(value: object) -> tuple[tuple[str, str], ...]:
+    pairs = [text.partition("=")[::2] for text in texts(value)]
+    if not all(name for name, _ in pairs):
+        raise ValueError("a label has no name")
+    return tuple(dict(pairs).items())
+
+
+def generic_resources(value: object) -> tuple[GenericResource, ...]:
+    try:
+        return parse_inventory(texts(value))
+    except InvalidArgument as error:
+        raise ValueError(error.message) from error
+
+
+def devices(value: object) -> tuple[str, ...]:
+    entries = tuple(text.rstrip("/") for text in texts(value))
+    if not all(text == "*" or "/" in text or text[:2] in ("a ", "b ", "c ") for text in entries):
+        raise ValueError("neither a path, a name nor a rule")
+    return entries
+
+
+def capabilities(value: object) -> tuple[str, ...]:
+    names = tuple(text.upper().removeprefix("CAP_") for text in texts(value))
+    if not set(names) <= {"ALL", *CAPABILITIES}:
+        raise ValueError("no capability")
+    return names
+
+
+def namespaces(value: object) -> tuple[str, ...]:
+    if not set(texts(value)) <= {"pid", "ipc", "uts", "cgroup"}:
+        raise ValueError("no namespace")
+    return texts(value)
+
+
+def log_level(value: object) -> str:
+    if not isinstance(value, str) or value.lower() not in _LOG_LEVELS:
+        raise ValueError("no log level")
+    return value.lower()
+
+
+def relative_path(value: object) -> str:
+    path = PurePosixPath(value if isinstance(value, str) else "")
+    if path.is_absolute() or ".." in path.parts or not path.parts:
+        raise ValueError("not a relative path")
+    return str(path)
+
+
+def yes_or_no(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ValueError("neither true nor false")
+    return value
+
+
+def subnet(value: object) -> str:
+    return str(ipaddress.IPv4Network(value)) if isinstance(value, str) and value else _nothing(value)
+
+
+def _nothing(value: object) -> str:
+    if value != "":
+        raise ValueError("not a text")
+    return ""
+
+
+def bit(value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 32:
+        raise ValueError("no bit of a mark")
+    return value
+
+
+def rate(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not (value == 0 or 1 <= value < 1e9):
+        raise ValueError("no rate")
+    return float(value)
+
+
+def percent(value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 100:
+        raise ValueError("no share of a disk")
+    return value
+
+
+def count_or_auto(value: object) -> int | None:
+    if value == "auto":
+        return None
+    if isinstance(value, bool) or not isinstance(value, int) or value < 0:
+        raise ValueError("not a whole number")
+    return value
+
+
+def size_or_auto(value: object) -> int | None:
+    if not isinstance(value, str) or value == "auto":
+        return count_or_auto(value)
+    # Imported late: it loads `decimal`, which no daemon needs for the default.
+    from pyswarm.common.values.units import parse_bytes
+
+    try:
+        return parse_bytes(value)
+    except InvalidArgument as error:
+        raise ValueError(error.message) from error
+
+
+def cpus(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1e6:
+        raise ValueError("not a number of CPUs")
+    return float(value)
+
+
+def seconds(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= SECONDS_MAX:
+        raise ValueError("no number of seconds")
+    return float(value)
+
+
+def range_of_seconds(value: object) -> tuple[float, float]:
+    if not isinstance(value, list) or len(value) != 2:
+        raise ValueError("not two numbers")
+    low, high = map(seconds, value)
+    if low >= high:
+        raise ValueError("the smaller one comes first")
+    return low, high
+
+
+def text(value: object) -> str:
+    if not isinstance(value, str) or not value.isprintable():
+        raise ValueError("not a text")
+    return value
+
+
+def api_version(value: object) -> str:
+    if value not in [f"1.{minor}" for minor in range(24, 45)]:
+        raise ValueError("no version of Docker's API that is served")
+    return str(value)
+
+
+def address_and_port(value: object) -> str:
+    if not isinstance(value, str) or not value:
+        return _nothing(value)
+    host, _, port = value.rpartition(":")
+    if not (port.isascii() and port.isdecimal() and 0 < int(port) < 65536):
+        raise ValueError("no port")
+    if host.startswith("[") and host.endswith("]"):
+        return f"[{ipaddress.IPv6Address(host[1:-1])}]:{int(port)}"
+    return f"{ipaddress.IPv4Address(host)}:{int(port)}"

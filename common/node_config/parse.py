@@ -1,0 +1,138 @@
+"""Parse `config.toml` strictly, and report every error with its correction.
+
+Pure. common/node/settings_file.py decides what a daemon does with a file that has errors.
+"""
+
+import json
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from pyswarm.common.node_config.schema import KEYS, Key, NodeSettings
+from pyswarm.common.values.text_encoding import encoding_of
+
+_SECTIONS = frozenset(key.about.section for key in KEYS.values()) - {""}
+
+Given = Mapping[str, object]
+"""Settings by name, as they are written in the file."""
+
+
+@dataclass(frozen=True)
+class ParsedConfig:
+    """`given` holds the file's valid keys, and `settings` the record built from them."""
+
+    settings: NodeSettings
+    given: Given
+    mistakes: tuple[str, ...] = ()
+
+
+def read_text(content: bytes) -> ParsedConfig:
+    """Read what the file holds."""
+    text = ""
+    try:
+        text = _decoded(content)
+        document = tomllib.loads(text)
+    except RecursionError:
+        return ParsedConfig(settings_of({}), {}, ("it is not TOML: too many brackets in each other",))
+    except ValueError as error:
+        return ParsedConfig(settings_of({}), {}, (f"it is not TOML: {error}{_line_of(error, text)}",))
+    return read_given(dict(_settings_in(document)))
+
+
+def read_given(written: Given) -> ParsedConfig:
+    """Validate settings by name. Invalid ones count as not given."""
+    given, mistakes = {}, []
+    for name, value in written.items():
+        key = KEYS.get(name)
+        if key is None:
+            mistakes.append(_unknown(name))
+        elif (mistake := _mistake_in(key, value)) is not None:
+            mistakes.append(mistake)
+        else:
+            given[name] = value
+    settings = settings_of(given)
+    if settings.heartbeat_seconds * 3 >= settings.election_seconds[0]:
+        mistakes.append(
+            f"raft.heartbeat-seconds {settings.heartbeat_seconds:g} does not fit raft.election-seconds "
+            f"{list(settings.election_seconds)}: the shorter election time must be more than three heartbeats"
+        )
+        given = {name: value for name, value in given.items() if not name.startswith("raft.")}
+        settings = settings_of(given)
+    return ParsedConfig(settings, given, tuple(mistakes))
+
+
+def settings_of(given: Given) -> NodeSettings:
+    """Return the record for valid settings, with defaults for those not given."""
+    values: dict[str, Any] = {key.field: key.about.read(given.get(name, key.about.usual)) for name, key in KEYS.items()}
+    return NodeSettings(**values)
+
+
+DEFAULT_SETTINGS = settings_of({})
+
+
+def complete(given: Given) -> dict[str, object]:
+    """Return every setting by name, with defaults for those not given."""
+    return {name: given.get(name, key.about.usual) for name, key in KEYS.items()}
+
+
+def _line_of(error: ValueError, text: str) -> str:
+    """Return the line that an error names by number; showing it makes typographic quotes easier to spot."""
+    named = re.search(r"at line (\d+)", str(error))
+    if named is None:
+        return ""
+    line = text.split("\n")[int(named[1]) - 1].strip()
+    return f" in `{line}`"
+
+
+def as_toml(value: object) -> str:
+    """Return a setting's value in TOML syntax, which for these values equals JSON."""
+    return json.dumps(value, default=str, ensure_ascii=False)
+
+
+def _decoded(content: bytes) -> str:
+    """Normalize the text for TOML.
+
+    Windows editors write other line endings, a BOM or UTF-16, and text copied from web pages has no-break spaces.
+    """
+    text = content.decode(encoding_of(content))
+    return text.replace("\r\n", "\n").replace("\r", "\n").replace("\N{NO-BREAK SPACE}", " ")
+
+
+def _settings_in(document: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    for name, value in document.items():
+        if name in KEYS or not isinstance(value, dict):
+            yield name, value
+        elif value:
+            yield from ((f"{name}.{inner}", content) for inner, content in value.items())
+        elif name not in _SECTIONS:
+            yield name, value
+
+
+def _mistake_in(key: Key, value: object) -> str | None:
+    try:
+        key.about.read(value)
+    except ValueError:
+        return f"{key.name} cannot be {as_toml(value)}: write {key.about.allowed}"
+    return None
+
+
+def _unknown(name: str) -> str:
+    """Return the error for an unknown setting, with a suggestion."""
+    if name in _SECTIONS:
+        return f"{name} is a section: write [{name}], and its settings below"
+    section, _, last = name.rpartition(".")
+    by_last = {key.rpartition(".")[2]: key for key in KEYS}
+    # Imported lazily: every daemon reads settings, and unknown ones are rare.
+    from difflib import get_close_matches
+
+    near = get_close_matches(last.lower().replace("_", "-"), by_last, n=1)
+    if not near:
+        return f"there is no setting {name}"
+    meant = by_last[near[0]]
+    right = meant.rpartition(".")[0]
+    if near[0] != last or right == section:
+        return f"there is no setting {name}: did you mean {meant}?"
+    place = f"below [{right}]" if right else f"above [{section}] and every other section"
+    return f"there is no setting {name}: write {last} {place}"

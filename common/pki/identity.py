@@ -1,0 +1,74 @@
+"""Node identity in a certificate's subject: node id (CN), role (OU) and cluster id (O). Pure."""
+
+from functools import lru_cache
+
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+from msgspec import Struct
+
+from pyswarm.common.pki.roles import OU_OF_ROLE
+from pyswarm.proto.errors import CLOCKS, PermissionDenied
+from pyswarm.proto.model.states import Role
+
+_ROLE_OF_OU = {ou: role for role, ou in OU_OF_ROLE.items()}
+
+
+class CertificateExpired(PermissionDenied):
+    """The certificate's validity period has ended."""
+
+
+class NodeIdentity(Struct, frozen=True):
+    node_id: str
+    role: Role
+    cluster_id: str
+
+
+def subject(identity: NodeIdentity) -> x509.Name:
+    """Return the certificate subject that carries an identity."""
+    return x509.Name(
+        [
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.cluster_id),
+            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, OU_OF_ROLE[identity.role]),
+            x509.NameAttribute(NameOID.COMMON_NAME, identity.node_id),
+        ]
+    )
+
+
+@lru_cache(maxsize=8192)
+def identity_of(certificate_pem: bytes) -> NodeIdentity:
+    """Return the identity in a certificate whose chain was verified already. Raises PermissionDenied for others."""
+    return identity_of_subject(x509.load_pem_x509_certificate(certificate_pem).subject)
+
+
+@lru_cache(maxsize=8192)
+def expiry_of(certificate_pem: bytes) -> float:
+    """Return when a certificate ends, in seconds since the epoch."""
+    return x509.load_pem_x509_certificate(certificate_pem).not_valid_after_utc.timestamp()
+
+
+def is_valid_at(certificate_pem: bytes, now: float) -> bool:
+    return issued_at_of(certificate_pem) <= now <= expiry_of(certificate_pem)
+
+
+def check_time(certificate_pem: bytes, *, now: float) -> None:
+    """Raise PermissionDenied for a certificate that is not valid at `now`; CertificateExpired when it was."""
+    if now < issued_at_of(certificate_pem):
+        raise PermissionDenied("its certificate is not valid yet", remedy=CLOCKS)
+    if now > expiry_of(certificate_pem):
+        raise CertificateExpired("its certificate has expired", remedy=CLOCKS)
+
+
+@lru_cache(maxsize=8192)
+def issued_at_of(certificate_pem: bytes) -> float:
+    """Return when a certificate begins, in seconds since the epoch."""
+    return x509.load_pem_x509_certificate(certificate_pem).not_valid_before_utc.timestamp()
+
+
+def identity_of_subject(name: x509.Name) -> NodeIdentity:
+    """Return the identity in a subject. Raises PermissionDenied when it is not a node's."""
+    values = {attribute.oid: str(attribute.value) for attribute in name}
+    role = _ROLE_OF_OU.get(values.get(NameOID.ORGANIZATIONAL_UNIT_NAME, ""))
+    node_id, cluster_id = values.get(NameOID.COMMON_NAME), values.get(NameOID.ORGANIZATION_NAME)
+    if role is None or not node_id or not cluster_id:
+        raise PermissionDenied(f"the certificate of {name.rfc4514_string()} is not a node's")
+    return NodeIdentity(node_id, role, cluster_id)

@@ -1,0 +1,141 @@
+"""Which storage a task's mounts write, and when one writer must wait for another (pure).
+
+The scheduler (`manager/scheduler/writers.py`), the agent (`worker/agent/tasks/writer_guard.py`) and the warnings
+(`manager/explain/volume_warnings.py`) all apply this one rule.
+"""
+
+import posixpath
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum
+from typing import Final, NamedTuple
+
+from pyswarm.common.specs.volume_options import LOCAL, binds
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.proto.model.spec import Mount, TaskSpec
+from pyswarm.proto.model.states import MountType
+
+EXCLUSIVE_MOUNTS: Final = "exclusive-mounts"
+"""In `NodeDescription.features`: the agent understands and enforces `Mount.exclusive`."""
+
+_KERNEL_DIRECTORIES: Final = ("/dev/", "/proc/", "/sys/")
+_NODE_FILE_SYSTEMS: Final = frozenset({"tmpfs", "ramfs", "overlay"})
+
+
+class Scope(Enum):
+    """Which tasks reach the same data through one key."""
+
+    NODE = "those on one node"
+    HOST_PATH = "those on one node, and perhaps others: the administrator may have mounted a server there"
+    CLUSTER = "those on any node"
+
+
+class Claim(NamedTuple):
+    """Write access to the storage `key`, or to its directory `subpath`. `label` names the storage in messages."""
+
+    key: str
+    scope: Scope
+    label: str
+    subpath: str = ""
+    is_exclusive: bool = False
+
+    def overlaps(self, other: "Claim") -> bool:
+        return self.key == other.key and (
+            self.subpath.startswith(other.subpath) or other.subpath.startswith(self.subpath)
+        )
+
+
+class Writer(NamedTuple):
+    """A task or container that writes storage. `service` is a name, so that it outlives `service rm`.
+
+    `is_stopping`: it was asked to stop. `is_removed`: in addition, its slot or its whole service is gone.
+    """
+
+    id: str
+    service: str
+    slot: int
+    claims: tuple[Claim, ...]
+    node_id: str = ""
+    is_stopping: bool = False
+    is_removed: bool = False
+
+    @property
+    def slot_key(self) -> tuple[str, int | str]:
+        return self.service, self.slot or self.node_id
+
+
+def claims_of(mounts: Iterable[Mount], values: Mapping[str, str]) -> tuple[Claim, ...]:
+    """Return what the mounts write. Placeholders that `values` lacks stay in the keys."""
+    return tuple(claim for mount in mounts if writes_data(mount) for claim in _mount_claims(mount, values))
+
+
+def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
+    """Return the claim of `waiter` that must wait until `holder` has stopped, if both reach the same storage.
+
+    Without `exclusive`, a task waits only for writers that are on their way out anyway.
+    """
+    is_leaving = holder.is_removed or (holder.is_stopping and holder.slot_key == waiter.slot_key)
+    for claim in waiter.claims:
+        for held in holder.claims:
+            if claim.overlaps(held) and (is_leaving or claim.is_exclusive or held.is_exclusive):
+                return claim._replace(is_exclusive=claim.is_exclusive or held.is_exclusive)
+    return None
+
+
+def writes_data(mount: Mount) -> bool:
+    """Whether another task could write the same files. Sockets and the kernel's file systems hold no data."""
+    if mount.read_only or not mount.source:
+        return False
+    if mount.type is MountType.BIND and not mount.exclusive:
+        return not mount.source.endswith(".sock") and not f"{mount.source}/".startswith(_KERNEL_DIRECTORIES)
+    return True
+
+
+def has_writable_mount(task_spec: TaskSpec) -> bool:
+    return any(map(writes_data, task_spec.container_spec.mounts))
+
+
+def has_exclusive_mount(task_spec: TaskSpec) -> bool:
+    return any(mount.exclusive for mount in task_spec.container_spec.mounts)
+
+
+def slot_values(service_name: str, slot: int | None = None) -> dict[str, str]:
+    """Return the values of the placeholders that all tasks of a service, or of one slot, have in common."""
+    return {".Service.Name": service_name} | ({} if slot is None else {".Task.Slot": str(slot)})
+
+
+def _mount_claims(mount: Mount, values: Mapping[str, str]) -> Iterator[Claim]:
+    source = expand_placeholders(mount.source, values)
+    if mount.type is MountType.BIND:
+        path = _normalized(source)
+        yield Claim(f"path {path}", Scope.HOST_PATH, f"host path {path}", is_exclusive=mount.exclusive)
+        return
+    subpath = _normalized(mount.subpath).rstrip("/") + "/"
+    by_name = Claim(f"volume {source}", Scope.NODE, f"volume {source}", subpath, mount.exclusive)
+    # Volumes of different names may have the same backing storage, and others may mount this one by its name alone.
+    if backing := _backing_storage(mount, source, values):
+        yield by_name._replace(key=backing[0], scope=backing[1])
+    yield by_name
+
+
+def _backing_storage(mount: Mount, name: str, values: Mapping[str, str]) -> tuple[str, Scope] | None:
+    """Return the key and scope of what a volume's driver or options mount; None if it has no such storage."""
+    if mount.volume is None:
+        return None
+    options = {option: expand_placeholders(text, values) for option, text in mount.volume.options.items()}
+    device = options.get("device", "")
+    if mount.volume.driver not in ("", LOCAL):
+        key = f"plugin {mount.volume.driver} {name}"
+    elif not device or options.get("type") in _NODE_FILE_SYSTEMS:
+        return None
+    elif binds(options):
+        return f"path {_normalized(device)}", Scope.HOST_PATH
+    elif device.startswith("/dev/"):
+        return f"disk {device}", Scope.NODE
+    else:
+        addresses = [each[5:] for each in options.get("o", "").split(",") if each.startswith("addr=")]
+        key = f"server {addresses[0] if addresses and device.startswith(':') else ''}{device.rstrip('/')}"
+    return key, Scope.NODE if ".Node.ID" in key or ".Node.Hostname" in key else Scope.CLUSTER
+
+
+def _normalized(path: str) -> str:
+    return posixpath.normpath(f"/{path.lstrip('/')}")

@@ -1,0 +1,185 @@
+"""Resolve what a user typed to a task or a container (pure). Every command and Docker's API use this one rule.
+
+In order of precedence, a reference is:
+
+1. a full id: the task's or the container's, or the 64 digits under which Docker's API shows a task's container;
+2. a full name, with or without a leading slash: `NAME`, or `SERVICE.SLOT.TASK_ID`;
+3. a slot, `SERVICE.SLOT`, which means its current task. SERVICE is a name or an id; for a global task SLOT is the
+   node's id, hostname or name;
+4. a prefix of an id, alone or as `SERVICE.SLOT.PREFIX`.
+
+The forms with a service may end in `@NODE`, as the prefixes of `service logs` do.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.values.container_name import container_name
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import runtime_pb2
+
+if TYPE_CHECKING:
+    from pyswarm.proto.model.objects import Node, Service, Task
+
+_LISTED_MAX: Final = 5
+_HEXADECIMAL: Final = re.compile(r"[0-9a-f]{1,64}")
+_LONG_ID_LENGTH: Final = 64
+_GLOBAL_SLOT: Final = "0"
+"""What `docker service logs` prints as the slot of a global task."""
+
+
+class Candidate(NamedTuple):
+    """A task or a container. A standalone container has only an id and a name."""
+
+    id: str
+    name: str
+    services: tuple[str, ...] = ()
+    slots: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    """These three hold every spelling of the task's service, slot and node."""
+    other_slots: tuple[str, ...] = ()
+    """A job's slot in the other numbering (see `task_candidate`), which counts when `slots` match nothing."""
+    rank: tuple[float, ...] = ()
+    """The task with the highest rank in a slot is its current one."""
+
+    @property
+    def slot_name(self) -> str:
+        return self.name.removesuffix(f".{self.id}")
+
+
+def resolve(reference: str, candidates: Sequence[Candidate]) -> Candidate | None:
+    """Return the candidate that `reference` means, or None. Raises InvalidArgument if it is ambiguous."""
+    bare = reference.removeprefix("/")
+    if not bare:
+        return None
+    for matches in _matches_by_precedence(bare, candidates):
+        if len(matches) > 1:
+            raise _ambiguous(reference, matches)
+        if matches:
+            return matches[0]
+    return None
+
+
+def is_slot_reference(reference: str, candidate: Candidate) -> bool:
+    """Whether `reference` names the candidate's slot, and so would move on to a task that replaces it."""
+    return bool(_in_slot(reference.removeprefix("/"), [candidate]))
+
+
+def any_refers_to(references: Iterable[str], candidate: Candidate) -> bool:
+    """For filters, which test one object at a time: a slot matches each of its tasks, and `@NODE` is ignored."""
+    return any(resolve(reference.partition("@")[0], [candidate]) for reference in references)
+
+
+def service_in(reference: str) -> str:
+    """Return the service that a reference begins with; "" for an id or a plain name."""
+    service, slot, _ = _split(reference.removeprefix("/"))
+    return service if slot else ""
+
+
+def id_in(reference: str) -> str:
+    """Return the part of a reference that may be a task's id, or a prefix of one."""
+    return reference.removeprefix("/").partition("@")[0].rpartition(".")[2]
+
+
+def may_be_shown_id(reference: str) -> bool:
+    """Whether it could be a prefix of an id that Docker's API shows."""
+    return _HEXADECIMAL.fullmatch(reference) is not None
+
+
+def task_candidate(
+    task: "Task", service: "Service | None", node: "Node | None", *, former_name: str = "", docker_slots: bool = False
+) -> Candidate:
+    """`former_name` is that of a service that has been removed.
+
+    Docker's API numbers the slots of a replicated job from 0, and pyswarm from 1: `docker_slots` says which is meant.
+    """
+    service_name = service.spec.name if service is not None else former_name or task.service_id
+    node_names = (task.node_id, node.description.hostname, node.spec.name) if node is not None else (task.node_id,)
+    nodes = tuple(filter(None, node_names))
+    slots = other_slots = _slot_spellings(task.slot, nodes)
+    if service is not None and service.spec.mode.replicated_job is not None and task.slot:
+        from_zero = _slot_spellings(task.slot - 1, nodes)
+        slots, other_slots = (from_zero, slots) if docker_slots else (slots, from_zero)
+    # After a failed start-first update the newest task is dead, and the one before it still serves.
+    rank = (task.desired_state <= TaskState.COMPLETE, task.job_iteration, task.attempt, task.created_at, task.version)
+    name = f"{service_name}.{task.slot or task.node_id}.{task.id}"
+    return Candidate(task.id, name, (service_name, task.service_id), slots, nodes, other_slots, rank)
+
+
+def container_candidate(container: runtime_pb2.Container, *, hostname: str = "") -> Candidate:
+    """`hostname` is that of the container's node."""
+    labels = container.config.labels
+    candidate = named_candidate(
+        container.id,
+        container_name(container.id, container.config),
+        service_id=labels.get("pyswarm.service", ""),
+        nodes=(labels.get("pyswarm.node", ""), hostname),
+    )
+    is_running = container.state in (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
+    return candidate._replace(rank=(is_running, container.created_at))
+
+
+def named_candidate(id: str, name: str, *, service_id: str = "", nodes: Iterable[str] = ()) -> Candidate:
+    """Return a candidate of which little more than the name is known. A task's is `SERVICE.SLOT.ID`."""
+    if not name.endswith(f".{id}"):
+        return Candidate(id, name)
+    service_name, _, slot = name.removesuffix(f".{id}").partition(".")
+    node_names = tuple(filter(None, nodes))
+    slots = (slot,) if slot.isdigit() else (slot, *node_names, _GLOBAL_SLOT)
+    return Candidate(id, name, tuple(filter(None, (service_name, service_id))), slots, node_names)
+
+
+def _matches_by_precedence(reference: str, candidates: Sequence[Candidate]) -> Iterator[list[Candidate]]:
+    is_hexadecimal = may_be_shown_id(reference)
+    is_long_id = is_hexadecimal and len(reference) == _LONG_ID_LENGTH
+    yield [each for each in candidates if each.id == reference or (is_long_id and shown_id(each.id) == reference)]
+    yield [each for each in candidates if each.name == reference]
+    by_rank = sorted(_in_slot(reference, candidates), key=lambda each: (each.rank, each.id))
+    yield list({each.slot_name: each for each in by_rank}.values())
+    yield _with_task_prefix(reference, candidates) or [
+        each
+        for each in candidates
+        if each.id.startswith(reference) or (is_hexadecimal and shown_id(each.id).startswith(reference))
+    ]
+
+
+def _in_slot(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:
+    service, slot, node = _split(reference)
+    tasks = list(_of_service(service, node, candidates))
+    return [each for each in tasks if slot in each.slots] or [each for each in tasks if slot in each.other_slots]
+
+
+def _with_task_prefix(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:
+    service, rest, node = _split(reference)
+    slot, _, prefix = rest.rpartition(".")
+    return [
+        each
+        for each in _of_service(service, node, candidates)
+        if prefix and each.id.startswith(prefix) and (slot in each.slots or slot in each.other_slots)
+    ]
+
+
+def _of_service(service: str, node: str, candidates: Sequence[Candidate]) -> Iterator[Candidate]:
+    return (each for each in candidates if service in each.services and (not node or node in each.nodes))
+
+
+def _split(reference: str) -> tuple[str, str, str]:
+    """Split `SERVICE.REST@NODE`. A service's name has no dot; a hostname may."""
+    name, _, node = reference.partition("@")
+    service, _, rest = name.partition(".")
+    return service, rest, node
+
+
+def _slot_spellings(slot: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
+    return (str(slot),) if slot else (*nodes, _GLOBAL_SLOT)
+
+
+def _ambiguous(reference: str, matches: Sequence[Candidate]) -> InvalidArgument:
+    labels = sorted(each.name if each.name.endswith(each.id) else f"{each.name} ({each.id[:12]})" for each in matches)
+    more = f" and {len(labels) - _LISTED_MAX} more" if len(labels) > _LISTED_MAX else ""
+    # Clients of Docker's API look for these words.
+    cause = f"{reference} is ambiguous" if "." in reference else f"Multiple IDs found with provided prefix: {reference}"
+    return InvalidArgument(cause, remedy=f"Give one of: {', '.join(labels[:_LISTED_MAX])}{more}.")

@@ -1,0 +1,27 @@
+"""Parse and validate the canary steps of an update, such as `1,25%` (pure)."""
+
+from collections.abc import Iterator, Sequence
+
+from pyswarm.common.validation.problems import Problem
+from pyswarm.common.values.units import whole_number
+
+REMEDY = "Write numbers of tasks or shares of them, growing: 1,25%."
+
+
+def parse_canary(text: str) -> tuple[str, ...]:
+    """Return the steps in `1,25%`, or none for an empty text. They are validated with the spec."""
+    return tuple(step.strip() for step in text.split(",")) if text.strip() else ()
+
+
+def canary_problems(what: str, steps: Sequence[str]) -> Iterator[Problem]:
+    """Yield what is wrong with the steps of an update."""
+    sizes: dict[bool, list[int]] = {True: [], False: []}
+    for step in steps:
+        is_share = step.endswith("%")
+        number = whole_number(step.removesuffix("%"), most=100 if is_share else 1_000_000)
+        if not number:
+            yield Problem(f"the {what}'s canary step {step!r} is none", REMEDY)
+            return
+        sizes[is_share].append(number)
+    if any(numbers != sorted(set(numbers)) for numbers in sizes.values()):
+        yield Problem(f"the {what}'s canary steps {', '.join(steps)} do not grow", REMEDY)

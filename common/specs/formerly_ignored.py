@@ -1,0 +1,60 @@
+"""Service keys that `docker stack deploy` and pyswarm's first release ignore with a warning (pure).
+
+Files with these keys deploy there, so they must not get stuck here: such a key is applied where a node allows it, and
+otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.privileges import with_records
+from pyswarm.proto.model.confinement import CDI, Confinement, Tuning
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+
+_FIELDS: Final = {
+    "privileged": ("privileged",),
+    "devices": ("devices",),
+    "shm_size": ("shm_size_bytes",),
+    "ipc": ("ipc_namespace",),
+    "pid": ("pid_namespace",),
+    "security_opt": ("seccomp", "apparmor", "own_paths"),
+}
+"""The fields of `Confinement` that each key sets."""
+KEYS: Final = (*_FIELDS, "no-new-privileges", "domainname", "cgroup_parent", "create_host_path")
+_EMPTY: Final = ContainerSpec()
+
+
+def parts_of(container: ContainerSpec) -> dict[str, ContainerSpec]:
+    """Return, for each such key that the container uses, a spec with only that key set."""
+    parts = {key: _copied(key, container, _EMPTY) for key in KEYS}
+    return {key: part for key, part in parts.items() if part != _EMPTY}
+
+
+def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
+    """Return the container with these keys ignored."""
+    for key in keys:
+        container = _copied(key, _EMPTY, container)
+    return container
+
+
+def _copied(key: str, source: ContainerSpec, target: ContainerSpec) -> ContainerSpec:
+    """Return `target` with what `source` has for one key."""
+    if key == "domainname":
+        return replace(target, domainname=source.domainname)
+    if key == "no-new-privileges":
+        return replace(target, new_privileges=source.new_privileges)
+    if key == "create_host_path":
+        kept = (replace(mount, create_source=False) for mount in target.mounts)
+        return replace(target, mounts=(*kept, *(Mount(create_source=True) for m in source.mounts if m.create_source)))
+    given, confinement = source.confinement or Confinement(), target.confinement or Confinement()
+    tuning = target.tuning or Tuning()
+    if key == "cgroup_parent":
+        tuning = replace(tuning, cgroup_parent=(source.tuning or Tuning()).cgroup_parent)
+    if key == "devices":
+        others = (each for each in confinement.device_requests if each.driver != CDI)
+        named = (each for each in given.device_requests if each.driver == CDI)
+        confinement = replace(confinement, device_requests=(*named, *others))
+    confinement = replace(confinement, **{field: getattr(given, field) for field in _FIELDS.get(key, ())})
+    return with_records(target, confinement, tuning)

@@ -1,0 +1,149 @@
+"""The privileges that a task needs beyond an ordinary container, and whether a node's policy allows them (pure).
+
+The scheduler uses this for placement, and the agent enforces it whatever a manager sends. Standalone containers are
+exempt, because creating one requires root on the node.
+"""
+
+import json
+import posixpath
+from collections.abc import Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
+from pyswarm.proto.model.confinement import CDI, GPU, OF_THE_NODE, Allowance, Confinement, Tuning
+from pyswarm.proto.model.objects import NodeDescription
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+
+NO_GPUS: Final = "no GPUs"
+TOO_OLD: Final = "pyswarm too old for these settings"
+
+
+class Privilege(NamedTuple):
+    """`setting` is the field of `Allowance` that grants it, and `entry` the value that a list field must contain.
+
+    Without a setting, any agent that supports node policies is enough.
+    """
+
+    setting: str = ""
+    entry: str = ""
+
+    def __str__(self) -> str:
+        kind = {"devices": "device", "capabilities": "capability", "namespaces": "the node's namespace"}
+        return f"{kind[self.setting]} {self.entry}" if self.entry else self.setting.replace("_", "-")
+
+
+def privileges_of(container: ContainerSpec) -> tuple[Privilege, ...]:
+    """Return the distinct privileges that a task with this container needs."""
+    is_plain = container.confinement is None and container.tuning is None and not container.mounts
+    if is_plain and not (container.capability_add or container.new_privileges or container.domainname):
+        return ()
+    return tuple(dict.fromkeys(_privileges(container)))
+
+
+def denied_privileges(privileges: Sequence[Privilege], node: NodeDescription) -> tuple[Privilege, ...]:
+    """Return the privileges that a node does not allow, or has no GPU for."""
+    policy = node.allowance
+    if policy is None:  # an agent from before node policies: it grants any capability and supports nothing else
+        return tuple(privilege for privilege in privileges if privilege.setting != "capabilities")
+    return tuple(
+        privilege
+        for privilege in privileges
+        if not _allows(policy, privilege) or (privilege.setting == "gpus" and not _has_gpus(node))
+    )
+
+
+def denial_reason(privileges: Sequence[Privilege], node: NodeDescription) -> str:
+    """Return a short reason why a node rejects a task with these privileges, or "" if it accepts it."""
+    lacking = denied_privileges(privileges, node)
+    if not lacking:
+        return ""
+    if node.allowance is None:
+        return TOO_OLD
+    forbidden = [str(privilege) for privilege in lacking if not _allows(node.allowance, privilege)]
+    return f"{', '.join(forbidden)} not allowed" if forbidden else NO_GPUS
+
+
+def remedy_for(privileges: Sequence[Privilege], node: NodeDescription, name: str) -> str:
+    """Return what to change on the node `name`, which denies some of these privileges."""
+    policy = node.allowance
+    if policy is None:
+        return f"Upgrade pyswarm on {name} and on all managers."
+    entries: dict[str, list[str]] = {}
+    for privilege in privileges:
+        if not _allows(policy, privilege):
+            entries.setdefault(privilege.setting, []).append(privilege.entry)
+    if not entries:
+        return f"Give {name} a GPU with its driver, and restart pyswarmd there."
+    values = {key: [*getattr(policy, key), *new] if new[0] else True for key, new in entries.items()}
+    lines = " and ".join(f"`{key.replace('_', '-')} = {json.dumps(value)}`" for key, value in values.items())
+    return f"Write {lines} below [services] in /etc/pyswarm/config.toml of {name}, and restart pyswarmd there."
+
+
+def with_records(container: ContainerSpec, confinement: Confinement, tuning: Tuning) -> ContainerSpec:
+    """Return the container with both records set, or None for a record that has only defaults."""
+    return replace(
+        container,
+        confinement=None if confinement == Confinement() else confinement,
+        tuning=None if tuning == Tuning() else tuning,
+    )
+
+
+def _allows(policy: Allowance, privilege: Privilege) -> bool:
+    if policy.privileged or not privilege.setting:
+        return True
+    granted = getattr(policy, privilege.setting)
+    if privilege.setting == "devices":
+        return any(fnmatchcase(privilege.entry, each) or privilege.entry.startswith(f"{each}/") for each in granted)
+    return (privilege.entry in granted or "ALL" in granted) if privilege.entry else bool(granted)
+
+
+def _has_gpus(node: NodeDescription) -> bool:
+    """GPUs that are only counted, not named, cannot be injected into a container."""
+    return any(resource.kind == GPU and resource.name for resource in node.resources.generic)
+
+
+def _privileges(container: ContainerSpec) -> Iterator[Privilege]:
+    for name in container.capability_add:
+        if (capability := name.upper().removeprefix("CAP_")) not in DEFAULT_CAPABILITIES:
+            yield Privilege("capabilities", capability)
+    if container.new_privileges:
+        yield Privilege("new_privileges")
+    if container.domainname or any(map(_has_new_fields, container.mounts)):
+        yield Privilege()
+    if any(mount.propagation.endswith("shared") for mount in container.mounts):
+        yield Privilege("unconfined")
+    if container.confinement is not None:
+        yield from _of_confinement(container.confinement)
+    if (tuning := container.tuning) is not None:
+        yield Privilege("tuning")
+        if tuning.cgroup_parent or tuning.oom_kill_disable or tuning.cpu_realtime_runtime_us:
+            yield Privilege("unconfined")  # each can starve the node, or leave the limits that it has set
+
+
+def _of_confinement(wanted: Confinement) -> Iterator[Privilege]:
+    yield Privilege()
+    if wanted.privileged:
+        yield Privilege("privileged")
+    yield from (Privilege("devices", posixpath.normpath(device.source)) for device in wanted.devices)
+    yield from (Privilege("devices", rule) for rule in wanted.device_rules)
+    for request in wanted.device_requests:
+        yield from (
+            [Privilege("devices", name) for name in request.ids] if request.driver == CDI else [Privilege("gpus")]
+        )
+    modes = (wanted.pid_namespace, wanted.ipc_namespace, wanted.uts_namespace, wanted.cgroup_namespace)
+    for kind, mode in zip(("pid", "ipc", "uts", "cgroup"), modes, strict=True):
+        if mode == OF_THE_NODE:
+            yield Privilege("namespaces", kind)
+    if wanted.seccomp or wanted.apparmor or wanted.own_paths:
+        yield Privilege("unconfined")
+    if wanted.shm_size_bytes:
+        yield Privilege("shm_size")
+
+
+def _has_new_fields(mount: Mount) -> bool:
+    """An older agent would mount it without them."""
+    recursion = mount.non_recursive or mount.read_only_non_recursive
+    return bool(mount.propagation or recursion or mount.create_source or mount.subpath or mount.tmpfs_options)

@@ -1,0 +1,77 @@
+"""Validate and interpret a volume's driver and options (pure).
+
+The driver `local` has Docker's three options (moby volume/local), which describe a file system to mount: `type` and
+`device` as mount(8) takes them, and `o` for what follows `-o`. A host directory is `type=none,o=bind`. Without options,
+a volume is a plain directory. Other drivers are plugins on the nodes and interpret their options themselves.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.common.validation.problems import Problem
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
+
+LOCAL: Final = "local"
+PLUGIN_SOCKETS: Final = "/run/docker/plugins"
+"""Where a driver listens, as DRIVER.sock."""
+VOLUMES_OF_LABEL: Final = "pyswarm.volumes-of."
+"""A node with this label, followed by the id of a removed node, has the volumes that the removed node had."""
+_KNOWN = ("type", "device", "o")
+_BINDS = frozenset({"bind", "rbind"})
+_WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
+_OPTIONS_REMEDY = (
+    "Write type=nfs,device=:/path,o=addr=SERVER, type=tmpfs,device=tmpfs or type=none,device=/directory,o=bind."
+)
+
+
+def volume_problems(driver: str, options: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield what is wrong with a volume's driver and options."""
+    if driver not in ("", LOCAL):
+        if not _WORD.fullmatch(driver):
+            yield Problem(
+                f'there is no volume driver "{driver}"',
+                "Name the socket that the driver has on the nodes, without .sock: /run/docker/plugins/DRIVER.sock.",
+            )
+        return
+    for key, value in options.items():
+        if key == "size":
+            yield Problem("the volume option size is not supported", "With type=tmpfs, write o=size=64m.")
+        elif key not in _KNOWN:
+            yield Problem(f"the volume option {key!r} is unknown", f"The driver local has {', '.join(_KNOWN)}.")
+        if "\0" in value:
+            yield Problem(f"the volume option {key} contains a NUL character", "Leave it out.")
+    kind, device = options.get("type", ""), options.get("device", "")
+    if any(key in options for key in _KNOWN) and not (kind and device):
+        yield Problem(f"the volume option {'type' if device else 'device'} is missing", _OPTIONS_REMEDY)
+        return
+    is_bind = binds(options)
+    if kind in ("nfs", "nfs4") and device.startswith(":") and "addr=" not in options.get("o", ""):
+        yield Problem("the volume has no server", "Add o=addr=SERVER, or write device=SERVER:/path.")
+    if kind == "none" and not is_bind:
+        yield Problem("a volume of the type none is no file system", "Add o=bind to have a directory of the node.")
+    elif kind and not _WORD.fullmatch(kind) and not has_placeholder(kind):
+        yield Problem(f"{kind!r} is no type of file system", _OPTIONS_REMEDY)
+    if is_bind and not device.startswith("/") and not has_placeholder(device):
+        yield Problem(f"the volume's device {device!r} is no absolute path", "Give the directory's path, from / on.")
+
+
+def binds(options: Mapping[str, str]) -> bool:
+    """Whether the volume is a directory that its node has already."""
+    return not _BINDS.isdisjoint(options.get("o", "").split(","))
+
+
+def is_node_local_volume(mount: Mount) -> bool:
+    """Whether this is a named volume whose data exists only on the task's node.
+
+    Remote file systems and plugin volumes are the same on every node. A host directory is the administrator's to
+    provide, as with a bind mount. A block device is local to its machine.
+    """
+    if mount.type is not MountType.VOLUME or not mount.source:
+        return False
+    if mount.volume is None:
+        return True
+    device = mount.volume.options.get("device", "")
+    return mount.volume.driver in ("", LOCAL) and (not device or device.startswith("/dev/"))

@@ -1,0 +1,156 @@
+"""Validate a container spec (pure). The entry point is specs.py."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from pyswarm.common.specs.mount_target import is_reserved_target
+from pyswarm.common.specs.mount_text import PROPAGATIONS, is_tmpfs_option
+from pyswarm.common.specs.volume_options import volume_problems
+from pyswarm.common.template.placeholders import has_placeholder, placeholder_problems
+from pyswarm.common.validation.confinement import confinement_problems
+from pyswarm.common.validation.health import health_problems
+from pyswarm.common.validation.host_settings import host_settings_problems
+from pyswarm.common.validation.problems import Problem, caught, negative
+from pyswarm.common.validation.secrets_configs import reference_problems
+from pyswarm.common.values.capability_names import CAPABILITIES
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.common.values.signals import is_signal
+from pyswarm.common.values.volume_name import is_volume_name
+from pyswarm.proto.errors import InvalidReference
+from pyswarm.proto.model.confinement import OF_THE_NODE
+from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec
+from pyswarm.proto.model.states import MountType
+
+_HOSTNAME = re.compile(
+    r"(?=.{1,253}$)[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?(?:\.[A-Za-z0-9][A-Za-z0-9-]{0,62}+)*"
+)
+_DOMAIN_MAX: Final = 64
+"""What setdomainname(2) takes."""
+
+
+def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
+    """Yield what is wrong with `spec`. Its tuning is validated together with its limits, in `tuning_problems`."""
+    if spec.image:
+        yield from caught(parse_reference, spec.image)
+    else:
+        yield Problem("the image is missing", "Name the image to run, as in registry:5000/name:tag.", InvalidReference)
+    for variable in spec.env:
+        name, equals, _ = variable.partition("=")
+        if not name or not equals:
+            yield Problem(f"environment entry {variable[:80]!r} has no name or no =", "Write NAME=value.")
+    for text in (*spec.command, *spec.args, *spec.env, spec.dir, spec.user):
+        if "\0" in text:
+            yield Problem(f"{text[:80]!r} contains a NUL character", "Leave it out: no process can be given one.")
+    if spec.dir and not spec.dir.startswith("/"):
+        yield Problem(f"working directory {spec.dir!r} is relative", "Give the working directory from the root on.")
+    for what, text in _texts_with_placeholders(spec):
+        yield from placeholder_problems(what, text)
+    if spec.hostname and not has_placeholder(spec.hostname) and not _HOSTNAME.fullmatch(spec.hostname):
+        yield Problem(f"{spec.hostname!r} is no hostname", "Use letters, digits and dashes, with dots between names.")
+    if spec.stop_signal and not is_signal(spec.stop_signal):
+        yield Problem(
+            f"stop signal {spec.stop_signal!r} is unknown", "Name a signal (SIGTERM) or give its number (15)."
+        )
+    yield from negative("stop grace period", spec.stop_grace_period_seconds)
+    for capability in (*spec.capability_add, *spec.capability_drop):
+        if capability.upper().removeprefix("CAP_") not in CAPABILITIES | {"ALL"}:
+            yield Problem(f"capability {capability!r} is unknown", "See capabilities(7) for the names, or use ALL.")
+    for key in spec.labels:
+        if not key:
+            yield Problem("a container label has no name", "Name every label.")
+    if spec.domainname and not (_HOSTNAME.fullmatch(spec.domainname) and len(spec.domainname) <= _DOMAIN_MAX):
+        yield Problem(f"{spec.domainname!r} is no domain name", "Use at most 64 letters, digits, dashes and dots.")
+    if spec.confinement is not None:
+        yield from confinement_problems(spec.confinement)
+        if spec.hostname and spec.confinement.uts_namespace == OF_THE_NODE:
+            yield Problem("conflicting options: hostname and the UTS mode", "Leave the hostname out: it is the node's.")
+    yield from _mount_problems(spec.mounts, is_privileged=bool(spec.confinement and spec.confinement.privileged))
+    yield from health_problems(spec)
+    yield from host_settings_problems(spec)
+    for secret in spec.secrets:
+        yield from reference_problems(secret)
+    for config in spec.configs:
+        yield from reference_problems(config)
+
+
+def _texts_with_placeholders(spec: ContainerSpec) -> Iterator[tuple[str, str]]:
+    for variable in spec.env:
+        yield f"environment entry {variable.partition('=')[0]}", variable
+    yield "the hostname", spec.hostname
+    for mount in spec.mounts:
+        yield f"the mount at {mount.target}", mount.source + mount.target
+
+
+def _mount_problems(mounts: tuple[Mount, ...], *, is_privileged: bool) -> Iterator[Problem]:
+    targets: set[str] = set()
+    for mount in mounts:
+        target = mount.target.rstrip("/") or "/"
+        if not mount.target.startswith("/") or ".." in mount.target.split("/"):
+            yield Problem(
+                f"mount target {mount.target!r} is not absolute", "Give the path inside the container, from /."
+            )
+        elif target == "/":
+            yield Problem("a mount cannot replace the container's root", "Mount below /.")
+        elif is_reserved_target(target, is_bind=mount.type is MountType.BIND, is_privileged=is_privileged):
+            yield Problem(f"a mount may not have the target {target}", "Mount it elsewhere, as under /host.")
+        elif target in targets:
+            yield Problem(f"{target} is the target of two mounts", "Mount each path once.")
+        targets.add(target)
+        if mount.type is MountType.UNSET:
+            yield Problem(f"the mount at {target} has no type", "Mount types are bind, volume and tmpfs.")
+        if mount.type is MountType.BIND and not mount.source.startswith("/"):
+            yield Problem(
+                f"the bind mount at {target} has the source {mount.source!r}", "Give the path on the node, from / on."
+            )
+        is_named = mount.type is MountType.VOLUME and mount.source and not has_placeholder(mount.source)
+        if is_named and not is_volume_name(mount.source):
+            yield Problem(
+                f"the volume at {target} cannot be called {mount.source!r}",
+                "Use two letters, digits, `_`, `.` or `-` at least; a directory of the node is mounted with type=bind.",
+            )
+        if mount.volume is not None:
+            yield from _volume_problems(mount, mount.volume)
+        if mount.type is MountType.TMPFS and mount.source:
+            yield Problem(f"the tmpfs at {target} has a source", "A tmpfs is empty at first: leave out its source.")
+        yield from negative(f"tmpfs size at {target}", mount.tmpfs_size_bytes)
+        yield from _option_problems(mount)
+
+
+def _option_problems(mount: Mount) -> Iterator[Problem]:
+    for kind, has_options in (
+        (MountType.BIND, mount.propagation or mount.non_recursive or mount.create_source),
+        (MountType.VOLUME, mount.subpath),
+        (MountType.TMPFS, mount.tmpfs_options),
+    ):
+        if has_options and mount.type is not kind:
+            name = kind.name.lower()
+            yield Problem(f"the mount at {mount.target} has options of a {name} mount", f"Use type={name}.")
+    if mount.exclusive and not mount.source:
+        yield Problem(
+            f"the mount at {mount.target} cannot be exclusive: no other task can mount it",
+            "Name a volume or a host path as its source, or remove exclusive.",
+        )
+    if mount.exclusive and mount.read_only:
+        yield Problem(
+            f"the mount at {mount.target} is both read-only and exclusive",
+            "Remove exclusive: it only limits tasks that write, and read-only mounts never wait.",
+        )
+    if mount.propagation and mount.propagation not in PROPAGATIONS:
+        yield Problem(f"invalid propagation mode: {mount.propagation}", f"Use {', '.join(PROPAGATIONS)}.")
+    if mount.subpath.startswith("/") or ".." in mount.subpath.split("/") or "\0" in mount.subpath:
+        yield Problem("subpath must be a relative path within the volume", "Write it without / in front and `..`.")
+    for option in mount.tmpfs_options:
+        if not is_tmpfs_option(option):
+            yield Problem(f'invalid tmpfs option "{option}"', "Use mode=, uid=, gid=, nr_inodes=, exec or suid.")
+
+
+def _volume_problems(mount: Mount, volume: VolumeSpec) -> Iterator[Problem]:
+    if mount.type is not MountType.VOLUME:
+        yield Problem(f"the mount at {mount.target} is no volume, and has a volume's options", "Use type=volume.")
+    elif volume.options and not mount.source:
+        yield Problem(f"the volume at {mount.target} has options and no name", "Name it: source=NAME.")
+    for message, remedy, error in volume_problems(volume.driver, volume.options):
+        yield Problem(f"the volume at {mount.target}: {message}", remedy, error)
+    for text in (*volume.options.values(), *volume.labels.values()):
+        yield from placeholder_problems(f"the volume at {mount.target}", text)

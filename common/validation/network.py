@@ -1,0 +1,194 @@
+"""Validate a network's spec, and the cluster's network settings, before they are stored (pure).
+
+The managers check whether a name or a subnet is free, since that depends on the store. A service's network attachments
+are validated in network_attachments.py.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.common.validation.problems import Problem, caught, label_problems, raise_if_any, size_problems
+from pyswarm.common.values.subnets import HOST_BITS_MIN, AnySubnet, parse_address, parse_subnet, parse_usable_subnet
+from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import (
+    BRIDGE,
+    BUILT_IN,
+    DEFAULT_ADDRESS_POOLS,
+    DEFAULT_SUBNET_SIZE,
+    INGRESS,
+    MTU_OPTION,
+    OVERLAY,
+    NetworkSpec,
+    Subnet,
+)
+from pyswarm.proto.model.spec import ClusterSpec
+
+RESERVED_NAMES: Final = (*BUILT_IN, INGRESS, "docker_gwbridge")
+
+NAME_CHARACTERS_MAX: Final = 128
+"""Enough for the longest stack name followed by the name of one of its networks."""
+
+MTU_MIN: Final = 68
+MTU_MIN_IPV6: Final = 1280
+MTU_MAX: Final = 65_535
+"""The minimum link MTUs (RFC 791, RFC 8200), and the largest value of a packet's length field."""
+
+NETWORK_BYTES_MAX: Final = 64 * 1024
+POOLS_MAX: Final = 64
+SUBNET_SIZES: Final = range(8, 32 - HOST_BITS_MIN + 1)
+DATA_PATH_PORTS: Final = range(1024, 49152)
+
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
+_DERIVED_IPV6_REMEDY: Final = (
+    "Leave it out: each IPv6 address lies as far into its subnet as the IPv4 address that it goes with."
+)
+
+
+def validate_network(spec: NetworkSpec) -> None:
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
+    raise_if_any(f"network {spec.name}" if _is_name(spec.name) else "network", network_problems(spec))
+
+
+def network_problems(spec: NetworkSpec) -> Iterator[Problem]:
+    """Yield what is wrong with `spec`, so that a stack file's reader can add its line numbers."""
+    yield from _name_problems(spec.name)
+    yield from label_problems(spec.labels)
+    if spec.driver not in ("", OVERLAY, BRIDGE):
+        yield Problem(
+            f"there is no network driver {spec.driver!r}",
+            "Use overlay, which spans the nodes, or bridge, on which containers meet those of their own node.",
+        )
+    yield from _option_problems(spec)
+    yield from _config_problems(spec)
+    yield from _subnets_problems(spec)
+    yield from size_problems(spec, NETWORK_BYTES_MAX)
+
+
+def data_path_problems(spec: ClusterSpec) -> Iterator[Problem]:
+    """Yield what is wrong with the cluster's network settings."""
+    if spec.data_path_port and spec.data_path_port not in DATA_PATH_PORTS:
+        remedy = f"Give one from {DATA_PATH_PORTS[0]} to {DATA_PATH_PORTS[-1]}."
+        yield Problem(f"the data path port is {spec.data_path_port}", remedy)
+    for constraint in spec.mesh_nodes:
+        yield from caught(parse_constraint, constraint)
+    size = spec.subnet_size or DEFAULT_SUBNET_SIZE
+    if size not in SUBNET_SIZES:
+        yield Problem(f"subnets would be /{size}", f"Give a mask length from {SUBNET_SIZES[0]} to {SUBNET_SIZES[-1]}.")
+    elif len(spec.default_address_pools) > POOLS_MAX:
+        yield Problem(f"there are {len(spec.default_address_pools)} address pools", f"Give at most {POOLS_MAX}.")
+    else:
+        yield from _pool_problems(spec.default_address_pools or DEFAULT_ADDRESS_POOLS, size)
+
+
+def _pool_problems(texts: tuple[str, ...], size: int) -> Iterator[Problem]:
+    pools: list[AnySubnet] = []
+    for text in texts:
+        try:
+            pool = parse_usable_subnet(text)
+        except InvalidArgument as error:
+            yield Problem(f"address pool {error.message}", error.remedy)
+            continue
+        if pool.version != 4:
+            yield Problem(f"address pool {text} is of IPv6", "Give pools of IPv4: the cluster has its own for IPv6.")
+            continue
+        if pool.prefixlen > size:
+            yield Problem(
+                f"address pool {text} is smaller than one subnet of /{size}",
+                f"Give a larger pool, or --default-addr-pool-mask-length {pool.prefixlen} or more.",
+            )
+        if (other := next((each for each in pools if pool.overlaps(each)), None)) is not None:
+            yield Problem(f"address pools {other} and {text} overlap", "Leave the smaller one out.")
+        pools.append(pool)
+
+
+def _is_name(name: str) -> bool:
+    return len(name) <= NAME_CHARACTERS_MAX and _NAME.fullmatch(name) is not None
+
+
+def _name_problems(name: str) -> Iterator[Problem]:
+    if not name:
+        yield Problem("the network name is missing", "Give it a name.")
+    elif name.casefold() in RESERVED_NAMES:
+        yield Problem(f"{name} is the name of a pre-defined network", "Choose another name.")
+    elif not _is_name(name):
+        yield Problem(
+            f"the network name {name!r} is not valid",
+            f"Use up to {NAME_CHARACTERS_MAX} letters, digits, dots, dashes and underscores, a letter or digit first.",
+        )
+
+
+def _option_problems(spec: NetworkSpec) -> Iterator[Problem]:
+    if "" in spec.options or "" in spec.ipam_options:
+        yield Problem("an option has no name", "Write options as NAME=VALUE.")
+    if spec.is_encrypted and spec.driver == BRIDGE:
+        yield Problem("packets of a bridge network never leave their node, so it cannot be encrypted", "Use overlay.")
+    if (text := spec.options.get(MTU_OPTION)) is not None:
+        mtu, least = whole_number(text, most=MTU_MAX), MTU_MIN_IPV6 if spec.ipv6 else MTU_MIN
+        if mtu is None or 0 < mtu < least:
+            yield Problem(f"the MTU is {text!r}", f"Give a number from {least} to {MTU_MAX}, or leave it to the nodes.")
+
+
+def _config_problems(spec: NetworkSpec) -> Iterator[Problem]:
+    if spec.config_only and spec.config_from:
+        yield Problem("a configuration network cannot take its own from another", "Leave --config-from out.")
+    elif spec.config_only and (spec.internal or spec.attachable):
+        yield Problem(
+            "a configuration network has no containers, so it is neither internal nor attachable",
+            "Set that on the network that is created from it.",
+        )
+    elif spec.config_from and (spec.subnets or spec.options or spec.ipam_options or spec.ipv6):
+        yield Problem(
+            f"it has subnets, options or IPv6 of its own, and takes those from {spec.config_from}",
+            "Give them to the configuration network.",
+        )
+
+
+def _subnets_problems(spec: NetworkSpec) -> Iterator[Problem]:
+    gateway_at = {4: 1}
+    """How far the gateway lies into the subnet of each family."""
+    families: set[int] = set()
+    for named in spec.subnets:
+        if not named.subnet:
+            yield Problem("a range, gateway or auxiliary address has no subnet", "Name the subnet that it lies in.")
+            continue
+        try:
+            subnet = parse_usable_subnet(named.subnet)
+            _check_parts(named, subnet)
+        except InvalidArgument as error:
+            yield Problem(error.message, error.remedy)
+            continue
+        if subnet.version in families:
+            yield Problem(f"it has two subnets for IPv{subnet.version}", "Give one that is large enough.")
+        families.add(subnet.version)
+        if named.gateway:
+            gateway_at[subnet.version] = int(parse_address(named.gateway)) - int(subnet.network_address)
+    if 6 in families and not spec.ipv6:
+        yield Problem("it has a subnet for IPv6, and IPv6 is off", "Turn it on: --ipv6, or `enable_ipv6: true`.")
+    if gateway_at.get(6, gateway_at[4]) != gateway_at[4]:
+        yield Problem("the gateway for IPv6 does not go with that for IPv4", _DERIVED_IPV6_REMEDY)
+
+
+def _check_parts(named: Subnet, subnet: AnySubnet) -> None:
+    """Raise InvalidArgument for a range or an address that does not belong into its subnet."""
+    if subnet.version == 6 and (named.ip_range or named.aux_addresses):
+        raise InvalidArgument(
+            f"{subnet} has a range or auxiliary addresses, which are for IPv4", remedy=_DERIVED_IPV6_REMEDY
+        )
+    if named.ip_range:
+        within = parse_subnet(named.ip_range)
+        if within.network_address not in subnet or within.prefixlen < subnet.prefixlen:
+            raise InvalidArgument(f"the range {within} does not lie in {subnet}", remedy="Give a part of the subnet.")
+    used: dict[int, str] = {}
+    addresses = [("the gateway", named.gateway or str(subnet[1]))]
+    for what, text in addresses + [(f"the auxiliary address {name}", at) for name, at in named.aux_addresses.items()]:
+        address = parse_address(text)
+        if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
+            raise InvalidArgument(
+                f"{what}, {text}, is no address of a host in {subnet}",
+                remedy=f"Give one from {subnet[1]} to {subnet[-2]}.",
+            )
+        if (other := used.setdefault(int(address), what)) != what:
+            raise InvalidArgument(f"{other} and {what} are both {text}", remedy="Give each an address of its own.")

@@ -1,0 +1,289 @@
+"""Validate the specs of services, nodes and the cluster before they are stored (pure).
+
+The rules are Swarm's (SwarmKit manager/controlapi/service.go), and all problems of a spec are reported at once. The API
+checks whether names and ports are free, since that depends on the store. Containers are validated in
+container.py, and networks in network.py.
+"""
+
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Final
+
+from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.common.specs.canary import canary_problems
+from pyswarm.common.specs.constraint import parse_constraint, parse_preference
+from pyswarm.common.specs.generic_resources import parse_reservation
+from pyswarm.common.specs.gpu_reservations import task_problems
+from pyswarm.common.specs.log_settings import log_driver_problems
+from pyswarm.common.validation.confinement import tuning_problems
+from pyswarm.common.validation.container import container_problems
+from pyswarm.common.validation.network import data_path_problems
+from pyswarm.common.validation.network_attachments import reference_problems
+from pyswarm.common.validation.problems import Problem, caught, label_problems, negative, raise_if_any, size_problems
+from pyswarm.common.values.cron import check_schedule
+from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
+from pyswarm.proto.model.spec import (
+    MODES,
+    PRIORITY_MAX,
+    ClusterSpec,
+    EndpointSpec,
+    MoveConfig,
+    NodeSpec,
+    Placement,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+    UpdateConfig,
+)
+from pyswarm.proto.model.states import FailureAction, PlacementStrategy, PublishMode
+
+MIN_NANO_CPUS: Final = 1_000_000
+MIN_MEMORY_BYTES: Final = 4 * 1024**2
+MAX_REPLICAS: Final = 1_000_000
+"""More than any cluster holds: catches a typo that would make the orchestrator create that many tasks."""
+
+MAX_SERVICE_BYTES: Final = 500 * 1024
+"""A service is stored with its current and previous spec, and written with its revision. All of that must fit in one
+Raft entry (manager/store/batch.py).
+"""
+
+MAX_NODE_BYTES: Final = 64 * 1024
+"""Managers write many nodes together."""
+
+MIN_CERT_EXPIRY_SECONDS: Final = 3600.0
+MIN_DOWN_SECONDS = 10.0
+MIN_HEARTBEAT_SECONDS: Final = 0.1
+
+
+def validate_service_spec(spec: ServiceSpec) -> None:
+    """Raise `InvalidArgument` (or `InvalidReference`) that lists all problems of `spec`."""
+    subject = f"service {spec.name}" if is_object_name(spec.name) else "service"
+    raise_if_any(subject, service_problems(spec))
+
+
+def validate_node_spec(spec: NodeSpec) -> None:
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
+    raise_if_any("node", _node_problems(spec))
+
+
+def validate_cluster_spec(spec: ClusterSpec) -> None:
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
+    raise_if_any("cluster", _cluster_problems(spec))
+
+
+def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    """Yield what is wrong with `spec`, so that a stack file's reader can add its line numbers."""
+    template = spec.task_template
+    yield from _name_problems("service name", spec.name)
+    yield from label_problems(spec.labels)
+    yield from container_problems(template.container_spec)
+    if template.container_spec.tuning is not None:
+        yield from tuning_problems(template.container_spec.tuning, template.resources.limits)
+    yield from task_problems(template)
+    yield from _requirement_problems(template.resources)
+    yield from _restart_problems(template.restart_policy)
+    yield from _placement_problems(template.placement)
+    yield from negative("force_update", template.force_update)
+    yield from log_driver_problems(template.log_driver)
+    yield from _mode_problems(spec.mode)
+    yield from _job_problems(spec)
+    yield from _update_problems("update", spec.update_config)
+    yield from _update_problems("rollback", spec.rollback_config)
+    yield from negative("move parallelism", spec.move_config.parallelism)
+    if spec.move_config != MoveConfig() and spec.mode.replicated is None:
+        yield Problem("only replicated services are moved and rebalanced", "Leave the move configuration out.")
+    yield from _schedule_problems(spec)
+    if any(not each.service for each in spec.depends_on):
+        yield Problem("a dependency names no service", "Name the one that has to be there first.")
+    if spec.rollback_config.failure_action is FailureAction.ROLLBACK:
+        yield Problem("a rollback that fails cannot roll back again", "Let a failed rollback pause or continue.")
+    yield from _endpoint_problems(spec.endpoint_spec)
+    if template.networks:
+        yield from reference_problems(spec)
+    yield from size_problems(spec, MAX_SERVICE_BYTES)
+
+
+def _name_problems(what: str, name: str) -> Iterator[Problem]:
+    if not name:
+        yield Problem(f"the {what} is missing", f"Give it a {what}.")
+    elif len(name) > NAME_CHARACTERS_MAX:
+        yield Problem(f"the {what} has {len(name)} characters", f"Use at most {NAME_CHARACTERS_MAX}.")
+    elif not is_object_name(name):
+        yield Problem(f"the {what} {name!r} is not valid as a DNS name component", NAME_REMEDY)
+
+
+def _requirement_problems(requirements: ResourceRequirements) -> Iterator[Problem]:
+    yield from _resource_problems("limit", requirements.limits, MEMORY_LIMIT_MIN_BYTES)
+    yield from _resource_problems("reservation", requirements.reservations, MIN_MEMORY_BYTES)
+    if requirements.limits.swap_bytes < -1:
+        yield Problem(f"the swap limit is {requirements.limits.swap_bytes}", "Give a size, or -1 for no limit.")
+    if requirements.limits.swap_bytes and not requirements.limits.memory_bytes:
+        yield Problem("swap is limited and memory is not", "Give a memory limit as well: --limit-memory 64M.")
+    if requirements.limits.generic:
+        yield Problem("generic resources cannot be limited", "Reserve them.")
+    kinds = [need.kind for need in requirements.reservations.generic]
+    for need in requirements.reservations.generic:
+        yield from caught(parse_reservation, f"{need.kind}={need.name or need.count}")
+        if kinds.count(need.kind) > 1:
+            yield Problem(f"generic resource {need.kind} is reserved twice", "Add the numbers up.")
+
+
+def _resource_problems(what: str, resources: Resources, least_memory: int) -> Iterator[Problem]:
+    if resources.nano_cpus and resources.nano_cpus < MIN_NANO_CPUS:
+        yield Problem(f"the CPU {what} is {resources.nano_cpus / 1e9:g}", "Give at least 0.001 CPUs, or none.")
+    if resources.memory_bytes and resources.memory_bytes < least_memory:
+        remedy = f"Give at least {least_memory >> 20} MiB, or none."
+        yield Problem(f"the memory {what} is {resources.memory_bytes} bytes", remedy)
+    yield from negative(f"pids {what}", resources.pids)
+    if resources.pids > PIDS_MAX:
+        yield Problem(f"the pids {what} is {resources.pids}", f"Give at most {PIDS_MAX}: no kernel has more.")
+
+
+def _restart_problems(policy: RestartPolicy) -> Iterator[Problem]:
+    yield from _unset("restart condition", policy.condition)
+    yield from negative("restart delay", policy.delay_seconds)
+    yield from negative("restart max attempts", policy.max_attempts)
+    yield from negative("restart window", policy.window_seconds)
+    yield from negative("restart max delay", policy.max_delay_seconds)
+
+
+def _placement_problems(placement: Placement) -> Iterator[Problem]:
+    for constraint in placement.constraints:
+        yield from caught(parse_constraint, constraint)
+    for preference in placement.preferences:
+        yield from caught(parse_preference, preference)
+    for affinity in placement.affinities:
+        yield from caught(parse_affinity, affinity)
+    yield from _unset("placement strategy", placement.strategy)
+    if placement.strategy is PlacementStrategy.BINPACK and placement.preferences:
+        yield Problem(
+            "spreading over labels does not go with bin packing", "Leave the preferences out, or the strategy."
+        )
+    if abs(placement.priority) > PRIORITY_MAX:
+        yield Problem(f"the priority is {placement.priority}", f"Give one from -{PRIORITY_MAX} to {PRIORITY_MAX}.")
+    yield from negative("max replicas per node", placement.max_replicas)
+
+
+def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
+    if mode.count != 1:
+        which = "no mode" if mode.count == 0 else f"{mode.count} modes"
+        yield Problem(f"it has {which}", f"Give it one of {', '.join(MODES)}.")
+    if mode.replicated is not None and not 0 <= mode.replicated.replicas <= MAX_REPLICAS:
+        yield Problem(f"replicas is {mode.replicated.replicas}", f"Ask for 0 to {MAX_REPLICAS} replicas.")
+    if (job := mode.replicated_job) is not None:
+        if not 1 <= job.total_completions <= MAX_REPLICAS:
+            yield Problem(
+                f"a job with {job.total_completions} tasks to complete", f"Ask for 1 to {MAX_REPLICAS} replicas."
+            )
+        yield from negative("max concurrent", job.max_concurrent)
+
+
+def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    """A changed job is run again instead of getting a rolling update (SwarmKit controlapi/service.go)."""
+    if not spec.mode.is_job:
+        return
+    # The progress deadline also ends a command that follows a job.
+    allowed = UpdateConfig(progress_deadline_seconds=spec.update_config.progress_deadline_seconds)
+    if spec.update_config != allowed or spec.rollback_config != UpdateConfig():
+        yield Problem(
+            "update and rollback settings do not go with a job", "A changed job is run again: leave them out."
+        )
+
+
+def _schedule_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    schedule = spec.schedule
+    if schedule is None:
+        return
+    if not spec.mode.is_job:
+        yield Problem("only jobs run by a schedule", "Set the mode to replicated-job or global-job.")
+    try:
+        check_schedule(schedule)
+    except InvalidArgument as error:
+        yield Problem(error.message, error.remedy)
+    yield from _unset("concurrency of runs", schedule.concurrency)
+    yield from negative("missed run window", schedule.missed_run_window_seconds)
+    yield from negative("number of completed runs to keep", schedule.keep_completed)
+    yield from negative("number of failed runs to keep", schedule.keep_failed)
+
+
+def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
+    yield from _unset(f"{what} failure action", config.failure_action)
+    yield from _unset(f"{what} order", config.order)
+    yield from negative(f"{what} parallelism", config.parallelism)
+    yield from negative(f"{what} delay", config.delay_seconds)
+    yield from negative(f"{what} monitor", config.monitor_seconds)
+    yield from negative(f"{what} progress deadline", config.progress_deadline_seconds)
+    yield from canary_problems(what, config.canary)
+    if not 0 <= config.max_failure_ratio <= 1:
+        yield Problem(
+            f"the {what} failure ratio is {config.max_failure_ratio:g}", "A ratio lies between 0 and 1, both included."
+        )
+
+
+def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
+    if endpoint.mode not in ("", "vip", "dnsrr"):
+        yield Problem(f"endpoint mode {endpoint.mode!r} is unknown", "Endpoint modes are vip and dnsrr.")
+    taken: set[tuple[str, int]] = set()
+    for port in endpoint.ports:
+        label = f"{port.published_port}:{port.target_port}/{port.protocol}"
+        if port.protocol not in ("tcp", "udp", "sctp"):
+            yield Problem(f"port {label}: unknown protocol {port.protocol!r}", "Protocols are tcp, udp and sctp.")
+        if not 1 <= port.target_port <= 65535:
+            yield Problem(f"port {label}: the target port is out of range", "Target ports are 1 to 65535.")
+        if not 0 <= port.published_port <= 65535:
+            yield Problem(f"port {label}: the published port is out of range", "Published ports are 1 to 65535.")
+        yield from _unset(f"port {label}: publish mode", port.publish_mode)
+        if port.publish_mode is PublishMode.HOST and not port.published_port:
+            yield Problem(
+                f"port {label}: mode host names no port of the node",
+                "Name the published port, or leave out the mode to have one chosen.",
+            )
+        if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:
+            yield Problem(
+                f"port {label}: ingress needs a virtual IP, which dnsrr does not have",
+                "Publish with mode host, or use endpoint mode vip.",
+            )
+        key = (port.protocol, port.published_port)
+        if port.published_port and key in taken:
+            yield Problem(
+                f"port {port.published_port}/{port.protocol} is published twice", "Publish each port once in a service."
+            )
+        taken.add(key)
+
+
+def _node_problems(spec: NodeSpec) -> Iterator[Problem]:
+    if spec.name:
+        yield from _name_problems("node name", spec.name)
+    yield from label_problems(spec.labels)
+    yield from _unset("role", spec.role)
+    yield from _unset("availability", spec.availability)
+    yield from negative("drain timeout", spec.drain_timeout_seconds)
+    yield from size_problems(spec, MAX_NODE_BYTES)
+
+
+def _cluster_problems(spec: ClusterSpec) -> Iterator[Problem]:
+    if not spec.node_cert_expiry_seconds >= MIN_CERT_EXPIRY_SECONDS:
+        yield Problem(f"certificates would expire in {spec.node_cert_expiry_seconds:g} s", "Give at least one hour.")
+    yield from negative("certificate expiry", spec.node_cert_expiry_seconds)
+    if not spec.heartbeat_period_seconds >= MIN_HEARTBEAT_SECONDS:
+        yield Problem(
+            f"the heartbeat period is {spec.heartbeat_period_seconds:g} s",
+            f"Give at least {MIN_HEARTBEAT_SECONDS:g} seconds.",
+        )
+    yield from negative("heartbeat period", spec.heartbeat_period_seconds)
+    yield from negative("time after which nodes are removed", spec.remove_down_nodes_after_seconds)
+    if 0 < spec.remove_down_nodes_after_seconds < MIN_DOWN_SECONDS:
+        yield Problem(
+            f"nodes would be removed after {spec.remove_down_nodes_after_seconds:g} s",
+            f"Give at least {MIN_DOWN_SECONDS:g} seconds, and more than a reboot takes; 0 is never.",
+        )
+    yield from data_path_problems(spec)
+    yield from label_problems(spec.labels)
+    yield from size_problems(spec, MAX_NODE_BYTES)
+
+
+def _unset(what: str, value: IntEnum) -> Iterator[Problem]:
+    if not value:
+        yield Problem(f"the {what} is not set", f"Set the {what}, or leave out the section it is part of.")

@@ -1,0 +1,85 @@
+"""Parse the short syntax of published ports, shared by stack files and the CLI (pure)."""
+
+import re
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.spec import PortConfig
+from pyswarm.proto.model.states import PublishMode
+
+_SHORT = re.compile(
+    r"(?:(?P<published>[0-9]{1,5}(?:-[0-9]{1,5})?)?:)?(?P<target>[0-9]{1,5}(?:-[0-9]{1,5})?)(?:/(?P<protocol>[a-z]+))?",
+    re.IGNORECASE | re.ASCII,
+)
+_WITH_ADDRESS = re.compile(r"(?P<address>[0-9.]{7,15}|\[[0-9a-fA-F:.]{2,45}\]):(?P<port>.*)", re.DOTALL)
+_ANY_ADDRESS = "0.0.0.0:"
+"""Every address of the node: what a published port answers on anyway."""
+PROTOCOLS = ("tcp", "udp")
+PORT_MAX = 65535
+_REMEDY = "Write [PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
+
+
+def parse_short_port(text: str) -> tuple[PortConfig, ...]:
+    """Return the ports in `8080:80`, `80`, `53:53/udp` or `8080-8082:80-82`, in ingress mode.
+
+    A range of published ports with one target publishes that target on each of them, as Docker does.
+    """
+    match = _SHORT.fullmatch(text.strip().removeprefix(_ANY_ADDRESS))
+    if match is None:
+        if text.count(":") >= 2:
+            raise InvalidArgument(
+                f'port "{text}" names an address', remedy="A published port answers on every address of the node."
+            )
+        raise InvalidArgument(f'"{text}" is not a port', remedy=_REMEDY)
+    protocol = check_protocol(match["protocol"] or "tcp")
+    targets = port_range(match["target"], text)
+    published = port_range(match["published"], text) if match["published"] else range(1)
+    if match["published"] is None:
+        return tuple(PortConfig(protocol=protocol, target_port=target) for target in targets)
+    if len(targets) == 1:
+        targets = range(targets[0], targets[0] + 1)
+        return tuple(PortConfig(protocol=protocol, target_port=targets[0], published_port=p) for p in published)
+    if len(targets) != len(published):
+        raise InvalidArgument(f'port "{text}" has ranges of different length', remedy=_REMEDY)
+    return tuple(
+        PortConfig(protocol=protocol, target_port=target, published_port=p)
+        for target, p in zip(targets, published, strict=True)
+    )
+
+
+def without_address(text: str) -> tuple[str, str]:
+    """Return the address in `127.0.0.1:8080:80`, "" for none or all, and the port without it."""
+    match = _WITH_ADDRESS.fullmatch(text.strip())
+    if match is None:
+        return "", text
+    address = match["address"].strip("[]")
+    return "" if address in ("0.0.0.0", "::") else address, match["port"]
+
+
+def with_published(port: PortConfig) -> PortConfig:
+    """Turn a host-mode port without a published number into an ingress port, which is assigned a free number.
+
+    Docker picks a number per task, which only the task's status shows. Here the service has the same number on all
+    nodes, and `service ls` shows it.
+    """
+    return port if port.published_port else replace(port, publish_mode=PublishMode.INGRESS)
+
+
+def check_protocol(text: str) -> str:
+    protocol = text.lower()
+    if protocol not in PROTOCOLS:
+        raise InvalidArgument(f'protocol "{text}" is not supported', remedy="Use tcp or udp.")
+    return protocol
+
+
+def port_range(text: str, whole: str, *, remedy: str = _REMEDY) -> range:
+    """Return the ports in `80` or `80-82`, which is a part of `whole`. Raises InvalidArgument."""
+    first, dash, last = text.partition("-")
+    start, end = (whole_number(each, most=PORT_MAX) for each in (first, last if dash else first))
+    if not start or not end or end < start:
+        raise InvalidArgument(
+            f'port "{whole}" is not between 1 and {PORT_MAX}, or its range runs backwards', remedy=remedy
+        )
+    return range(start, end + 1)

@@ -1,0 +1,95 @@
+"""Convert Azure's errors to a cause and a remedy. Pure.
+
+Azure wraps the cause in errors that only read "see details", and sometimes embeds it as JSON in a message.
+"""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from pyswarm.deploy.machines.interface import DeployError
+
+LOG_IN = "Run `az login`, or set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET for a service principal."
+RETRY_REMEDY = "Run the same command again: it goes on."
+MORE_QUOTA = "Ask for more under Quotas in Azure's portal, or take fewer machines or another size."
+
+_RIGHTS = (
+    "The login needs the role Owner on the subscription, or Contributor with Role Based Access Control Administrator. "
+    "A new role takes up to 10 minutes to hold."
+)
+_OTHER_SIZE = "Take another --manager-size or --worker-size, or try later. `pyswarm deploy up azure` goes on."
+_SEE_LOGS = "`pyswarm deploy logs` shows what the machine said. The same command again replaces it and goes on."
+_REMEDIES = (
+    ("RequestDisallowedByPolicy", "A policy forbids it. Ask the subscription's owner for an exemption."),
+    ("RequestDisallowedByAzure", "The subscription may not use this region. Take another --region."),
+    ("InvalidAuthenticationToken", f"{LOG_IN} Name the subscription's tenant with `az login --tenant`."),
+    ("ExpiredAuthenticationToken", LOG_IN),
+    ("SubscriptionNotFound", "`az account list --output table` shows the subscriptions of your login."),
+    ("VMExtension", _SEE_LOGS),
+    ("OSProvisioning", _SEE_LOGS),
+    ("AuthorizationFailed", _RIGHTS),
+    ("Authorization failed", _RIGHTS),
+    ("AuthorizationPermissionMismatch", _RIGHTS),
+    ("quota", MORE_QUOTA),
+    ("CountLimitReached", MORE_QUOTA),
+    ("SkuNotAvailable", _OTHER_SIZE),
+    ("AllocationFailed", _OTHER_SIZE),
+    ("Overconstrained", _OTHER_SIZE),
+    ("ImageNotFound", "Check --image with `az vm image list --all --publisher Debian`."),
+    ("MissingSubscriptionRegistration", "Run `az provider register --namespace` for the namespace that is named."),
+    ("ScopeLocked", "Remove the lock: `az lock list` shows it."),
+    ("PropertyChangeNotAllowed", "Give the earlier value again, or make a new cluster under another --name."),
+)
+_CAUSES_MAX = 5
+_DEPTH_MAX = 10
+_CHARACTERS_MAX = 1500
+
+
+class AzureError(DeployError):
+    """An error response from Azure."""
+
+    def __init__(self, what: str, error: Any) -> None:
+        causes = list(dict.fromkeys(_causes(error, _DEPTH_MAX))) or ["Azure gives no reason"]
+        summary = "\n  ".join(_sanitized(cause) for cause in causes[:_CAUSES_MAX])
+        if len(causes) > _CAUSES_MAX:
+            summary += f"\n  and {len(causes) - _CAUSES_MAX} more"
+        whole = " ".join(causes).lower()
+        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {RETRY_REMEDY}")
+        super().__init__(f"cannot {what}: {summary}", remedy=remedy)
+
+
+def at(value: Any, *path: str | int) -> Any:
+    """Return a nested value of a response, or None: Azure omits unset fields."""
+    for step in path:
+        try:
+            value = value[step]
+        except (LookupError, TypeError):
+            return None
+    return value
+
+
+def _causes(error: Any, depth: int) -> Iterator[str]:
+    if not isinstance(error, dict) or not depth:
+        return
+    message = str(error.get("message") or "")
+    details = error.get("details")
+    inner = [error.get("error"), _as_json(message), *(details if isinstance(details, list) else [])]
+    causes = [cause for each in inner for cause in _causes(each, depth - 1)]
+    if causes:
+        yield from causes
+    elif error.get("code") or message:
+        yield ": ".join(filter(None, (str(error.get("code") or ""), message)))
+
+
+def _as_json(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+
+
+def _sanitized(cause: str) -> str:
+    """A cause may quote what a machine has printed: it becomes one line without control characters."""
+    line = " ".join("".join(each if each.isprintable() else " " for each in cause).split())
+    half = _CHARACTERS_MAX // 2
+    return line if len(line) <= _CHARACTERS_MAX else f"{line[:half]} … {line[-half:]}"

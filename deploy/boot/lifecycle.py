@@ -1,0 +1,161 @@
+"""Lifecycle of a cloud machine: retry until it is a node, signal the template, stay a node, and leave on a termination
+notice.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.deploy.boot import joining
+from pyswarm.deploy.boot.interface import Cloud, TerminationNotice
+from pyswarm.deploy.boot.machine import Disk, Machine
+from pyswarm.proto.errors import SwarmError
+
+log = get_logger(__name__)
+
+TRY_SECONDS = 3.0
+STAY_SECONDS = 15.0
+NOTICE_SECONDS = 2.0
+"""Azure gives a spot machine only 30 s of notice."""
+STEP_DOWN_SECONDS = 60.0
+STEP_DOWN_PAUSE_SECONDS = 1.0
+
+_T = TypeVar("_T")
+
+
+class Files(Disk, Protocol):
+    @property
+    def boot_id(self) -> str: ...
+
+    def write_outcome(self, failure: str) -> None:
+        """Record the outcome for a process that waits on this machine. `failure` is empty once it is a node."""
+
+
+class DeduplicatedLog:
+    """Logs a reason only when it differs from the last one, so that an hour of waiting is one line."""
+
+    def __init__(self, event: str) -> None:
+        self._event = event
+        self.last = ""
+
+    def add(self, reason: str) -> None:
+        if reason != self.last:
+            log.warning(self._event, reason=reason)
+        self.last = reason
+
+
+async def poll_until(check: Callable[[], Awaitable[_T | None]], *, event: str, pause_seconds: float) -> _T:
+    errors = DeduplicatedLog(event)
+    while True:
+        try:
+            if (result := await check()) is not None:
+                return result
+        except SwarmError as error:
+            errors.add(str(error))
+        await asyncio.sleep(pause_seconds)
+
+
+@dataclass
+class Lifecycle:
+    machine: Machine
+    cloud: Cloud
+    files: Files
+    wait_seconds: float
+
+    async def run(self) -> None:
+        """Return when the machine has left after a termination notice."""
+        if self.files.read().retired_in == self.files.boot_id:
+            notice = await self._notice()
+        else:
+            waiting, is_node = DeduplicatedLog("waiting"), asyncio.Event()
+            async with asyncio.TaskGroup() as group:
+                tasks = [
+                    group.create_task(self._stay(waiting, is_node)),
+                    group.create_task(self._signal_outcome(waiting, is_node)),
+                ]
+                notice = await self._notice()
+                for task in tasks:
+                    task.cancel()
+        await self._retire(notice)
+
+    async def _notice(self) -> TerminationNotice:
+        return await poll_until(self.cloud.notice, event="notices cannot be read", pause_seconds=NOTICE_SECONDS)
+
+    async def _stay(self, waiting: DeduplicatedLog, is_node: asyncio.Event) -> None:
+        before: joining.Step | None = None
+        while True:
+            pause = TRY_SECONDS
+            try:
+                step = await self.machine.advance()
+                if isinstance(step, joining.Stay):
+                    await self.machine.maintain_board()
+                    is_node.set()
+                    pause, waiting.last = STAY_SECONDS, ""
+                elif isinstance(step, joining.Wait):
+                    waiting.add(step.why)
+                elif isinstance(step, joining.RequestRemoval):
+                    waiting.add("a manager is out of reach: this one joins when that is back or removed")
+                elif step != before:  # a repeated step means that the board does not show the write yet
+                    pause = 0.0
+                before = step
+            except SwarmError as error:
+                waiting.add(str(error))
+            await asyncio.sleep(pause)
+
+    async def _signal_outcome(self, waiting: DeduplicatedLog, is_node: asyncio.Event) -> None:
+        if not self.files.read().told:
+            try:
+                async with asyncio.timeout(self.wait_seconds):
+                    await is_node.wait()
+            except TimeoutError:
+                await self._signal(f"no node after {self.wait_seconds:.0f} s: {waiting.last or 'it is still starting'}")
+        await is_node.wait()
+        log.info("this machine is a node")
+        if self.files.read().told != "success":
+            await self._signal("")
+
+    async def _signal(self, failure: str) -> None:
+        async def send() -> bool:
+            await self.cloud.signal(succeeded=not failure, reason=failure or "it is a node")
+            return True
+
+        if failure:
+            log.error("this machine has failed, and tries on", reason=failure)
+        self.files.write_outcome(failure)
+        await poll_until(send, event="the template cannot be told", pause_seconds=STAY_SECONDS)
+        self.files.write(replace(self.files.read(), told="failure" if failure else "success"))
+
+    async def _retire(self, notice: TerminationNotice) -> None:
+        now = asyncio.get_running_loop().time
+        deadline = now() + notice.seconds_left
+        log.warning("leaving on notice", reason=notice.reason, seconds=round(notice.seconds_left))
+        self.files.write(replace(self.files.read(), retired_in=self.files.boot_id))
+        try:
+            if await self._has_stepped_down(min(STEP_DOWN_SECONDS, max(notice.seconds_left / 2, TRY_SECONDS))):
+                await self.machine.leave(seconds_left=deadline - now())
+                log.info("this machine has left")
+        except SwarmError as error:
+            log.error("this machine goes without having left", reason=str(error))
+
+        async def release() -> bool:
+            await self.cloud.release(notice)
+            return True
+
+        await poll_until(release, event="the cloud cannot be told", pause_seconds=TRY_SECONDS)
+
+    async def _has_stepped_down(self, seconds: float) -> bool:
+        async def step_down() -> bool | None:
+            return await self.machine.step_down() or None
+
+        try:
+            async with asyncio.timeout(seconds):
+                return await poll_until(
+                    step_down, event="this manager cannot step down", pause_seconds=STEP_DOWN_PAUSE_SECONDS
+                )
+        except TimeoutError:
+            log.error("this machine goes as a manager")
+            return False

@@ -1,0 +1,152 @@
+"""`pyswarm deploy scale|upgrade|down`."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import click
+
+from pyswarm.cli.command_classes import Command
+from pyswarm.deploy.machines import records
+from pyswarm.deploy.machines.commands import shared
+from pyswarm.deploy.machines.interface import DeployError, Machine, Options, Role
+from pyswarm.deploy.machines.offers import offer_of
+from pyswarm.deploy.machines.records import DeploymentRecord
+from pyswarm.deploy.machines.steps import teardown
+from pyswarm.deploy.machines.steps import upgrade as upgrading
+from pyswarm.deploy.machines.steps.cluster import machine_named
+from pyswarm.deploy.machines.steps.cluster_state import cluster_state_of
+from pyswarm.deploy.machines.steps.converge import change
+from pyswarm.deploy.machines.steps.deployment import Deployment
+from pyswarm.deploy.machines.steps.policy import active_members
+
+
+@click.command(
+    cls=Command,
+    help="Add machines, or drain some and remove them. New ones are ready before old ones go.",
+    epilog=shared.example("scale --workers 5"),
+)
+@shared.name_option
+@click.option("--managers", type=int, metavar="N", help="How many there are to be: 1, 3, 5 or 7.")
+@click.option("--workers", type=int, metavar="N", help="How many there are to be.")
+@click.option("--add-manager", multiple=True, metavar="MACHINE", help="With ssh: one more, as for `up`.")
+@click.option("--add-worker", multiple=True, metavar="MACHINE", help="With ssh: one more, as for `up`.")
+@click.option("--remove", multiple=True, metavar="MACHINE", help="Just this one goes. May be repeated.")
+@shared.dry_run_option
+@shared.yes_option
+@shared.timeout_option
+def scale(
+    name: str | None,
+    managers: int | None,
+    workers: int | None,
+    add_manager: Sequence[str],
+    add_worker: Sequence[str],
+    remove: Sequence[str],
+    dry_run: bool,
+    yes: bool,
+    timeout: float,
+) -> None:
+    has_numbers = managers is not None or workers is not None
+    if not (has_numbers or add_manager or add_worker or remove):
+        raise click.UsageError("Say what is to change: --managers, --workers, --add-manager, --add-worker or --remove.")
+    before, interaction = records.existing(name), shared.interaction_of(yes=yes, timeout=timeout)
+    machines = Deployment(before, interaction).provider.machines() if remove else ()
+    to_remove = list(dict.fromkeys(machine_named(machines, each) for each in remove))
+    if offer_of(before.provider).names_machines:
+        if has_numbers:
+            raise click.UsageError("These machines have names: use --add-manager, --add-worker and --remove.")
+        record, to_remove = _with_names(before, {Role.MANAGER: add_manager, Role.WORKER: add_worker}, to_remove), []
+    elif add_manager or add_worker:
+        raise click.UsageError(f"The provider {before.provider} makes its machines: use --managers and --workers.")
+    elif to_remove:
+        if has_numbers:
+            raise click.UsageError("Give numbers or --remove, not both.")
+        rest = cluster_state_of([machine for machine in machines if machine not in to_remove], []).members
+        left = {role: len(active_members(rest, role)) for role in {machine.role for machine in to_remove}}
+        record = _with_numbers(before, left.get(Role.MANAGER), left.get(Role.WORKER))
+    else:
+        record = _with_numbers(before, managers, workers)
+    if cluster_state := change(Deployment(record, interaction), before=before, remove=to_remove, is_dry_run=dry_run):
+        shared.echo_cluster_state(cluster_state)
+
+
+def _with_numbers(record: DeploymentRecord, managers: int | None, workers: int | None) -> DeploymentRecord:
+    desired = record.wish
+    managers, workers = (
+        desired.managers if managers is None else managers,
+        desired.workers if workers is None else workers,
+    )
+    return replace(record, wish=replace(desired, managers=managers, workers=workers))
+
+
+def _with_names(
+    record: DeploymentRecord, added: dict[Role, Sequence[str]], to_remove: Sequence[Machine]
+) -> DeploymentRecord:
+    removed_ids = {machine.id for machine in to_remove}
+    lists = {}
+    for role in Role:
+        kept = [text for text in record.options.texts(role) if text.partition("=")[0] not in removed_ids]
+        lists[str(role)] = tuple(dict.fromkeys([*kept, *added[role]]))
+    record = replace(record, options=Options({**record.options.values, **lists}))
+    return _with_numbers(record, len(lists[Role.MANAGER]), len(lists[Role.WORKER]))
+
+
+@click.command(
+    cls=Command,
+    help="Install a package on one manager after the other, then on the workers. Containers run on.",
+    epilog=shared.example("upgrade --package dist/pyswarm_0.2.1-py3.11_amd64.deb"),
+)
+@shared.name_option
+@shared.package_option
+@shared.sha256_option
+@click.option("--workers-at-once", type=click.IntRange(min=1), default=1, metavar="N", help="Of a large cluster (1).")
+@shared.dry_run_option
+@shared.yes_option
+@shared.timeout_option
+def upgrade(
+    name: str | None, package: str | None, sha256: str, workers_at_once: int, dry_run: bool, yes: bool, timeout: float
+) -> None:
+    deployment = Deployment(records.existing(name), shared.interaction_of(yes=yes, timeout=timeout))
+    if deployment.offer.needs_package and package is None:
+        raise click.UsageError("Missing option '--package'.")
+    if not deployment.offer.needs_package and package is not None:
+        raise click.UsageError("These machines take no --package: they are restarted from this installation.")
+    artefact = shared.given_artefact(package, sha256)
+    if cluster_state := upgrading.upgrade(deployment, artefact, workers_at_once=workers_at_once, is_dry_run=dry_run):
+        shared.echo_cluster_state(cluster_state)
+
+
+@click.command(
+    cls=Command,
+    help="End the cluster, delete all that was made for it, and list what is left.",
+    epilog=shared.example("down --name shop"),
+)
+@shared.name_option
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for the name; it needs --name.")
+@click.option("--dry-run", is_flag=True, help="List what there is.")
+@click.option("--forget", is_flag=True, help="Delete only this machine's record: all else stays, and may cost.")
+def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
+    if yes and name is None:
+        raise click.UsageError("--yes needs --name.")
+    record = records.existing(name)
+    name = record.wish.name
+    # --forget must work without the provider, whose account may be gone.
+    deployment = None if forget else Deployment(record, shared.interaction_of())
+    if deployment is None:
+        shared.echo_progress(f"{name} is forgotten here. Whatever exists of it stays.")
+    else:
+        machines = deployment.provider.machines()
+        shared.echo_progress(f"The cluster {name} ends, with its services and secrets, on {len(machines)} machine(s).")
+        for line in deployment.provider.leftovers() if dry_run else ():
+            shared.echo_progress(f"  {line}")
+    if dry_run:
+        shared.echo_progress("Nothing was changed.")
+        return
+    if not yes and shared.prompt("Type its name to go on:") != name:
+        raise DeployError("that is not its name, so nothing was changed", remedy="")
+    if deployment is None:
+        with records.locked(folder := records.folder_of(name), seen=record):
+            records.forget(folder)
+        click.echo(f"{name} is forgotten")
+    else:
+        teardown.down(deployment)
+        click.echo(f"{name} is gone")

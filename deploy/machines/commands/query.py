@@ -1,0 +1,137 @@
+"""`pyswarm deploy ls|status|logs|cost|exec`: the commands that do not change a deployment."""
+
+import json
+import os
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+
+import click
+
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import echo_list, format_option, quiet_option
+from pyswarm.cli.view.table import column
+from pyswarm.deploy.machines import records
+from pyswarm.deploy.machines.commands import shared
+from pyswarm.deploy.machines.interface import DeployError, Role
+from pyswarm.deploy.machines.steps.cluster import Cluster, first_manager, machine_named, no_answer
+from pyswarm.deploy.machines.steps.deployment import on_each
+from pyswarm.deploy.machines.steps.policy import active_members, desired_count, must_be_possible
+from pyswarm.deploy.machines.steps.polling import log_of
+from pyswarm.deploy.machines.steps.prices import price_text
+
+
+@click.command(cls=Command, help="List the deployments that were made from here.", epilog=shared.example("ls"))
+@format_option
+@quiet_option
+def ls(format_: str, quiet: bool) -> None:
+    rows = [
+        {
+            "Name": each.wish.name,
+            "Provider": each.provider,
+            "Managers": each.wish.managers,
+            "Workers": each.wish.workers,
+            "Package": each.wish.artefact.name if each.wish.artefact else "",
+        }
+        for each in map(records.existing, records.names())
+    ]
+    columns = [column(key.upper(), key) for key in ("Name", "Provider", "Managers", "Workers", "Package")]
+    echo_list(rows, columns, format_=format_, quiet=quiet, id_key="Name")
+
+
+@click.command(
+    cls=Command,
+    help="Show each machine and its node. Fails unless all that were asked for are ready.",
+    epilog=shared.example("status --name shop"),
+)
+@shared.name_option
+@format_option
+@quiet_option
+def status(name: str | None, format_: str, quiet: bool) -> None:
+    deployment = shared.open_deployment(name)
+    cluster_state, record = Cluster(deployment).state(), deployment.record
+    shared.echo_cluster_state(cluster_state, format_=format_, quiet=quiet)
+    if cluster_state.members and cluster_state.query_error:
+        raise no_answer(cluster_state)
+    ready = {role: sum(each.is_ready for each in active_members(cluster_state.members, role)) for role in Role}
+    if short := [
+        f"{n} of {desired_count(record.wish, role)} {role}s"
+        for role, n in ready.items()
+        if n < desired_count(record.wish, role)
+    ]:
+        raise DeployError(
+            f"only {' and '.join(short)} are ready",
+            remedy=f"`pyswarm deploy logs` tells why; `pyswarm deploy up {record.provider} --name {deployment.name}` "
+            "makes what is missing.",
+        )
+
+
+@click.command(
+    cls=Command,
+    help="Show the end of machines' logs: of those named, else of those that are not ready, else of the managers.",
+    epilog=shared.example("logs --tail 100 w1"),
+)
+@shared.name_option
+@click.option("-n", "--tail", type=click.IntRange(1, 10**6), default=30, metavar="N", help="Lines of each log (30).")
+@click.option("--boot", is_flag=True, help="Show the console output from the provider, without logging in.")
+@click.argument("names", metavar="[MACHINE...]", nargs=-1)
+def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
+    deployment = shared.open_deployment(name)
+    if names:
+        all_machines = deployment.provider.machines()
+        machines = [machine_named(all_machines, each) for each in names]
+    else:
+        members = Cluster(deployment).state().members
+        machines = [
+            each.machine for each in [m for m in members if not m.is_ready] or active_members(members, Role.MANAGER)
+        ]
+    if not machines:
+        raise DeployError(f"{deployment.name} has no machines", remedy="`pyswarm deploy up` makes them.")
+    if boot:
+        texts = ["\n".join(deployment.provider.boot_log(each).splitlines()[-tail:]) for each in machines]
+    else:
+        texts = on_each(machines, lambda machine: log_of(deployment, machine, lines=tail))
+    for machine, text in zip(machines, texts, strict=True):
+        click.echo(shared.strip_control_characters(f"--- the log of {machine.id}\n{text or '(the provider has none)'}"))
+
+
+@click.command(
+    cls=Command,
+    help="Show what a deployment costs, or would with other numbers. Before there is one: `up --dry-run`.",
+    epilog=shared.example("cost --workers 10"),
+)
+@shared.name_option
+@click.option("--managers", type=int, metavar="N", help="Suppose there were so many.")
+@click.option("--workers", type=int, metavar="N", help="Suppose there were so many.")
+@click.option("--format", "format_", type=click.Choice(["json"]), help="Print each item as a line of JSON.")
+def cost(name: str | None, managers: int | None, workers: int | None, format_: str | None) -> None:
+    deployment = shared.open_deployment(name)
+    desired = deployment.record.wish
+    desired = desired if managers is None else replace(desired, managers=managers)
+    desired = desired if workers is None else replace(desired, workers=workers)
+    must_be_possible(desired)
+    price = deployment.provider.price(desired)
+    if format_ is None:
+        click.echo(price_text(price))
+        return
+    for item in price.items:
+        click.echo(json.dumps({"What": item.what, "Count": item.count, "DollarsAnHourEach": item.dollars_an_hour}))
+
+
+@click.command(
+    "exec",
+    cls=Command,
+    help="Run a command as root on a manager that answers, with this terminal or standard input.",
+    epilog=shared.example("exec pyswarm service ls"),
+    context_settings={"allow_interspersed_args": False},
+)
+@shared.name_option
+@click.option("--machine", metavar="MACHINE", help="On this machine instead.")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+def execute(name: str | None, machine: str | None, command: Sequence[str]) -> None:
+    deployment = shared.open_deployment(name)
+    provider = deployment.provider
+    machines = provider.machines()
+    shell = provider.shell(first_manager(deployment, machines) if machine is None else machine_named(machines, machine))
+    line = shell.command(*command, has_terminal=sys.stdin.isatty() and sys.stdout.isatty())
+    os.execvp(line[0], list(line))

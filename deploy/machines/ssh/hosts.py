@@ -1,0 +1,81 @@
+"""Parse the hosts listed in the options, and check whether each may become a node of the deployment. Pure."""
+
+import ipaddress
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from pyswarm.deploy.machines.interface import DeployError, Options, Role
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo
+
+_DESTINATION = re.compile(r"(?:ssh://)?[A-Za-z0-9_\[][A-Za-z0-9_.@:\[\]-]{0,300}")
+
+
+@dataclass(frozen=True)
+class Host:
+    destination: str
+    role: Role
+    address: str = ""
+
+
+def hosts_of(options: Options) -> list[Host]:
+    hosts = [_host(text, role) for role in Role for text in options.texts(role)]
+    must_differ(hosts)
+    return hosts
+
+
+def _host(text: str, role: Role) -> Host:
+    destination, has_address, address = text.partition("=")
+    if not _DESTINATION.fullmatch(destination):
+        raise DeployError(
+            f"--{role} {text[:200]!r} names no machine",
+            remedy="Write HOST, USER@HOST or ssh://USER@HOST:PORT, and one machine for each flag.",
+        )
+    return Host(destination, role, node_address(destination, address) if has_address else "")
+
+
+def node_address(destination: str, text: str) -> str:
+    try:
+        address = ipaddress.IPv4Address(text)
+    except ValueError:
+        address = None
+    if address is None or address.is_loopback or address.is_unspecified or address.is_multicast:
+        raise DeployError(
+            f"{text[:80]!r} is no IPv4 address at which other nodes could reach {destination}",
+            remedy=f"Name one behind the machine: {destination}=10.0.0.5.",
+        )
+    return str(address)
+
+
+def must_differ(hosts: Sequence[Host]) -> None:
+    hosts_by_key: dict[tuple[str, str], Host] = {}
+    for host in hosts:
+        for key in (("destination", host.destination), ("address", host.address)):
+            if key[1] and (first := hosts_by_key.setdefault(key, host)) is not host:
+                raise DeployError(
+                    f"{first.destination} and {host.destination} are one machine, or have one address",
+                    remedy="Name each machine once. Managers run tasks, too.",
+                )
+
+
+def must_be_free(destination: str, info: MachineInfo, *, owner: str, cluster_id: str) -> None:
+    """Raise unless the machine is unclaimed or already belongs to this deployment."""
+    if info.owner not in ("", owner):
+        raise DeployError(
+            f"{destination} belongs to another deployment, {info.owner.rpartition(' ')[0]}",
+            remedy="Take it out of that one. If that is gone, delete /var/lib/pyswarm-deploy on the machine.",
+        )
+    if is_in_other_cluster(info, owner=owner, cluster_id=cluster_id):
+        raise DeployError(
+            f"{destination} is a node of another cluster, {info.cluster_id}",
+            remedy="Take another machine, or run `pyswarm leave` there, which ends its tasks.",
+        )
+
+
+def is_in_other_cluster(info: MachineInfo, *, owner: str, cluster_id: str) -> bool:
+    """Return whether it is a node of another cluster. Until our cluster id is recorded, a machine with our mark counts
+    as ours.
+    """
+    if not info.cluster_id:
+        return False
+    return info.cluster_id != cluster_id if cluster_id else not owner or info.owner != owner

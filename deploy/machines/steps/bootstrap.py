@@ -1,0 +1,108 @@
+"""Install the package on machines and make them nodes, through their shells. Cloud machines do this by themselves."""
+
+from collections.abc import Sequence
+
+from pyswarm.deploy.machines.interface import Artefact, DeployError, Machine, Role
+from pyswarm.deploy.machines.shells import run_script
+from pyswarm.deploy.machines.steps.cluster import Cluster
+from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment, checked_output, on_each
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, kind_of
+from pyswarm.deploy.machines.steps.polling import Pending, wait_until
+
+INSTALL_SECONDS = 1800.0
+JOIN_SECONDS = 1500.0
+"""A slow machine gets ten minutes for each of its daemons."""
+
+
+def form(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]) -> None:
+    info = dict(zip(machines, on_each(machines, deployment.machine_info), strict=True))
+    _must_be_one_cluster(deployment, info)
+    if artefact := deployment.record.wish.artefact:
+        on_each(machines, lambda machine: _ensure_installed(deployment, machine, info[machine], artefact))
+    outside = [machine for machine in machines if not info[machine].cluster_id]
+    if not deployment.record.cluster_id:
+        first = next(machine for machine in machines if machine.role is Role.MANAGER)
+        outside.remove(first)
+        deployment.report(f"{first.id}: beginning the cluster")
+        result = deployment.provider.shell(first).run(
+            "pyswarm", "init", "--if-needed", "--quiet", "--advertise-addr", first.address, timeout_seconds=JOIN_SECONDS
+        )
+        checked_output(result, f"{first.id} cannot begin the cluster", remedy=_doctor_remedy(deployment, first))
+        deployment.note_cluster(deployment.machine_info(first).cluster_id)
+    for role in Role:
+        if joining := [machine for machine in outside if machine.role is role]:
+            _join(deployment, cluster, joining, role, not_through=[machine.id for machine in outside])
+            outside = [machine for machine in outside if machine.role is not role]
+
+
+def _must_be_one_cluster(deployment: Deployment, info: dict[Machine, MachineInfo]) -> None:
+    # An `up` may have been interrupted between starting the first manager and recording its cluster id.
+    ours = deployment.record.cluster_id or next((each.cluster_id for each in info.values() if each.cluster_id), "")
+    if others := [machine.id for machine, each in info.items() if each.cluster_id not in ("", ours)]:
+        raise DeployError(
+            f"part of another cluster: {', '.join(others)}", remedy="Run `pyswarm leave` there, if it is to be ours."
+        )
+    if ours and len(info) == len(deployment.provider.machines()) and not any(f.is_manager for f in info.values()):
+        raise DeployError(
+            "none of the machines is a manager of the cluster any more",
+            remedy="Bring it back on one with `pyswarm restore`, or begin anew after `pyswarm deploy down`.",
+        )
+    deployment.note_cluster(ours)
+
+
+def _ensure_installed(deployment: Deployment, machine: Machine, info: MachineInfo, artefact: Artefact) -> None:
+    if info.has(artefact) or (info.cluster_id and info.kind):
+        # Only `upgrade` changes a node's package. Without systemd, nothing has started its daemons after a boot.
+        result = run_script(deployment.provider.shell(machine), "start", timeout_seconds=JOIN_SECONDS)
+        checked_output(result, f"the daemons of {machine.id} do not start")
+    else:
+        install(deployment, machine, artefact)
+
+
+def install(deployment: Deployment, machine: Machine, artefact: Artefact) -> None:
+    """Install it, or restart a node's daemons as those of this package."""
+    deployment.report(f"{machine.id}: installing {artefact.name}")
+    shell = deployment.provider.shell(machine)
+    if artefact.file is None:
+        result = run_script(shell, "fetch", artefact.url, artefact.sha256, timeout_seconds=INSTALL_SECONDS)
+    else:
+        arguments = (kind_of(artefact), artefact.sha256)
+        result = run_script(shell, "install", *arguments, input=artefact.file, timeout_seconds=INSTALL_SECONDS)
+    checked_output(result, f"{machine.id} cannot install the package")
+    result = run_script(shell, "start", artefact.sha256, timeout_seconds=JOIN_SECONDS)
+    checked_output(result, f"the daemons of {machine.id} do not start")
+
+
+def _join(
+    deployment: Deployment, cluster: Cluster, machines: Sequence[Machine], role: Role, *, not_through: Sequence[str]
+) -> None:
+    managers: list[str] = []
+
+    def lacking() -> Pending:
+        cluster_state = cluster.state(not_through=not_through)
+        nodes = [each.node for each in cluster_state.members if each.node]
+        managers[:] = [node.address for node in nodes if node.reachability == "reachable"]
+        return {} if managers else {"a manager": cluster_state.query_error or "none is in reach"}
+
+    wait_until(deployment, lacking)
+    token = cluster.run("join-token", "--quiet", role)
+
+    def join(machine: Machine) -> None:
+        deployment.report(f"{machine.id}: joining as a {role}")
+        options = ("--if-needed", "--token-file", "-", "--wait", "30s", "--advertise-addr", machine.address)
+        result = deployment.provider.shell(machine).run(
+            "pyswarm", "join", *options, *managers, input=token.encode(), timeout_seconds=JOIN_SECONDS
+        )
+        checked_output(result, f"{machine.id} cannot join", remedy=_doctor_remedy(deployment, machine, managers[0]))
+
+    if role is Role.MANAGER:
+        # Consensus admits one member at a time, and none after one that has failed.
+        for machine in machines:
+            join(machine)
+    else:
+        on_each(machines, join)
+
+
+def _doctor_remedy(deployment: Deployment, machine: Machine, *manager: str) -> str:
+    doctor = " ".join(("pyswarm doctor", *manager))
+    return f"`pyswarm deploy exec --name {deployment.name} --machine {machine.id} {doctor}` checks it. {RETRY_REMEDY}"

@@ -1,0 +1,95 @@
+"""The state of a deployment: its machines, each with its node, as the provider and the managers report them. Pure."""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState
+
+
+@dataclass(frozen=True)
+class Node:
+    id: str
+    hostname: str = ""
+    address: str = ""
+    state: str = "ready"
+    availability: str = "active"
+    is_manager: bool = False
+    reachability: str = ""
+    """Empty while the node is not a member of the Raft group."""
+    is_leader: bool = False
+    version: str = ""
+    problems: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Member:
+    machine: Machine
+    node: Node | None
+
+    @property
+    def is_ready(self) -> bool:
+        return not self.not_ready_reason
+
+    @property
+    def not_ready_reason(self) -> str:
+        """Why it is not ready, or "" if it is."""
+        if self.machine.state is not MachineState.RUNNING:
+            return f"the machine is {self.machine.state}"
+        if self.node is None:
+            return "it has not joined"
+        if self.node.state != "ready":
+            return f"its node is {self.node.state}"
+        if self.node.is_manager and self.node.reachability != "reachable":
+            return "the other managers do not reach it"
+        return ""
+
+
+@dataclass(frozen=True)
+class ClusterState:
+    members: tuple[Member, ...]
+    strays: tuple[Node, ...] = ()
+    """Nodes on none of the deployment's machines."""
+    query_error: str = ""
+    """Why no manager could list the nodes. If this is set, no member has a node."""
+
+
+def cluster_state_of(machines: Sequence[Machine], nodes: Sequence[Node], *, query_error: str = "") -> ClusterState:
+    # An address may have been a dead node's before: the one that is ready comes last, and wins.
+    by_address = {node.address: node for node in sorted(nodes, key=lambda node: node.state == "ready") if node.address}
+    ordered = sorted(machines, key=lambda machine: (machine.role, len(machine.id), machine.id))
+    # An address may already belong to a new machine while a stopped one is still listed.
+    holder = {each.address: each.id for each in sorted(ordered, key=lambda each: each.state is MachineState.RUNNING)}
+    members = tuple(
+        Member(each, by_address.get(each.address) if holder[each.address] == each.id else None) for each in ordered
+    )
+    placed = {member.node.id for member in members if member.node}
+    return ClusterState(members, tuple(node for node in nodes if node.id not in placed), query_error)
+
+
+def objects_in(output: str) -> list[Any]:
+    """Parse one JSON object per line. Lines printed by the user's login scripts are ignored."""
+    try:
+        return [json.loads(line) for line in output.split("\n") if line.startswith('{"')]
+    except (ValueError, RecursionError) as error:
+        raise DeployError(
+            f"a machine's answer is no JSON: {error}", remedy="Have its login scripts print nothing without a terminal."
+        ) from error
+
+
+def node_of(inspected: Mapping[str, Any]) -> Node:
+    """Parse one object of `node inspect`, whose keys are Docker's and stable."""
+    status, manager = inspected["Status"], inspected.get("ManagerStatus", {})
+    return Node(
+        id=inspected["ID"],
+        hostname=inspected["Description"]["Hostname"],
+        address=status.get("Addr", ""),
+        state=status.get("State", "unknown"),
+        availability=inspected["Spec"]["Availability"],
+        is_manager=inspected["Spec"]["Role"] == "manager",
+        reachability=manager.get("Reachability", ""),
+        is_leader=manager.get("Leader", False),
+        version=inspected["Description"].get("Engine", {}).get("EngineVersion", ""),
+        problems=tuple(f"{each['What']}. {each['Remedy']}" for each in status.get("NetworkTroubles", ())),
+    )

@@ -1,0 +1,129 @@
+"""`up` and `scale`: validate, show the price, confirm, and then converge a deployment on its new record.
+
+New machines are ready before old ones are removed, so that tasks and the managers' quorum have somewhere to move.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from pyswarm.deploy.machines import artefacts, records
+from pyswarm.deploy.machines.interface import DataLossWarning, DeployError, DesiredCluster, Machine, MachineState, Role
+from pyswarm.deploy.machines.records import DeploymentRecord
+from pyswarm.deploy.machines.steps.bootstrap import form
+from pyswarm.deploy.machines.steps.cluster import Cluster, no_answer
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_state_of, objects_in
+from pyswarm.deploy.machines.steps.decommission import retire
+from pyswarm.deploy.machines.steps.deployment import Deployment, on_each
+from pyswarm.deploy.machines.steps.policy import active_members, desired_count, must_be_possible, surplus
+from pyswarm.deploy.machines.steps.polling import until_ready
+from pyswarm.deploy.machines.steps.prices import price_text
+from pyswarm.proto.errors import Unreachable
+
+
+def change(
+    deployment: Deployment, *, before: DeploymentRecord | None, remove: Sequence[Machine] = (), is_dry_run: bool = False
+) -> ClusterState | None:
+    """Return the cluster's state once all nodes are ready, or None after a dry run. `remove` names machines
+    to remove.
+    """
+    provider, desired, report = deployment.provider, deployment.record.wish, deployment.report
+    must_be_possible(desired)
+    warnings = provider.check(desired)
+    for warning in warnings:
+        report(f"Warning: {warning}")
+    cluster = Cluster(deployment)
+    current = cluster_state_of(provider.machines() if before else (), [])
+    to_remove = remove or _machines_to_remove(deployment, cluster, current, before)
+    interim = _including_removed(desired, current, to_remove)
+    price = provider.price(desired)
+    if is_dry_run:
+        for line in provider.plan(interim):
+            report(line)
+    for line in on_each(to_remove, lambda machine: _removal_notice(deployment, machine)):
+        report(line)
+    if price.items:
+        report(price_text(price))
+    if is_dry_run:
+        report("Nothing was changed.")
+        return None
+    is_lossy = to_remove or any(isinstance(warning, DataLossWarning) for warning in warnings)
+    if is_lossy or (price.items and not _was_agreed(deployment.record, before)):
+        deployment.interaction.confirm("Go on?")
+    with records.locked(deployment.folder, seen=before):
+        if desired.artefact:
+            copy = artefacts.stored_copy(
+                desired.artefact, deployment.folder, is_fetched_here=not deployment.offer.forms_itself
+            )
+            desired, interim = replace(desired, artefact=copy), replace(interim, artefact=copy)
+        deployment.save(replace(deployment.record, wish=desired))
+        return _apply(deployment, cluster, interim, to_remove)
+
+
+def _apply(
+    deployment: Deployment, cluster: Cluster, interim: DesiredCluster, to_remove: Sequence[Machine]
+) -> ClusterState:
+    provider, desired = deployment.provider, deployment.record.wish
+    leaving = {machine.id for machine in to_remove}
+    provider.apply(interim)
+    if not deployment.offer.forms_itself:
+        form(deployment, cluster, [machine for machine in provider.machines() if machine.id not in leaving])
+    cluster_state = until_ready(deployment, cluster, desired, leaving=leaving)
+    if deployment.offer.forms_itself:
+        deployment.note_cluster(deployment.machine_info(cluster.manager).cluster_id)
+    if to_remove:
+        retire(deployment, cluster, to_remove)
+        provider.remove(to_remove, desired)
+        cluster_state = cluster.state()
+    return cluster_state
+
+
+def _was_agreed(record: DeploymentRecord, before: DeploymentRecord | None) -> bool:
+    return before is not None and (record.wish, record.options) == (before.wish, before.options)
+
+
+def _machines_to_remove(
+    deployment: Deployment, cluster: Cluster, current: ClusterState, before: DeploymentRecord | None
+) -> list[Machine]:
+    record = deployment.record
+    if deployment.offer.names_machines:
+        listed = {machine for role in Role for machine in record.options.machines(role)}
+        to_remove = [each.machine for each in current.members if each.machine.id not in listed]
+        managers = [each.machine for each in active_members(current.members, Role.MANAGER)]
+        if record.cluster_id and managers and all(machine in to_remove for machine in managers):
+            deployment.report(
+                "Warning: all managers are replaced. Nodes that are off meanwhile will not find the new ones."
+            )
+        return to_remove
+    if not surplus(current.members, record.wish):
+        return []
+    cluster_state = cluster.state()
+    if cluster_state.query_error and before is not None and before.cluster_id:
+        raise no_answer(cluster_state)
+    if cluster_state.query_error:
+        raise DeployError(
+            "the deployment has more machines than that, and no cluster that could give them up yet",
+            remedy="Let `pyswarm deploy up` end with the earlier numbers, or begin anew after `pyswarm deploy down`.",
+        )
+    return [each.machine for each in surplus(cluster_state.members, record.wish)]
+
+
+def _including_removed(desired: DesiredCluster, current: ClusterState, to_remove: Sequence[Machine]) -> DesiredCluster:
+    """Return an interim desired state that still counts the machines to remove, so that the provider deletes none by
+    itself.
+    """
+    if not to_remove:
+        return desired
+    managers, workers = (max(desired_count(desired, role), len(active_members(current.members, role))) for role in Role)
+    return replace(desired, managers=managers, workers=workers)
+
+
+def _removal_notice(deployment: Deployment, machine: Machine) -> str:
+    line = f"{machine.id} ({machine.role}) is drained and removed."
+    if machine.state is not MachineState.RUNNING:
+        return line
+    try:
+        result = deployment.provider.shell(machine).run("pyswarm", "volume", "ls", "--format", "json")
+    except Unreachable:
+        return f"{line} It is out of reach."
+    volumes = [each["Name"] for each in objects_in(result.output)]
+    return f"{line} The cluster loses its volumes: {', '.join(volumes)}." if volumes else line

@@ -1,0 +1,74 @@
+"""Take nodes out of the cluster before their machines are deleted: drain them, demote them one at a time, and remove
+them.
+"""
+
+from collections.abc import Sequence
+
+from pyswarm.deploy.machines.interface import DeployError, Machine
+from pyswarm.deploy.machines.steps.cluster import Cluster
+from pyswarm.deploy.machines.steps.cluster_state import Member, Node
+from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output
+from pyswarm.deploy.machines.steps.policy import in_upgrade_order, keeps_quorum_without, missing_managers
+from pyswarm.deploy.machines.steps.polling import Pending, wait_until
+from pyswarm.proto.errors import Unreachable
+
+_DRAIN_SECONDS = 3600.0
+"""A node's own limit, 5 minutes unless it was changed, ends a drain long before."""
+_LEAVE_SECONDS = 600.0
+
+
+def retire(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]) -> None:
+    ids = {machine.id for machine in machines}
+    members: list[Member] = []
+
+    def no_manager() -> Pending:
+        cluster_state = cluster.state(not_through=ids)
+        members[:] = [each for each in cluster_state.members if each.machine.id in ids]
+        return {"a manager that stays": cluster_state.query_error} if cluster_state.query_error else {}
+
+    wait_until(deployment, no_manager)
+    nodes = [(each, each.node) for each in in_upgrade_order(members) if each.node]
+    # Drain all of them first, or tasks would move to the node that is removed next.
+    for member, node in nodes:
+        deployment.report(f"{member.machine.id}: draining")
+        cluster.run("node", "update", "--availability", "drain", node.id)
+    for _, node in nodes:
+        cluster.run("node", "update", "--availability", "drain", "--wait", node.id, timeout_seconds=_DRAIN_SECONDS)
+    for member, node in nodes:
+        if node.is_manager or node.reachability:
+            _demote(deployment, cluster, member.machine, node)
+        if member.is_ready:
+            _leave(deployment, member.machine)
+        cluster.run("node", "rm", "--force", node.id)
+        deployment.report(f"{member.machine.id}: has left the cluster")
+
+
+def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: Node) -> None:
+    def too_few() -> Pending:
+        raft = cluster.raft(cluster.manager)
+        if raft is None:
+            return {"the managers": "they have no quorum"}
+        if keeps_quorum_without(raft, node.id):
+            return {}
+        return dict.fromkeys(missing_managers(raft, but=node.id), f"it is needed once {machine.id} is gone")
+
+    def still_votes() -> Pending:
+        cluster_state = cluster.state(not_through=[machine.id])
+        if cluster_state.query_error:
+            return {"a manager that stays": cluster_state.query_error}
+        votes = any(each.node and each.node.id == node.id and each.node.reachability for each in cluster_state.members)
+        return {machine.id: "it is still one of the managers"} if votes else {}
+
+    wait_until(deployment, too_few)
+    deployment.report(f"{machine.id}: no longer a manager")
+    cluster.run("node", "demote", node.id)
+    wait_until(deployment, still_votes)
+
+
+def _leave(deployment: Deployment, machine: Machine) -> None:
+    """Ask the node to leave. A failure is only a warning: its certificate is void once its node is removed."""
+    try:
+        result = deployment.provider.shell(machine).run("pyswarm", "leave", "--force", timeout_seconds=_LEAVE_SECONDS)
+        checked_output(result, f"{machine.id} has not left by itself")
+    except (Unreachable, DeployError) as error:
+        deployment.report(f"Warning: {error.message}")

@@ -1,0 +1,86 @@
+"""Parse a machine's properties from the output of `scripts/look.sh`, and check whether a package fits it. Pure."""
+
+import json
+import re
+from dataclasses import dataclass
+
+from pyswarm.deploy.machines.interface import Artefact, DeployError
+
+_BUILT_FOR = re.compile(r"-py(3\.[0-9]{1,3})[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")
+UNREADABLE = "unreadable"
+"""In place of a cluster's id, where the node's record is damaged."""
+
+
+@dataclass(frozen=True)
+class MachineInfo:
+    system: str = "Linux"
+    processor: str = ""
+    architecture: str = ""
+    """Debian's name for the architecture; empty without apt."""
+    pythons: tuple[str, ...] = ()
+    kind: str = ""
+    """How pyswarm is installed: deb, tarball, or neither."""
+    version: str = ""
+    owner: str = ""
+    installed: str = ""
+    """The checksum of the package that `deploy` has installed, and the version that was there afterwards."""
+    cluster_id: str = ""
+    is_manager: bool = False
+
+    def has(self, artefact: Artefact) -> bool:
+        return self.installed == f"{artefact.sha256} {self.version}"
+
+
+def parse_machine_info(output: str) -> MachineInfo:
+    """Lines printed by the user's login scripts are ignored."""
+    fields = {key: value.strip() for key, _, value in (line.partition("=") for line in output.splitlines())}
+    try:
+        node = json.loads(fields.get("node", '{"cluster_id": "", "role": ""}'))
+        cluster_id, role = str(node["cluster_id"]), node["role"]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        cluster_id, role = UNREADABLE, ""
+    return MachineInfo(
+        system=fields.get("system", ""),
+        processor=fields.get("processor", ""),
+        architecture=fields.get("architecture", ""),
+        pythons=tuple(fields.get("pythons", "").split()),
+        kind=fields.get("kind", ""),
+        version=fields.get("version", ""),
+        owner=fields.get("owner", ""),
+        installed=fields.get("installed", ""),
+        cluster_id=cluster_id,
+        is_manager=role == "manager",
+    )
+
+
+def kind_of(artefact: Artefact) -> str:
+    return "deb" if artefact.is_deb else "tarball"
+
+
+def must_fit(machine: str, info: MachineInfo, artefact: Artefact) -> None:
+    """Raise if the package cannot be installed there. A renamed package file can only be checked by its installer."""
+    if info.system != "Linux":
+        raise DeployError(f"{machine} runs {info.system or 'no known system'}", remedy="Nodes need Linux.")
+    if artefact.is_deb and not info.architecture:
+        raise DeployError(f"{machine} has no apt, so it takes no .deb", remedy="Give the tarball as --package.")
+    if info.kind not in ("", kind_of(artefact)):
+        raise DeployError(
+            f"{machine} has pyswarm from the {info.kind}, and to change the kind would end its containers",
+            remedy=f"Give the {info.kind} as --package.",
+        )
+    if (built := _BUILT_FOR.search(artefact.name)) is None:
+        return
+    processor = info.architecture if artefact.is_deb else info.processor
+    if built[2] != processor:
+        raise DeployError(
+            f"the package is for {built[2]}, and {machine} is {processor}",
+            remedy="Run `make package` on a machine with that kind of processor.",
+        )
+    if built[1] not in info.pythons:
+        usable = [each for each in info.pythons if each != "3.10"]
+        raise DeployError(
+            f"the package is for Python {built[1]}, and {machine} has {', '.join(info.pythons) or 'none'} in /usr/bin",
+            remedy=f"Build one with `make package PYTHONS=python{usable[-1]}`."
+            if usable
+            else f"Install python{built[1]} there.",
+        )

@@ -1,0 +1,102 @@
+"""Decide which machines to remove, in which order to upgrade them, and when a manager can be spared. Pure."""
+
+import heapq
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, MachineState, Role
+from pyswarm.deploy.machines.steps.cluster_state import Member
+
+MANAGERS = (1, 3, 5, 7)
+WORKERS_MAX = 5000
+_LAG_MAX = 1000
+"""How many log entries a manager of a busy cluster may lag behind the leader and still count as caught up."""
+
+
+def must_be_possible(desired: DesiredCluster) -> None:
+    if desired.managers not in MANAGERS:
+        raise DeployError(
+            f"that makes {desired.managers} managers, and a deployment has 1, 3, 5 or 7",
+            remedy="Take 3 to bear the loss of one, 5 for two: an even number bears no more than the one below it.",
+        )
+    if not 0 <= desired.workers <= WORKERS_MAX:
+        raise DeployError(f"that makes {desired.workers} workers", remedy=f"Take 0 to {WORKERS_MAX}.")
+
+
+def desired_count(desired: DesiredCluster, role: Role) -> int:
+    return desired.managers if role is Role.MANAGER else desired.workers
+
+
+def active_members(members: Sequence[Member], role: Role) -> list[Member]:
+    """Return the members of a role that the provider is not already terminating."""
+    return [m for m in members if m.machine.role is role and m.machine.state is not MachineState.LEAVING]
+
+
+def surplus(members: Sequence[Member], desired: DesiredCluster) -> list[Member]:
+    """Return the members to remove in order to reach the desired counts."""
+    return [
+        each
+        for role in Role
+        for each in _least_needed(active_members(members, role), keep=desired_count(desired, role))
+    ]
+
+
+def _least_needed(members: Sequence[Member], *, keep: int) -> list[Member]:
+    """Pick idle members first, so that an interrupted command picks the same ones again; then from the fullest zone."""
+    idle = [each for each in reversed(members) if _is_idle(each)]
+    to_remove = sorted(idle, key=lambda each: each.is_ready)[: max(len(members) - keep, 0)]
+    zones: dict[str, list[tuple[int, Member]]] = defaultdict(list)
+    for position, each in enumerate(sorted(members, key=lambda each: not _leads(each))):
+        if not _is_idle(each):
+            zones[each.machine.zone].append((position, each))
+    fullest = [(-len(zone_members), -zone_members[-1][0], zone) for zone, zone_members in zones.items()]
+    heapq.heapify(fullest)
+    while len(members) - len(to_remove) > keep:
+        zone = heapq.heappop(fullest)[2]
+        zone_members = zones[zone]
+        to_remove.append(zone_members.pop()[1])
+        if zone_members:
+            heapq.heappush(fullest, (-len(zone_members), -zone_members[-1][0], zone))
+    return to_remove
+
+
+def _is_idle(member: Member) -> bool:
+    return not member.is_ready or (member.node is not None and member.node.availability == "drain")
+
+
+def _leads(member: Member) -> bool:
+    return member.node is not None and member.node.is_leader
+
+
+def is_manager(member: Member) -> bool:
+    """Use the node's role if there is a node: administrators may promote and demote."""
+    return member.machine.role is Role.MANAGER if member.node is None else member.node.is_manager
+
+
+def in_upgrade_order(members: Sequence[Member]) -> list[Member]:
+    """Order managers before workers. Unhealthy managers come first, and the leader last so that there is only one
+    election.
+    """
+    return sorted(members, key=lambda each: (not is_manager(each), each.is_ready, _leads(each)))
+
+
+def missing_managers(raft: Mapping[str, Any], *, but: str = "") -> list[str]:
+    """Return the managers in `raft status` that are not up-to-date voters, ignoring the node `but`."""
+    return [
+        each["Hostname"] or each["NodeID"] for each in raft["Members"] if each["NodeID"] != but and not _votes(each)
+    ]
+
+
+def votes(raft: Mapping[str, Any], node_id: str) -> bool:
+    return any(each["NodeID"] == node_id and _votes(each) for each in raft["Members"])
+
+
+def _votes(manager: Mapping[str, Any]) -> bool:
+    return bool(manager["Voter"]) and (manager["Lag"] or 0) <= _LAG_MAX
+
+
+def keeps_quorum_without(raft: Mapping[str, Any], node_id: str) -> bool:
+    """Return whether the remaining managers have a majority among themselves once this one is removed."""
+    others = len([each for each in raft["Members"] if each["NodeID"] != node_id])
+    return 2 * (others - len(missing_managers(raft, but=node_id))) > others

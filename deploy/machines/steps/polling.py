@@ -1,0 +1,105 @@
+"""Poll remote machines for a condition as long as there is progress. On timeout, show their logs."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Machine, Role
+from pyswarm.deploy.machines.shells import run_script
+from pyswarm.deploy.machines.steps.cluster import Cluster
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState
+from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment
+from pyswarm.deploy.machines.steps.policy import active_members, desired_count
+from pyswarm.proto.errors import SwarmError, Unreachable
+
+_FIRST_PAUSE_SECONDS = 0.2
+_PAUSE_SECONDS_MAX = 5.0
+_REPORT_INTERVAL_SECONDS = 30.0
+_NAMED_MAX = 8
+_LOGS_MAX = 2
+_LOG_LINES = 20
+
+Pending = Mapping[str, str]
+"""What is still being waited for, usually a machine's id, and why."""
+
+
+def wait_until(deployment: Deployment, get_pending: Callable[[], Pending]) -> None:
+    interaction = deployment.interaction
+    fewest: int | None = None
+    progressed_at = reported_at = checked_at = interaction.now()
+    pause = _FIRST_PAUSE_SECONDS
+    while pending := get_pending():
+        now = interaction.now()
+        # Not every change is progress: machines that fail and are replaced would keep this loop running forever.
+        if fewest is None or len(pending) < fewest:
+            fewest, progressed_at = len(pending), now
+        if now - progressed_at >= interaction.timeout_seconds:
+            raise _timeout_error(deployment, pending)
+        if now - reported_at >= _REPORT_INTERVAL_SECONDS:
+            reported_at = now
+            interaction.report(f"waiting for {'; '.join(line.splitlines()[0] for line in _lines(pending))}")
+        # Listing thousands of nodes, or any on a throttled machine, loads a manager that is busy with joins.
+        interaction.pause(max(pause, min(now - checked_at, _REPORT_INTERVAL_SECONDS)))
+        checked_at = interaction.now()
+        pause = min(pause * 1.5, _PAUSE_SECONDS_MAX)
+
+
+def until_ready(
+    deployment: Deployment, cluster: Cluster, desired: DesiredCluster, *, leaving: Collection[str] = ()
+) -> ClusterState:
+    """Return once the desired number of nodes are ready, not counting the machines in `leaving`."""
+    cluster_state = ClusterState(())
+    reported: set[str] = set()
+
+    def get_pending() -> Pending:
+        nonlocal cluster_state
+        cluster_state = cluster.state()
+        pending = {"a manager": cluster_state.query_error} if cluster_state.query_error else {}
+        for role in Role:
+            members = [each for each in active_members(cluster_state.members, role) if each.machine.id not in leaving]
+            ready = [each.machine.id for each in members if each.is_ready]
+            for machine in ready:
+                if machine not in reported:
+                    reported.add(machine)
+                    deployment.report(f"{machine}: ready")
+            if len(ready) < desired_count(desired, role):
+                why = "nothing is known of its node" if cluster_state.query_error else ""
+                pending |= {each.machine.id: why or each.not_ready_reason for each in members if not each.is_ready}
+                pending |= {
+                    f"{role} {n + 1}": "there is no machine" for n in range(len(members), desired_count(desired, role))
+                }
+        return pending
+
+    wait_until(deployment, get_pending)
+    return cluster_state
+
+
+def _lines(pending: Pending) -> Sequence[str]:
+    lines = [f"{what}: {why}" for what, why in pending.items()]
+    return lines if len(lines) <= _NAMED_MAX else [*lines[:_NAMED_MAX], f"{len(lines) - _NAMED_MAX} more"]
+
+
+def _timeout_error(deployment: Deployment, pending: Pending) -> DeployError:
+    machines = {machine.id: machine for machine in deployment.provider.machines()}
+    for machine in [machines[what] for what in pending if what in machines][:_LOGS_MAX]:
+        deployment.report(f"--- the log of {machine.id}\n{log_of(deployment, machine, lines=_LOG_LINES)}")
+    is_shut_out = deployment.offer.forms_itself and any("timed out" in why for why in pending.values())
+    return DeployError(
+        "\n  ".join([f"waited {deployment.interaction.timeout_seconds:g} s for", *_lines(pending)]),
+        remedy="Is this machine's public address among those of --admin-from? " * is_shut_out
+        + f"`pyswarm deploy logs --name {deployment.name} MACHINE` tells more. {RETRY_REMEDY}",
+    )
+
+
+def log_of(deployment: Deployment, machine: Machine, *, lines: int) -> str:
+    """Return the end of a machine's logs, or its console output from the provider if logging in fails."""
+    try:
+        result = run_script(deployment.provider.shell(machine), "logs", str(lines))
+        if result.status == 0 and result.output.strip():
+            return result.output.rstrip()
+        why = result.error_summary if result.status else "it has no logs of pyswarm"
+    except (Unreachable, DeployError) as error:
+        why = error.message
+    try:
+        console = deployment.provider.boot_log(machine)
+    except SwarmError as error:
+        console = f"({error.message})"
+    return "\n".join([f"({why})", *console.splitlines()[-lines:]])

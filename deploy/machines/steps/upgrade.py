@@ -1,0 +1,198 @@
+"""`upgrade`: install the package on one manager after another, then on the workers. Nothing is drained: containers keep
+running.
+
+A manager is restarted only while all others vote, and the next machine waits until it is back. So a package that does
+not start costs one node, and never the quorum.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from pyswarm.deploy.machines import artefacts, records
+from pyswarm.deploy.machines.interface import Artefact, DataLossWarning, DeployError, Machine, MachineState
+from pyswarm.deploy.machines.shells import run_script
+from pyswarm.deploy.machines.steps.bootstrap import JOIN_SECONDS, install
+from pyswarm.deploy.machines.steps.cluster import Cluster, last_line, no_answer
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, Member, objects_in
+from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment, checked_output, on_each
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo, must_fit
+from pyswarm.deploy.machines.steps.policy import in_upgrade_order, is_manager, missing_managers, surplus, votes
+from pyswarm.deploy.machines.steps.polling import Pending, wait_until
+from pyswarm.proto.errors import Unreachable
+
+
+def upgrade(
+    deployment: Deployment, artefact: Artefact | None, *, workers_at_once: int = 1, is_dry_run: bool = False
+) -> ClusterState | None:
+    """Without an artefact, as in a lab, the daemons are restarted from the installation that they run from."""
+    before, report = deployment.record, deployment.report
+    desired = replace(before.wish, artefact=artefact)
+    warnings = deployment.provider.check(desired)
+    if loss := next((each for each in warnings if isinstance(each, DataLossWarning)), None):
+        raise DeployError(
+            f"{desired.name} cannot be upgraded as it is: at any change, {loss}",
+            remedy=f"Make a backup. Then `pyswarm deploy up {before.provider} --name {desired.name}` asks, and does so.",
+        )
+    for warning in warnings:
+        report(f"Warning: {warning}")
+    cluster = Cluster(deployment)
+    cluster_state = cluster.state()
+    # The only manager may be down because of the package that is being replaced.
+    if cluster_state.query_error and desired.managers > 1:
+        raise no_answer(cluster_state)
+    if surplus(cluster_state.members, desired):
+        raise DeployError(
+            "there are more machines than were asked for, as after a `scale` that was interrupted",
+            remedy=f"`pyswarm deploy up {before.provider} --name {desired.name}` drains and removes them.",
+        )
+    members = [
+        each for each in in_upgrade_order(cluster_state.members) if each.machine.state is not MachineState.LEAVING
+    ]
+    infos = dict(zip(members, on_each(members, lambda each: _checked_info(deployment, each, artefact)), strict=True))
+    behind = [each for each in members if artefact is None or not infos[each].has(artefact)]
+    if is_dry_run:
+        for each in behind:
+            report(f"{each.machine.id} ({each.machine.role}, {infos[each].version}) would be upgraded")
+        report("Nothing was changed.")
+        return None
+    if behind and artefact:
+        report("Once all managers run a version that stores a new format, there is no way back: make a backup first.")
+        deployment.interaction.confirm(f"Install {artefact.name} on {len(behind)} of {len(members)} machines?")
+    with records.locked(deployment.folder, seen=before):
+        if artefact:
+            artefact = artefacts.stored_copy(
+                artefact, deployment.folder, is_fetched_here=not deployment.offer.forms_itself
+            )
+        deployment.save(replace(before, wish=replace(desired, artefact=artefact)))
+        unlock_key = "" if cluster_state.query_error else _unlock_key(cluster)
+        for each in filter(is_manager, members):
+            if each in behind:
+                _until_it_can_be_spared(deployment, cluster, each, is_alone=sum(map(is_manager, members)) == 1)
+                _install_or_restart(deployment, each.machine, artefact)
+            # Also one that was upgraded just before an interruption.
+            _until_back(deployment, cluster, [each], unlock_key=unlock_key)
+        # Only now: machines that join by themselves must not be newer than their managers.
+        if deployment.offer.forms_itself:
+            deployment.provider.apply(deployment.record.wish)
+        _upgrade_workers(
+            deployment, cluster, [each for each in members if not is_manager(each)], behind, workers_at_once
+        )
+        if artefact:
+            artefacts.drop_all_but(artefact, deployment.folder)
+    return cluster.state()
+
+
+def _upgrade_workers(
+    deployment: Deployment, cluster: Cluster, workers: Sequence[Member], behind: Sequence[Member], at_once: int
+) -> None:
+    waiting = {each.machine.id for each in behind}
+    # If the package has broken one worker, a retry must not spread it to the next.
+    if doubtful := [each for each in workers if each.machine.id not in waiting and not each.is_ready]:
+        _until_back(deployment, cluster, doubtful)
+    workers = [each for each in workers if each.machine.id in waiting]
+    for start in range(0, len(workers), at_once):
+        batch = workers[start : start + at_once]
+        on_each(batch, lambda each: _install_or_restart(deployment, each.machine, deployment.record.wish.artefact))
+        _until_back(deployment, cluster, batch)
+
+
+def _checked_info(deployment: Deployment, member: Member, artefact: Artefact | None) -> MachineInfo:
+    machine = member.machine
+    if machine.state is MachineState.RUNNING:
+        info = deployment.machine_info(machine)
+        if artefact:
+            must_fit(machine.id, info, artefact)
+        if info.cluster_id:
+            return info
+    raise DeployError(
+        f"{machine.id} is no running node",
+        remedy="Bring it up with `pyswarm deploy up`, or take it out with `pyswarm deploy scale --remove`.",
+    )
+
+
+def _unlock_key(cluster: Cluster) -> str:
+    """Return what a restarted manager of an autolocked cluster needs; it stays in this process's memory."""
+    result = cluster.attempt("unlock-key", "--quiet")
+    if "not autolocked" in result.errors:
+        return ""
+    return last_line(checked_output(result, "cannot tell whether the managers need an unlock key"))
+
+
+def _until_it_can_be_spared(deployment: Deployment, cluster: Cluster, member: Member, *, is_alone: bool) -> None:
+    if is_alone:
+        deployment.report(f"{member.machine.id} is the only manager: no change is possible until it is back")
+        return
+
+    def lacking() -> Pending:
+        cluster_state = cluster.state()
+        raft = None if cluster_state.query_error else cluster.raft(cluster.manager)
+        if raft is None:
+            return {"the managers": cluster_state.query_error or "they have no quorum"}
+        missing = missing_managers(raft, but=member.node.id if member.node else "")
+        return dict.fromkeys(missing, f"it must be in reach before {member.machine.id} is restarted")
+
+    wait_until(deployment, lacking)
+
+
+def _install_or_restart(deployment: Deployment, machine: Machine, artefact: Artefact | None) -> None:
+    if artefact:
+        install(deployment, machine, artefact)
+        return
+    deployment.report(f"{machine.id}: restarting its daemons")
+    result = run_script(deployment.provider.shell(machine), "restart", timeout_seconds=JOIN_SECONDS)
+    checked_output(result, f"the daemons of {machine.id} do not stop")
+
+
+def _until_back(deployment: Deployment, cluster: Cluster, members: Sequence[Member], *, unlock_key: str = "") -> None:
+    machines = [each.machine for each in members]
+    versions = {machine.id: deployment.machine_info(machine).version for machine in machines}
+
+    def lacking() -> Pending:
+        # Check the machine itself first: the managers consider a node ready for a while after it has stopped.
+        if pending := {
+            m.id: reason for m in machines if (reason := _local_problem(deployment, cluster, m, unlock_key))
+        }:
+            return pending
+        cluster_state = cluster.state()
+        return (
+            {"a manager": cluster_state.query_error}
+            if cluster_state.query_error
+            else _not_at_version(cluster_state, versions)
+        )
+
+    wait_until(deployment, lacking)
+    for machine in machines:
+        deployment.report(f"{machine.id}: ready with {versions[machine.id]}")
+
+
+def _local_problem(deployment: Deployment, cluster: Cluster, machine: Machine, unlock_key: str) -> str:
+    shell = deployment.provider.shell(machine)
+    try:
+        result = shell.run("pyswarm", "info", "--format", "json")
+        if result.status:
+            return result.error_summary
+        (info,) = objects_in(result.output)
+        if info["LocalNodeState"] == "locked":
+            if not unlock_key:
+                raise DeployError(f"{machine.id} is locked", remedy=f"It needs `pyswarm unlock`. {RETRY_REMEDY}")
+            result = shell.run("pyswarm", "unlock", input=unlock_key.encode(), timeout_seconds=JOIN_SECONDS)
+            return result.error_summary if result.status else "it was locked"
+        if info.get("Error"):
+            return str(info["Error"])
+        if info["Role"] == "manager":
+            raft = cluster.raft(machine)
+            return "" if raft and votes(raft, info["NodeID"]) else "it does not vote yet"
+    except Unreachable as error:
+        return error.message
+    return ""
+
+
+def _not_at_version(cluster_state: ClusterState, versions: Mapping[str, str]) -> Pending:
+    pending = {}
+    for each in cluster_state.members:
+        if (version := versions.get(each.machine.id)) is not None:
+            if each.not_ready_reason:
+                pending[each.machine.id] = each.not_ready_reason
+            elif each.node and each.node.version != version:
+                pending[each.machine.id] = f"it has {version}, and its daemons are those of {each.node.version}"
+    return pending

@@ -1,0 +1,92 @@
+"""BuildKit's FileSend: deliver the result of `--output` to the client, as an archive or file by file."""
+
+import asyncio
+import os
+import stat
+import tarfile
+from collections.abc import AsyncIterable, AsyncIterator
+from typing import IO, Final, NamedTuple
+
+from pyswarm.engine.buildkit.file_listing import go_mode
+from pyswarm.engine.buildkit.session import Session, protocol_error
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+
+_METHOD: Final = "/moby.filesync.v1.FileSend/DiffCopy"
+_EXPORTER_ID_HEADER: Final = "buildkit-attachable-exporter-id"
+_ERROR_PREFIX: Final = "failed to write the output"
+_CHUNK_BYTES: Final = 256 * 1024
+_KINDS: Final = {
+    tarfile.DIRTYPE: stat.S_IFDIR,
+    tarfile.SYMTYPE: stat.S_IFLNK,
+    tarfile.FIFOTYPE: stat.S_IFIFO,
+    tarfile.CHRTYPE: stat.S_IFCHR,
+    tarfile.BLKTYPE: stat.S_IFBLK,
+}
+_Packet = kit.Packet
+
+
+class _Member(NamedTuple):
+    """`listed` is the file's serialized Stat message, which takes a tenth of the memory of the parsed one."""
+
+    listed: bytes
+    start: int
+    size: int
+
+
+async def chunks_of(archive: IO[bytes], start: int = 0, size: int | None = None) -> AsyncIterator[bytes]:
+    end = os.fstat(archive.fileno()).st_size if size is None else start + size
+    for at in range(start, end, _CHUNK_BYTES):
+        yield os.pread(archive.fileno(), min(_CHUNK_BYTES, end - at), at)
+
+
+async def send_archive(session: Session, exporter: int, chunks: AsyncIterable[bytes]) -> None:
+    with session.stream(_METHOD, kit.Piece, _ERROR_PREFIX, [(_EXPORTER_ID_HEADER, str(exporter))]) as stream:
+        async for data in chunks:
+            for start in range(0, len(data), _CHUNK_BYTES):
+                await stream.write(kit.Piece(data=data[start : start + _CHUNK_BYTES]))
+        await stream.finish()
+
+
+async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> None:
+    """`archive` is an uncompressed tar from the builder."""
+    members = await asyncio.to_thread(_members, archive)
+    with session.stream(_METHOD, _Packet, _ERROR_PREFIX, [(_EXPORTER_ID_HEADER, str(exporter))]) as stream:
+        for member in members:
+            await stream.write(_Packet(file=kit.File.FromString(member.listed)))
+        await stream.write(_Packet())
+        while (packet := await stream.read()) is not None and packet.kind == _Packet.WANTED:
+            if packet.place >= len(members):
+                raise protocol_error(f"{_ERROR_PREFIX}: a file is asked for that was not listed")
+            async for data in chunks_of(archive, members[packet.place].start, members[packet.place].size):
+                await stream.write(_Packet(kind=_Packet.DATA, place=packet.place, data=data))
+            await stream.write(_Packet(kind=_Packet.DATA, place=packet.place))
+        if packet is None or packet.kind != _Packet.END:
+            why = packet.data[:2000].decode(errors="replace") if packet else "the client has broken off"
+            raise FailedPrecondition(f"{_ERROR_PREFIX}: {why}", remedy="")
+        await stream.write(_Packet(kind=_Packet.END))
+        await stream.finish()
+
+
+def _members(archive: IO[bytes]) -> list[_Member]:
+    """Return the members in the order that clients require: by name, with a directory's contents before its sibling."""
+    members: dict[bytes, _Member] = {}
+    archive.seek(0)
+    with tarfile.open(fileobj=archive, mode="r:") as tar:
+        while (each := tar.next()) is not None:
+            tar.members.clear()  # type: ignore[attr-defined]
+            if not (path := _path(each.name)):
+                continue
+            # A hard link becomes a separate file.
+            _, start, size = members[_path(each.linkname)] if each.islnk() else (b"", each.offset_data, each.size)
+            file = kit.File(
+                path=path, mode=go_mode(_KINDS.get(each.type, stat.S_IFREG) | stat.S_IMODE(each.mode)), uid=each.uid,
+                gid=each.gid, size=size, modified_ns=int(each.mtime) * 10**9, major=each.devmajor, minor=each.devminor,
+                link=os.fsencode(each.linkname) if each.issym() else b"",
+            )  # fmt: skip
+            members[path] = _Member(file.SerializeToString(), start, size)
+    return [members[path] for path in sorted(members, key=lambda path: path.replace(b"/", b"\0"))]
+
+
+def _path(name: str) -> bytes:
+    return os.fsencode(os.path.normpath(f"/{name}").lstrip("/"))

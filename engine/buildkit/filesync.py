@@ -1,0 +1,182 @@
+"""BuildKit's FileSync: fetch files from a client's directory, either a few small files or a build context."""
+
+import asyncio
+import stat
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from pyswarm.engine.buildkit.file_listing import FileFilter, index_of, unix_mode
+from pyswarm.engine.buildkit.session import Session, Stream, protocol_error
+from pyswarm.engine.concurrency import run_alongside
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+
+LIST_BYTES_MAX: Final = 128 << 20
+"""Size limit for a context's listing, as counted below: about a million files with typical names."""
+SMALL_BYTES_MAX: Final = 4 << 20
+
+_FILE_BYTES: Final = 64
+_KEPT_FILE_BYTES: Final = 512
+"""The overhead counted per file besides its names: in a listing that is forwarded, and in one held in memory."""
+_BATCH_BYTES: Final = 256 * 1024
+_Packet = kit.Packet
+
+Send = Callable[[pb.BuildAnswer], Awaitable[None]]
+
+
+@dataclass(frozen=True)
+class RemoteDirectory:
+    session: Session
+    name: str
+
+    @contextmanager
+    def _opened(self, file_filter: FileFilter) -> Iterator[Stream[kit.Packet]]:
+        metadata, what = [("dir-name", self.name), *file_filter.headers()], f"failed to read {self.name}"
+        with self.session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Packet, what, metadata) as stream:
+            yield stream
+
+    async def read(self, *paths: str) -> dict[str, bytes]:
+        """Return the contents of those of these small files that exist."""
+        with self._opened(FileFilter(only=paths)) as stream:
+            files = await _read_whole_listing(stream)
+            indexes = {path: place for path in paths if (place := index_of(path, files)) is not None}
+            texts = {place: bytearray() for place in indexes.values()}
+
+            async def take(place: int, data: bytes) -> None:
+                texts[place] += data
+                if len(texts[place]) > SMALL_BYTES_MAX:
+                    name = files[place].path.decode(errors="replace")
+                    raise InvalidArgument(f"{name} has more than 4 MiB", remedy="Is it the file that was meant?")
+
+            await _fetch_contents(stream, list(texts), take)
+        return {path: bytes(texts[place]) for path, place in indexes.items()}
+
+    async def forward(
+        self, file_filter: FileFilter, send: Send, wanted: Callable[[], Awaitable[Sequence[int]]]
+    ) -> None:
+        """Serve the builder's request for files. The builder validates their paths, and their sizes against the
+        listing.
+        """
+        with self._opened(file_filter) as stream:
+            indexes: Sequence[int]
+            if file_filter.is_applied_by_client:
+                indexes = range(await _forward_listing(_read_listing(stream), send))
+            else:
+                files = await _read_whole_listing(stream)
+                indexes = await asyncio.to_thread(file_filter.kept, files)
+                await _forward_listing(_each([files[index] for index in indexes]), send)
+            batcher = _ChunkBatcher({indexes[entry]: entry for entry in await wanted()}, send)
+            await _fetch_contents(stream, list(batcher.entries), batcher.take)
+            await batcher.flush()
+            await send(pb.BuildAnswer(is_last=True))
+
+
+async def _each(files: Sequence[kit.File]) -> AsyncGenerator[kit.File, None]:
+    for file in files:
+        yield file
+
+
+async def _expect_packet(stream: Stream[kit.Packet], kind: int) -> kit.Packet:
+    packet = await stream.read()
+    if packet is not None and packet.kind == _Packet.ERROR:
+        raise FailedPrecondition(f"{stream.what}: {packet.data[:2000].decode(errors='replace')}", remedy="")
+    if packet is None or packet.kind != kind:
+        raise protocol_error(f"{stream.what}: the client has broken off")
+    return packet
+
+
+async def _read_listing(stream: Stream[kit.Packet], file_bytes: int = _FILE_BYTES) -> AsyncGenerator[kit.File, None]:
+    size = 0
+    while (packet := await _expect_packet(stream, _Packet.FILE)).HasField("file"):
+        file = packet.file
+        if (size := size + file_bytes + len(file.path) + len(file.link)) > LIST_BYTES_MAX:
+            raise InvalidArgument(f"{stream.what}: it has too many files", remedy="Write a .dockerignore.")
+        yield file
+
+
+async def _read_whole_listing(stream: Stream[kit.Packet]) -> list[kit.File]:
+    async with aclosing(_read_listing(stream, _KEPT_FILE_BYTES)) as files:
+        # Copy the fields, dropping extended attributes and anything else that came with them.
+        return [
+            kit.File(path=each.path, mode=each.mode, size=each.size, modified_ns=each.modified_ns, link=each.link)
+            async for each in files
+        ]
+
+
+async def _forward_listing(files: AsyncGenerator[kit.File, None], send: Send) -> int:
+    """Send the listing to the builder in batches; return the number of files."""
+    answer, size, count = pb.BuildAnswer(), 0, 0
+    sizes: dict[int, int] = {}  # by path hash: some clients list a file's later hard links without a size
+    async with aclosing(files):
+        async for file in files:
+            mode = unix_mode(file.mode)
+            entry = answer.entries.add(path=file.path, mode=mode, modified_ns=file.modified_ns)
+            if stat.S_ISLNK(mode):
+                entry.link = file.link
+            elif stat.S_ISREG(mode):
+                entry.size = file.size or (sizes.get(hash(file.link), 0) if file.link else 0)
+                sizes[hash(file.path)] = entry.size
+            count += 1
+            if (size := size + _FILE_BYTES + len(file.path) + len(file.link)) >= _BATCH_BYTES:
+                await send(answer)
+                answer, size = pb.BuildAnswer(), 0
+    answer.is_last = True
+    await send(answer)
+    return count
+
+
+async def _fetch_contents(
+    stream: Stream[kit.Packet], indexes: Sequence[int], take: Callable[[int, bytes], Awaitable[None]]
+) -> None:
+    """Fetch these files, and end the stream."""
+    open_, has_asked = set(indexes), asyncio.Event()
+
+    async def ask() -> None:
+        for index in indexes:
+            await stream.write(_Packet(kind=_Packet.WANTED, place=index))
+        has_asked.set()
+
+    async def receive() -> None:
+        while open_:
+            packet = await _expect_packet(stream, _Packet.DATA)
+            if packet.place not in open_:
+                raise protocol_error(f"{stream.what}: the client sent a file that was not requested")
+            if data := packet.data:
+                await take(packet.place, data)
+            else:
+                open_.remove(packet.place)
+        # Cancelling a write would cancel the whole call.
+        await has_asked.wait()
+
+    await run_alongside(receive(), ask)
+    await stream.write(_Packet(kind=_Packet.END))
+    await _expect_packet(stream, _Packet.END)
+
+
+class _ChunkBatcher:
+    """Batches file data, which clients send in 32 KiB chunks, for several files at once.
+
+    `entries` maps the client's file indexes to the builder's.
+    """
+
+    def __init__(self, entries: Mapping[int, int], send: Send) -> None:
+        self.entries = entries
+        self._send = send
+        self._waiting: dict[int, list[bytes]] = {}
+        self._size = 0
+
+    async def take(self, place: int, data: bytes) -> None:
+        self._waiting.setdefault(self.entries[place], []).append(data)
+        self._size += len(data) + _FILE_BYTES
+        if self._size >= _BATCH_BYTES:
+            await self.flush()
+
+    async def flush(self) -> None:
+        for entry, chunks in self._waiting.items():
+            data = b"".join(chunks)
+            for start in range(0, len(data), 2 * _BATCH_BYTES):
+                await self._send(pb.BuildAnswer(entry=entry, data=data[start : start + 2 * _BATCH_BYTES]))
+        self._waiting, self._size = {}, 0

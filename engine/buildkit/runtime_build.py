@@ -1,0 +1,173 @@
+"""Run a build in the runtime, and serve its requests for files, secrets and credentials from the client's session."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack, aclosing
+from dataclasses import dataclass
+from typing import Final
+
+from pyswarm.engine.buildkit.file_listing import FileFilter
+from pyswarm.engine.buildkit.filesync import RemoteDirectory, Send
+from pyswarm.engine.buildkit.session import Session
+from pyswarm.engine.concurrency import run_alongside
+from pyswarm.engine.node import Node
+from pyswarm.proto.errors import FailedPrecondition, Internal, NotFound, SwarmError, Unavailable
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+from pyswarm.proto.v1 import local_pb2
+
+_QUEUE_SIZE: Final = 4
+_NETWORK_SECONDS: Final = 60.0
+
+Archive = Callable[[], AsyncGenerator[bytes, None]]
+_FollowUps = asyncio.Queue[pb.BuildQuestion]
+
+
+@dataclass(frozen=True)
+class BuildInputs:
+    """`directories` and their `ignored` patterns are keyed by context name."""
+
+    session: Session
+    directories: Mapping[str, RemoteDirectory]
+    ignored: Mapping[str, Sequence[str]]
+    archive: Archive
+
+
+class RuntimeBuild:
+    """One call of BuildImage."""
+
+    def __init__(self, node: Node, sources: BuildInputs) -> None:
+        self._node = node
+        self._sources = sources
+        self._answers: asyncio.Queue[pb.BuildAnswer | None] = asyncio.Queue(_QUEUE_SIZE)
+        self._open: dict[int, _FollowUps] = {}
+        self._calls = ExitStack()
+
+    async def build(
+        self, request: pb.BuildRequest, on_output: Callable[[pb.BuildOutput], Awaitable[None]]
+    ) -> pb.BuildResult:
+        """Pass every output except questions and the result to `on_output`."""
+        with self._calls:
+            self._calls.callback(self._end)
+            call = self._node.builder.BuildImage(self._inputs(request))
+            self._calls.callback(call.cancel)
+            try:
+                async with asyncio.TaskGroup() as group:
+                    return await self._follow(aiter(call), on_output, group)
+            except BaseExceptionGroup as failures:
+                raise failures.exceptions[0] from None
+
+    async def _follow(
+        self,
+        outputs: AsyncIterator[pb.BuildOutput],
+        on_output: Callable[[pb.BuildOutput], Awaitable[None]],
+        group: asyncio.TaskGroup,
+    ) -> pb.BuildResult:
+        pending: set[asyncio.Task[None]] = set()
+        async for output in outputs:
+            question = output.question
+            if output.HasField("result"):
+                for task in pending:
+                    task.cancel()
+                return output.result
+            if not output.HasField("question"):
+                await on_output(output)
+            elif question.WhichOneof("kind") not in ("contents", "ssh_data"):
+                self._open[question.number] = asyncio.Queue(_QUEUE_SIZE)
+                pending.add(task := group.create_task(self._answer(question, self._open[question.number])))
+                task.add_done_callback(pending.discard)
+            elif question.number in self._open:
+                await self._open[question.number].put(question)
+        raise Internal("the build has ended without a result")
+
+    async def _inputs(self, request: pb.BuildRequest) -> AsyncIterator[pb.BuildInput]:
+        yield pb.BuildInput(request=request)
+        while (answer := await self._answers.get()) is not None:
+            yield pb.BuildInput(answer=answer)
+
+    def _end(self) -> None:
+        """End the input stream; otherwise gRPC would wait for the next input forever."""
+        while not self._answers.empty():
+            self._answers.get_nowait()
+        self._answers.put_nowait(None)
+
+    async def _answer(self, question: pb.BuildQuestion, more: _FollowUps) -> None:
+        async def send(answer: pb.BuildAnswer) -> None:
+            answer.number = question.number
+            await self._answers.put(answer)
+
+        try:
+            await self._dispatch(question, more, send)
+        except SwarmError as error:
+            await send(pb.BuildAnswer(error=str(error)))
+        finally:
+            del self._open[question.number]
+            while not more.empty():
+                more.get_nowait()
+
+    async def _dispatch(self, question: pb.BuildQuestion, more: _FollowUps, send: Send) -> None:
+        async def wanted() -> Sequence[int]:
+            return (await more.get()).contents.entries
+
+        sources, session = self._sources, self._sources.session
+        match question.WhichOneof("kind"):
+            case "files":
+                sieve = FileFilter(sources.ignored[question.files.context], question.files.only)
+                await sources.directories[question.files.context].forward(sieve, send, wanted)
+            case "archive":
+                async with aclosing(sources.archive()) as chunks:
+                    async for data in chunks:
+                        await send(pb.BuildAnswer(data=data))
+                await send(pb.BuildAnswer(is_last=True))
+            case "secret":
+                secret = await session.secret(question.secret)
+                await send(pb.BuildAnswer(data=secret or b"", missing=secret is None))
+            case "login":
+                login = await session.login(question.login)
+                await send(pb.BuildAnswer(login=login, missing=login is None))
+            case "has_ssh":
+                await send(pb.BuildAnswer(missing=not await session.has_agent(question.has_ssh)))
+            case "ssh":
+                await _forward_ssh_agent(session, question.ssh, more, send)
+            case "network":
+                await send(pb.BuildAnswer(network=await self._network()))
+            case _:
+                await send(pb.BuildAnswer(missing=True))
+
+    async def _network(self) -> pb.BuildNetwork:
+        call = self._node.local_networks.LendNetwork(local_pb2.LendNetworkRequest())
+        self._calls.callback(call.cancel)
+        try:
+            async with asyncio.timeout(_NETWORK_SECONDS):
+                return await anext(aiter(call))
+        except (TimeoutError, StopAsyncIteration) as error:
+            remedy = "See `pyswarm info`, or build with --network none or host."
+            raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
+
+
+async def _forward_ssh_agent(session: Session, agent: str, more: _FollowUps, send: Send) -> None:
+    method, which = "/moby.sshforward.v1.SSH/ForwardAgent", [("buildkit.ssh.id", agent)]
+    has_hung_up = asyncio.Event()
+    with session.stream(method, kit.Piece, f"ssh agent {agent}", which) as stream:
+
+        async def inward() -> None:
+            # No timeout: the step may be idle for any length of time.
+            while (chunk := await stream.read(None)) is not None:
+                await send(pb.BuildAnswer(data=chunk.data))
+
+        async def outward() -> None:
+            while data := (await more.get()).ssh_data:
+                await stream.write(kit.Piece(data=data))
+            has_hung_up.set()
+            await stream.end_writing()
+
+        try:
+            await run_alongside(inward(), outward)
+        except NotFound:
+            await send(pb.BuildAnswer(missing=True))
+            return
+        except FailedPrecondition:
+            # Clients end with an error when the step has hung up first.
+            if not has_hung_up.is_set():
+                raise
+        await send(pb.BuildAnswer(is_last=True))

@@ -1,0 +1,235 @@
+"""Translate a BuildKit Solve request into a request to the builder, rejecting what is unsupported (pure)."""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from pyswarm.common.dockerfile.flags import extra_host, fields
+from pyswarm.common.dockerfile.urls import IMAGE
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+from pyswarm.proto.v1 import types_pb2
+
+UPLOAD: Final = "http://buildkit-session"
+"""The URL prefix of a context that the client reads from its standard input."""
+
+_NO_IMAGE: Final = "pyswarm://no-image"
+_USE_BUILDX_BUILDER: Final = "Use a builder of buildx's own: `docker buildx create --use`."
+_KNOWN_ATTRS: Final = frozenset({
+    "add-hosts", "cache-from", "cache-imports", "cmdline", "context", "contextkey", "dockerfilekey", "filename",
+    "force-network-mode", "frontend.caps", "image-resolve-mode", "no-cache", "platform", "shm-size", "source", "target",
+    "ulimit",
+    # Prefixes, followed by a colon.
+    "attest", "build-arg", "input-metadata", "label", "local-sessionid", "sharedkey", "vcs",
+})  # fmt: skip
+_UNSUPPORTED_ATTRS: Final = {
+    "requestid": ("--call and --check are", "Dockerfiles are checked for errors only, when they are built."),
+    "cgroup-parent": ("--cgroup-parent is", "Steps run where the node's containers do: leave it out."),
+    "hostname": ("a host name for the steps is", "Leave it out."),
+    "contextsubdir": ("contextsubdir is", "Name the directory itself, or ADDRESS#BRANCH:DIRECTORY."),
+    "multi-platform": ("an image for several platforms is", "Build each with its own tag."),
+}
+_IMAGE_EXPORTERS: Final = ("moby", "image", "docker")
+_ACCEPTED_EXPORTER_ATTRS: Final = frozenset({
+    "name", "push", "dest", "context", "load", "unpack", "store", "buildinfo-attrs", "prefer-image-digest",
+    "rewrite-timestamp", "source-date-epoch", "registry.insecure",
+})  # fmt: skip
+
+
+class Source(NamedTuple):
+    """A client's directory: the id of the session that provides it, and its name in that session."""
+
+    session: str
+    name: str
+
+
+@dataclass(frozen=True)
+class SolveOptions:
+    """If the Dockerfile is in the directory `dockerfile`, `request` does not have its text yet."""
+
+    request: pb.BuildRequest
+    dockerfile: Source | None
+    directories: Mapping[str, Source]
+    """By context name; "" is the main context."""
+    upload: str
+    """The path from which to pull the main context, if it is an archive."""
+    exports: Mapping[int, str]
+    """The outputs for the client, by exporter index: local, tar or docker."""
+    warnings: tuple[str, ...]
+
+
+def parse_solve_request(solve_request: kit.Order, frontend_request: kit.Wish, key: str) -> SolveOptions:
+    """`key` distinguishes the client's directory from others. Raises InvalidArgument."""
+    options = frontend_request.options
+    _reject_unsupported(solve_request, frontend_request)
+    exporters = list(solve_request.exporters) or [
+        kit.Choice(kind=solve_request.lone_exporter, options=solve_request.lone_options)
+    ]
+    tags = [name for each in exporters for name in _names(each)]
+    kinds = [each.kind for each in exporters]
+    network = options.get("force-network-mode", "")
+    request = pb.BuildRequest(
+        dockerfile=options.get("filename") or "Dockerfile",
+        tags=dict.fromkeys(tags),
+        target=options.get("target", ""),
+        arguments=_with_prefix("build-arg:", options),
+        labels=_with_prefix("label:", options),
+        platform=options.get("platform", ""),
+        no_cache=options.get("no-cache") == "",
+        no_cache_stages=_listed(options, "no-cache"),
+        pull=options.get("image-resolve-mode") == "pull",
+        network="" if network == "sandbox" else network,
+        allows_host_network="network.host" in solve_request.entitlements,
+        extra_hosts=map(extra_host, _listed(options, "add-hosts")),
+        shm_bytes=max(0, _parse_int(options.get("shm-size") or "0", "shm-size")),
+        ulimits=map(_ulimit, _listed(options, "ulimit")),
+        may_have_any=True,
+        no_image=not any(kind in _IMAGE_EXPORTERS for kind in kinds),
+        exports_files="local" in kinds or "tar" in kinds,
+    )
+    for epoch in filter(None, (each.options.get("source-date-epoch") for each in exporters)):
+        request.arguments["SOURCE_DATE_EPOCH"] = epoch
+    if frontend_request.frontend == "gateway.v0":
+        # The builder knows which frontends it can substitute for.
+        request.arguments["BUILDKIT_SYNTAX"] = options.get("source") or frontend_request.frontend
+
+    def source(name: str) -> Source:
+        return Source(options.get(f"local-sessionid:{name}") or solve_request.session, name)
+
+    main, directories = options.get("context", ""), {}
+    contexts = {"": main or f"local:{options.get('contextkey') or 'context'}"}
+    for name, address in (contexts | {k: v for k, v in _with_prefix("context:", options).items() if k}).items():
+        context = request.named_contexts[name] if name else request.context
+        if address.startswith("local:"):
+            directories[name] = source(address.removeprefix("local:"))
+            context.directory = f"{options.get(f'sharedkey:localdir:{name}', '')}:{directories[name].name}:{key}"
+        elif not name and address.startswith(f"{UPLOAD}/"):
+            context.archive = True
+        else:
+            context.address = (
+                _image_in(name, address, frontend_request.inputs) if address.startswith("input:") else address
+            )
+    has_separate_dockerfile = "dockerfilekey" in options or not main
+    return SolveOptions(
+        request,
+        source(options.get("dockerfilekey") or "dockerfile") if has_separate_dockerfile else None,
+        directories,
+        main.removeprefix(UPLOAD) if request.context.archive else "",
+        {number: kind for number, kind in enumerate(kinds) if kind in ("local", "tar", "docker")},
+        _warnings(solve_request, frontend_request),
+    )
+
+
+def _reject_unsupported(solve_request: kit.Order, frontend_request: kit.Wish) -> None:
+    if (
+        frontend_request.graph.operations
+        or solve_request.graph.operations
+        or frontend_request.frontend not in ("dockerfile.v0", "gateway.v0")
+    ):
+        raise InvalidArgument(
+            "only Dockerfiles are built here, neither LLB nor other frontends", remedy=_USE_BUILDX_BUILDER
+        )
+    # For a remote context buildx always offers a policy session, since it cannot know whether the context has a policy.
+    has_policy = solve_request.policy_session and not frontend_request.options.get("context")
+    if has_policy or any(each.rules for each in (solve_request.policy, *frontend_request.policies)):
+        raise InvalidArgument("policies for a build's sources are not supported", remedy=_USE_BUILDX_BUILDER)
+    for name, (what, remedy) in _UNSUPPORTED_ATTRS.items():
+        if frontend_request.options.get(name, "") not in ("", "false"):
+            raise InvalidArgument(f"{what} not supported", remedy=remedy)
+    for name, text in _with_prefix("attest:", frontend_request.options).items():
+        if "true" not in (fields(text).get("inline-only"), fields(text).get("disabled")):
+            raise InvalidArgument(f"attestations are not supported: {name}", remedy=f"Build with --{name}=false.")
+    for name in sorted({*solve_request.entitlements} - {"network.host"}):
+        raise InvalidArgument(f"--allow {name} is not supported", remedy="Only network.host can be allowed.")
+
+
+def _names(exporter: kit.Choice) -> list[str]:
+    kind, options = exporter.kind, exporter.options
+    if kind not in ("", *_IMAGE_EXPORTERS, "local", "tar"):
+        raise InvalidArgument(f"there is no --output type={kind}", remedy="There are image, docker, local and tar.")
+    for name in sorted(options.keys() - _ACCEPTED_EXPORTER_ATTRS):
+        raise InvalidArgument(f"the output has no option {name}", remedy="Leave it out.")
+    # Clients that ask for `moby` push by themselves.
+    if kind != "moby" and options.get("push", "false").lower() not in ("false", "0"):
+        raise InvalidArgument(f"--output type={kind} does not push", remedy="Run `docker push` afterwards.")
+    return _listed(options, "name") if kind in _IMAGE_EXPORTERS else []
+
+
+def _warnings(solve_request: kit.Order, frontend_request: kit.Wish) -> tuple[str, ...]:
+    no_effect = "has no effect: a build has the cache of its own node"
+    imports = {each.kind for each in (*solve_request.caches.imports, *frontend_request.cache_imports)} - {"registry"}
+    unknown = [
+        name
+        for name in frontend_request.options
+        if name.partition(":")[0] not in _KNOWN_ATTRS and name not in _UNSUPPORTED_ATTRS
+    ]
+    return (
+        *(
+            f"--cache-to type={kind} {no_effect}"
+            for kind in sorted({each.kind for each in solve_request.caches.exports})
+        ),
+        *(f"--cache-from type={kind} {no_effect}" for kind in sorted(imports)),
+        *(f"the option {name} is not known here, and has no effect" for name in sorted(unknown)),
+    )
+
+
+def _with_prefix(prefix: str, options: Mapping[str, str]) -> dict[str, str]:
+    return {name.removeprefix(prefix): value for name, value in options.items() if name.startswith(prefix)}
+
+
+def _listed(options: Mapping[str, str], name: str) -> list[str]:
+    return [each.strip() for each in options.get(name, "").split(",") if each.strip()]
+
+
+def _parse_int(text: str, what: str) -> int:
+    digits = text.removeprefix("-")
+    if not (digits.isascii() and digits.isdecimal() and len(digits) <= 18):
+        raise InvalidArgument(f"invalid value for {what}: {text!r}", remedy="Write a whole number.")
+    return int(text)
+
+
+def _ulimit(text: str) -> types_pb2.Ulimit:
+    name, _, values = text.partition("=")
+    soft, _, hard = values.partition(":")
+    return types_pb2.Ulimit(name=name, soft=_parse_int(soft, "ulimit"), hard=_parse_int(hard or soft, "ulimit"))
+
+
+def definition_of(image_id: str) -> kit.Graph:
+    """Return a result as an LLB definition. Bake passes it, unread, to the targets that use this one as a context."""
+    source = kit.Operation(source=kit.Named(name=IMAGE + image_id if image_id else _NO_IMAGE)).SerializeToString()
+    digest = f"sha256:{hashlib.sha256(source).hexdigest()}"
+    end = kit.Operation(inputs=[kit.Named(name=digest)]).SerializeToString()
+    return kit.Graph(operations=[source, end], notes={digest: kit.Nothing()})
+
+
+def is_remote_context(definition: kit.Graph) -> bool:
+    """Whether a definition is just a git or HTTP source, possibly unpacked. Buildx checks such a context
+    for a policy.
+    """
+    return _single_source(definition, most=3).startswith(("git://", "http://", "https://"))
+
+
+def _single_source(definition: kit.Graph, most: int = 2) -> str:
+    try:
+        return (
+            kit.Operation.FromString(definition.operations[0]).source.name
+            if 2 <= len(definition.operations) <= most
+            else ""
+        )
+    except DecodeError:
+        return ""
+
+
+def _image_in(name: str, address: str, inputs: Mapping[str, kit.Graph]) -> str:
+    identifier = _single_source(inputs.get(address.removeprefix("input:"), kit.Graph()))
+    if identifier == _NO_IMAGE:
+        raise InvalidArgument(
+            f"the context {name} is a target that makes no image", remedy="Give it an output of the type image, too."
+        )
+    if not identifier.startswith(IMAGE):
+        raise InvalidArgument(f"the context {name} is LLB, which is not built here", remedy=_USE_BUILDX_BUILDER)
+    return identifier

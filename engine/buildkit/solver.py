@@ -1,0 +1,161 @@
+"""Solve one build for a client: fetch its Dockerfile, build in the runtime, and export the outputs."""
+
+import asyncio
+import os
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import ExitStack, asynccontextmanager
+from itertools import count
+from typing import IO
+
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.dockerfile.patterns import ignore_patterns
+from pyswarm.engine.buildkit.filesync import RemoteDirectory
+from pyswarm.engine.buildkit.runtime_build import Archive, BuildInputs, RuntimeBuild
+from pyswarm.engine.buildkit.session import Session
+from pyswarm.engine.buildkit.solve_request import SolveOptions, Source, parse_solve_request
+from pyswarm.engine.buildkit.status import Vertexes, failure_of
+from pyswarm.engine.heap import roomy_heap
+from pyswarm.engine.node import Node
+from pyswarm.proto.errors import MAKE_ROOM, NotFound, ResourceExhausted, SwarmError
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+from pyswarm.proto.v1 import runtime_pb2
+
+_Update = pb.BuildNews
+
+
+class SolveFailed(Exception):
+    def __init__(self, failure: kit.Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
+
+
+class Solver:
+    """`publish` may block while the client is slow. `archive` provides the context if the session does not."""
+
+    def __init__(
+        self,
+        node: Node,
+        solve_request: kit.Order,
+        publish: Callable[[kit.Progress], Awaitable[None]],
+        archive: Archive | None = None,
+    ) -> None:
+        self._node = node
+        self._order = solve_request
+        self._publish = publish
+        self._archive = archive
+        self._steps = Vertexes(solve_request.build)
+        self._numbers = count(0, -1)
+        self._request = pb.BuildRequest()
+        self._exported: IO[bytes] | None = None
+
+    async def run(self, frontend_request: kit.Wish) -> pb.BuildResult:
+        """Raises Failed."""
+        try:
+            session = await self._node.buildkit.sessions.find(self._order.session)
+            options = parse_solve_request(self._order, frontend_request, session.key)
+            self._request = options.request
+            with roomy_heap(), ExitStack() as exit_stack:
+                if options.request.exports_files:
+                    # Clients request files in any order. The file has no name, so it is never left behind.
+                    self._exported = exit_stack.enter_context(
+                        tempfile.TemporaryFile(dir=self._node.paths.root, buffering=0)
+                    )
+                inputs = await self._prepare(options, session)
+                result = await RuntimeBuild(self._node, inputs).build(options.request, self._on_output)
+                for number, kind in options.exports.items():
+                    await self._export(session, number, kind, result)
+            return result
+        except (SwarmError, OSError) as error:
+            await self._publish(self._steps.cancel_all(SYSTEM_CLOCK.now()))
+            cause = (
+                error
+                if isinstance(error, SwarmError)
+                else ResourceExhausted(f"the output cannot be kept: {error}", remedy=MAKE_ROOM)
+            )
+            raise SolveFailed(failure_of(cause, self._request.dockerfile, self._request.dockerfile_text)) from error
+
+    async def _prepare(self, options: SolveOptions, session: Session) -> BuildInputs:
+        directories = {name: await self._directory(source) for name, source in options.directories.items()}
+        async with self._step(f"[internal] load build definition from {options.request.dockerfile}") as step:
+            for warning in options.warnings:
+                await self._publish(self._steps.warning(warning))
+            if self._order.policy_session or (options.request.context.address and self._archive is None):
+                note = "not applying a policy for sources, should there be one"
+                await self._on_output(
+                    pb.BuildOutput(news=_Update(step=step, kind=_Update.STATUS, at=SYSTEM_CLOCK.now(), text=note))
+                )
+            dockerfile_ignore = await self._read_dockerfile(options.dockerfile) if options.dockerfile else None
+            texts = await _ignore_files({k: each for k, each in directories.items() if k or dockerfile_ignore is None})
+        ignored = {
+            name: ignore_patterns(os.fsdecode(texts.get(name, dockerfile_ignore or b""))) for name in directories
+        }
+        return BuildInputs(session, directories, ignored, self._archive or (lambda: session.upload(options.upload)))
+
+    async def _directory(self, source: Source) -> RemoteDirectory:
+        return RemoteDirectory(await self._node.buildkit.sessions.find(source.session), source.name)
+
+    async def _read_dockerfile(self, source: Source) -> bytes | None:
+        """Store the Dockerfile in the request. Return its `<name>.dockerignore`, if there is one."""
+        name = self._request.dockerfile
+        names = (name, "dockerfile") if name == "Dockerfile" else (name,)
+        files = await (await self._directory(source)).read(*names, f"{name}.dockerignore")
+        for each in names:
+            if each in files:
+                self._request.dockerfile_text = files[each]
+                return files.get(f"{name}.dockerignore")
+        raise NotFound(
+            f"failed to read dockerfile: open {name}: no such file or directory", remedy="Name it with --file."
+        )
+
+    async def _export(self, session: Session, number: int, kind: str, result: pb.BuildResult) -> None:
+        from pyswarm.engine.buildkit import filesend
+
+        async with self._step("sending files" if kind == "local" else "sending tarball"):
+            if kind == "docker":
+                wanted = runtime_pb2.SaveImagesRequest(references=result.names or [result.image_id])
+                call = self._node.runtime.SaveImages(wanted)
+                try:
+                    await filesend.send_archive(session, number, (chunk.data async for chunk in call))
+                finally:
+                    call.cancel()
+                return
+            assert self._exported is not None, "the request has asked for the files"
+            if kind == "tar":
+                await filesend.send_archive(session, number, filesend.chunks_of(self._exported))
+            else:
+                await filesend.send_files(session, number, self._exported)
+
+    async def _on_output(self, output: pb.BuildOutput) -> None:
+        if output.HasField("warning"):
+            await self._publish(self._steps.warning(output.warning))
+        elif output.HasField("exported") and self._exported is not None:
+            await asyncio.to_thread(_write, self._exported, output.exported)
+        elif (progress := self._steps.update(output.news)) is not None:
+            await self._publish(progress)
+
+    @asynccontextmanager
+    async def _step(self, name: str) -> AsyncIterator[int]:
+        number = next(self._numbers)
+
+        async def publish(kind: "_Update.Kind.ValueType", text: str = "") -> None:
+            update = _Update(step=number, kind=kind, at=SYSTEM_CLOCK.now(), name=name, text=text)
+            await self._on_output(pb.BuildOutput(news=update))
+
+        await publish(_Update.BEGUN)
+        try:
+            yield number
+        except SwarmError as error:
+            await publish(_Update.FAILED, error.message)
+            raise
+        await publish(_Update.DONE)
+
+
+def _write(file: IO[bytes], data: bytes) -> None:
+    while data:
+        data = data[file.write(data) :]
+
+
+async def _ignore_files(directories: Mapping[str, RemoteDirectory]) -> dict[str, bytes]:
+    return {name: (await each.read(".dockerignore")).get(".dockerignore", b"") for name, each in directories.items()}

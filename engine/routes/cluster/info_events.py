@@ -1,0 +1,101 @@
+"""The cluster's part of `/info` and `/events`."""
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any, Final
+
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.events import cluster_event_json
+from pyswarm.common.printable import escape_message
+from pyswarm.engine.node import Node
+from pyswarm.proto.errors import Locked, NotAManager, SwarmError, Unavailable
+
+Json = dict[str, Any]
+
+_INFO_SECONDS: Final = 3.0
+"""Short, because `docker info` is the first thing that users run when the managers have lost their quorum."""
+
+_POLL_SECONDS: Final = 1.0
+"""How often an event stream checks whether its node has become a manager: there is no notification for that."""
+
+_KINDS: Final = ("node", "service", "secret", "config", "network")
+
+
+async def swarm_info(node: Node) -> tuple[Json, list[str]]:
+    """Return the `Swarm` field, and warnings. A failure to reach the managers is reported in its `Error`."""
+    swarm: Json = {
+        "NodeID": "",
+        "NodeAddr": "",
+        "LocalNodeState": "inactive",
+        "ControlAvailable": False,
+        "Error": "",
+        "RemoteManagers": None,
+    }
+    try:
+        if (record := node.record()) is None:
+            return swarm, []
+        swarm |= {
+            "NodeID": record.node_id,
+            "NodeAddr": record.advertise_addr,
+            "LocalNodeState": "pending" if record.bootstrap is not None else "active",
+            "ControlAvailable": record.is_manager and record.bootstrap is None,
+            "RemoteManagers": [{"NodeID": each.node_id, "Addr": each.addr} for each in record.managers],
+        }
+        return swarm, await _add_cluster(node, swarm) if swarm["ControlAvailable"] else []
+    except Locked as error:
+        return swarm | {"LocalNodeState": "locked", "ControlAvailable": False, "Error": error.message}, []
+    except SwarmError as error:
+        return swarm | {"Error": escape_message(error.message)} | (
+            {} if swarm["NodeID"] else {"LocalNodeState": "error"}
+        ), []
+
+
+async def _add_cluster(node: Node, swarm: Json) -> list[str]:
+    # Imported late: a node outside a cluster does not need the cluster's model.
+    from pyswarm.common.docker_api.cluster.certificate import tls_info
+    from pyswarm.common.docker_api.cluster.swarm_json import cluster_json, cluster_warnings
+    from pyswarm.engine.routes.cluster.managers import manager
+    from pyswarm.proto.codec.messages import from_message
+    from pyswarm.proto.model.objects import Cluster
+    from pyswarm.proto.v1 import control_pb2 as pb
+
+    async with manager(node) as control:
+        info = await control.GetInfo(pb.GetInfoRequest(), timeout=_INFO_SECONDS)
+        swarm |= {"Nodes": info.nodes, "Managers": info.managers}
+        cluster = from_message(await control.GetCluster(pb.GetClusterRequest(), timeout=_INFO_SECONDS), Cluster)
+    swarm["Cluster"] = cluster_json(cluster, tls_info(cluster.root_ca.certificate_pem))
+    return cluster_warnings(cluster.spec)
+
+
+async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerator[Json, None]:
+    """Yield Docker's events of scope swarm from `since` (0: now) on, whenever the node is a manager.
+
+    Ends by itself only if `until` is in the past; otherwise the caller must close it.
+    """
+    began = SYSTEM_CLOCK.now()
+    is_past = 0 < until <= began
+    while True:
+        call = None
+        try:
+            call = _subscribe(node, since, until)
+            async for event in call:
+                # Container connect and disconnect events come from the container's node.
+                if event.action not in ("", "connect", "disconnect"):
+                    # Do not repeat this event after a reconnect.
+                    since = event.at + 1e-6
+                    yield cluster_event_json(event)
+        except (NotAManager, Unavailable):
+            since = since or began
+        finally:
+            if call is not None:
+                call.cancel()
+        if is_past:
+            return
+        await asyncio.sleep(_POLL_SECONDS)
+
+
+def _subscribe(node: Node, since: float, until: float) -> Any:
+    control = node.control
+    from pyswarm.proto.v1 import control_pb2 as pb
+
+    return control.Events(pb.EventsRequest(since=since, until=until, kinds=_KINDS))

@@ -1,0 +1,241 @@
+"""Container lifecycle routes: start, stop, restart, kill, pause, rename and update.
+
+Standalone containers are changed through the worker, and a task's container through the runtime. A task's container can
+be stopped, and its service then replaces it, but it runs only once and is named by its service.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NoReturn, TypeVar
+
+from pyswarm.common.docker_api.container_body.limits import limit_warnings, restart_of, tuning_of, updated_limits
+from pyswarm.common.docker_api.container_state import UP, ContainerView
+from pyswarm.common.docker_api.failed_start import NOT_RUN, failed_start
+from pyswarm.common.rules.kernel_support import warnings_of
+from pyswarm.common.rules.reference_resolution import (
+    may_be_shown_id,
+)
+from pyswarm.common.values.signals import is_signal
+from pyswarm.engine.http.errors import HttpError
+from pyswarm.engine.http.request import Request
+from pyswarm.engine.http.responses import Response, empty, json_response
+from pyswarm.engine.http.router import Routes
+from pyswarm.engine.lookup import find_container, is_standalone
+from pyswarm.engine.node import FOREVER_SECONDS, Node
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.v1 import local_pb2, types_pb2
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+T = TypeVar("T")
+
+routes = Routes()
+
+_START_SECONDS: Final = 600.0
+"""A volume may have to be mounted from a slow server."""
+_SHORT_ID_LENGTH: Final = 12
+_EMPTY_BODY_BYTES: Final = 7
+"""Old clients send `{}` or `null` with a start."""
+
+
+async def dispatch_by_owner(
+    node: Node, name: str, for_standalone: Callable[[], Awaitable[T]], for_task: Callable[[pb.Container], Awaitable[T]]
+) -> T:
+    """Call `for_standalone`, which the worker resolves without a listing, or else `for_task` for a task's container."""
+    if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
+        # The worker knows no tasks, so it would not notice that a short prefix also matches one.
+        await find_container(node, name)
+    try:
+        return await for_standalone()
+    except NotFound:
+        container = await find_container(node, name)
+        if is_standalone(container):
+            raise  # something else is missing, such as its network
+    return await for_task(container)
+
+
+async def kernel_warnings(node: Node, tuning: Tuning | None, limits: Resources) -> list[str]:
+    """Return warnings for the settings that the node's kernel cannot enforce."""
+    if tuning in (None, Tuning()) and not limits.memory_bytes:
+        return []
+    return warnings_of(tuning, limits, (await node.runtime.GetVersion(pb.GetVersionRequest())).lacks)
+
+
+@routes.on("POST", "/containers/{name}/start")
+async def start(request: Request) -> Response:
+    node = request.node
+    if len(await request.body()) > _EMPTY_BODY_BYTES:
+        raise InvalidArgument(
+            "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24",
+            remedy="Give HostConfig when the container is created.",
+        )
+
+    async def for_standalone() -> bool:
+        rpc_request = local_pb2.OwnContainerName(container=request.name)
+        try:
+            return (await node.local.StartOwnContainer(rpc_request, timeout=_START_SECONDS)).nothing_to_do
+        except FailedPrecondition as error:
+            raise _failed_start(error) from error
+
+    async def for_task(container: pb.Container) -> bool:
+        return ContainerView(container).state == "running" or _refuse_for_task(container, "started again")
+
+    return empty(304 if await dispatch_by_owner(node, request.name, for_standalone, for_task) else 204)
+
+
+def _failed_start(error: FailedPrecondition) -> HttpError:
+    message, exit_status = failed_start(error.message)
+    is_conflict = "paused container" in message or "marked for removal" in message
+    status = 409 if is_conflict else 400 if exit_status != NOT_RUN else 500
+    return HttpError(status, message, remedy=error.remedy)
+
+
+@routes.on("POST", "/containers/{name}/stop")
+async def stop(request: Request) -> Response:
+    node, rpc_request = request.node, _stop_request(request)
+
+    async def for_standalone() -> bool:
+        return (await node.local.StopOwnContainer(rpc_request, timeout=FOREVER_SECONDS)).nothing_to_do
+
+    async def for_task(container: pb.Container) -> bool:
+        if ContainerView(container).state not in UP:
+            return True
+        stopping = pb.StopContainerRequest(
+            id=container.id,
+            grace_seconds=FOREVER_SECONDS if rpc_request.grace_seconds < 0 else rpc_request.grace_seconds,
+            use_default_grace=not rpc_request.HasField("grace_seconds"),
+            signal=rpc_request.signal,
+        )
+        await node.runtime.StopContainer(stopping, timeout=FOREVER_SECONDS)
+        return False
+
+    return empty(304 if await dispatch_by_owner(node, request.name, for_standalone, for_task) else 204)
+
+
+@routes.on("POST", "/containers/{name}/restart")
+async def restart(request: Request) -> Response:
+    node, rpc_request = request.node, _stop_request(request)
+
+    async def for_standalone() -> None:
+        try:
+            await node.local.RestartOwnContainer(rpc_request, timeout=FOREVER_SECONDS)
+        except FailedPrecondition as error:
+            raise _failed_start(error) from error
+
+    async def for_task(container: pb.Container) -> None:
+        _refuse_for_task(container, "restarted")
+
+    await dispatch_by_owner(node, request.name, for_standalone, for_task)
+    return empty()
+
+
+def _stop_request(request: Request) -> local_pb2.StopOwnContainerRequest:
+    signal = _signal(request) if request.version >= (1, 42) else ""
+    return local_pb2.StopOwnContainerRequest(container=request.name, grace_seconds=request.integer("t"), signal=signal)
+
+
+def _signal(request: Request) -> str:
+    signal = request.text("signal")
+    if signal and not is_signal(signal):
+        raise InvalidArgument(f"Invalid signal: {signal}", remedy="Name one (SIGTERM), or give its number (15).")
+    return signal
+
+
+@routes.on("POST", "/containers/{name}/kill")
+async def kill(request: Request) -> Response:
+    node, signal = request.node, _signal(request) or "SIGKILL"
+
+    async def for_standalone() -> None:
+        rpc_request = local_pb2.KillOwnContainerRequest(container=request.name, signal=signal)
+        await node.local.KillOwnContainer(rpc_request, timeout=_START_SECONDS)
+
+    async def for_task(container: pb.Container) -> None:
+        _must_run(ContainerView(container), f"Cannot kill container: {request.name}: ")
+        await node.runtime.KillContainer(pb.KillContainerRequest(id=container.id, signal=signal))
+
+    await dispatch_by_owner(node, request.name, for_standalone, for_task)
+    return empty()
+
+
+@routes.on("POST", "/containers/{name}/pause")
+async def pause(request: Request) -> Response:
+    view = ContainerView(await find_container(request.node, request.name))
+    _must_run(view)
+    if view.state == "paused":
+        raise FailedPrecondition(f"Container {view.id} is already paused", remedy="")
+    await request.node.runtime.PauseContainer(pb.ContainerId(id=view.container.id))
+    return empty()
+
+
+@routes.on("POST", "/containers/{name}/unpause")
+async def unpause(request: Request) -> Response:
+    view = ContainerView(await find_container(request.node, request.name))
+    if view.state != "paused":
+        raise HttpError(500, f"Container {view.id} is not paused")
+    await request.node.runtime.UnpauseContainer(pb.ContainerId(id=view.container.id))
+    return empty()
+
+
+@routes.on("POST", "/containers/{name}/rename")
+async def rename(request: Request) -> Response:
+    node, name = request.node, request.text("name").removeprefix("/")
+    if not name:
+        raise InvalidArgument("Neither old nor new names may be empty", remedy="Give the new one as `name`.")
+
+    async def for_standalone() -> None:
+        await node.local.RenameOwnContainer(local_pb2.RenameOwnContainerRequest(container=request.name, name=name))
+
+    async def for_task(container: pb.Container) -> None:
+        _refuse_for_task(container, "renamed")
+
+    await dispatch_by_owner(node, request.name, for_standalone, for_task)
+    return empty()
+
+
+@routes.on("POST", "/containers/{name}/update")
+async def update(request: Request) -> Response:
+    node, body = request.node, await request.json(typed=True)
+    container = await find_container(node, request.name)
+    for field in ("Devices", "DeviceCgroupRules", "DeviceRequests", "Ulimits", "CgroupParent"):
+        if body.value(field):
+            raise InvalidArgument(f"{field} cannot be updated", remedy="Recreate the container.")
+    limits = updated_limits(body, from_message(container.limits, Resources))
+    tuning, policy = tuning_of(body), restart_of(body)
+    tuned = None if tuning == Tuning() else to_message(tuning, types_pb2.Tuning)
+    warnings = [*limit_warnings(body, request.version), *await kernel_warnings(node, tuning, limits)]
+    if is_standalone(container):
+        rpc_request = local_pb2.UpdateOwnContainerRequest(
+            container=container.id,
+            limits=to_message(limits, types_pb2.Resources),
+            without_swap=not limits.swap_bytes,
+            tuning=tuned,
+            restart=to_message(policy, local_pb2.OwnRestart),
+        )
+        warnings += (await node.local.UpdateOwnContainer(rpc_request)).warnings
+    elif policy.name not in ("", "no"):
+        _refuse_for_task(container, "given a restart policy")
+    else:
+        await node.runtime.UpdateContainer(
+            pb.UpdateContainerRequest(
+                id=container.id,
+                nano_cpus=limits.nano_cpus,
+                memory_bytes=limits.memory_bytes,
+                pids=limits.pids or None,
+                swap_bytes=limits.swap_bytes,
+                tuning=tuned,
+            )
+        )
+    return json_response({"Warnings": warnings or None})
+
+
+def _must_run(view: ContainerView, before: str = "") -> None:
+    if view.state not in UP:
+        raise FailedPrecondition(f"{before}Container {view.id} is not running", remedy="")
+
+
+def _refuse_for_task(container: pb.Container, what: str) -> NoReturn:
+    raise FailedPrecondition(
+        f"Container {ContainerView(container).name} belongs to a task, and cannot be {what}",
+        remedy="Change its service; `docker stop` has the service replace it.",
+    )

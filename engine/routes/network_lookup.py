@@ -1,0 +1,97 @@
+"""Look up networks: local ones from this node's worker, cluster ones from the managers.
+
+A worker node calls the managers with its own certificate. While no manager responds, the cluster's networks are left
+out, so that standalone containers remain usable.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from pyswarm.common.docker_api.networks import PREDEFINED
+from pyswarm.common.log import get_logger
+from pyswarm.engine.node import Node
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.proto.model.networks import BUILT_IN, INGRESS
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.v1 import local_pb2
+from pyswarm.proto.v1 import networks_pb2 as pb
+from pyswarm.proto.v1.networks_pb2_grpc import NetworksStub
+
+log = get_logger(__name__)
+
+CALL_TIMEOUT_SECONDS = 15.0
+BEST_EFFORT_SECONDS = 3.0
+"""Timeout for a response that is optional."""
+
+
+async def call_managers(node: Node, method: str, request: object, *, seconds: float = CALL_TIMEOUT_SECONDS) -> Any:
+    """Raises NotAManager outside of a cluster, and Unavailable."""
+
+    def ask(channel: Any) -> Any:
+        return getattr(NetworksStub(channel), method)(request, timeout=seconds)
+
+    record = node.record()
+    if record is None or record.is_manager or not record.managers:
+        node.must_be_manager()
+        await node.reset_manager_channel()
+        return await ask(node.channel(node.paths.manager_socket))
+    pool = await node.managers(record)
+    try:
+        async with asyncio.timeout(seconds):
+            return await pool.call(ask)
+    except TimeoutError as error:
+        raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether this node reaches one.") from error
+
+
+async def local_networks(node: Node, *names: str) -> tuple[list[Network], set[str]]:
+    """Return this node's networks, or those that are named, and the ids of those that are in use."""
+    response = await node.local_networks.ListLocalNetworks(local_pb2.ListLocalNetworksRequest(networks=names))
+    return [from_message(each, Network) for each in response.networks], set(response.used_ids)
+
+
+async def cluster_networks(node: Node, *, required: bool = False) -> tuple[list[Network], set[str]]:
+    """Like `local_networks`, for the cluster's networks; none outside a cluster."""
+    response = await _listed(node, pb.ListNetworksRequest(), required=required)
+    if response is None:
+        return [], set()
+    return [PREDEFINED[INGRESS], *(from_message(each, Network) for each in response.networks)], set(response.used_ids)
+
+
+async def find_network(
+    node: Node, text: str, *, scope: str = "", with_view: bool = False
+) -> tuple[Network, NetworkNews]:
+    """Return the network with this name, id or unique id prefix. Raises NotFound."""
+    local: list[Network] = []
+    with suppress(NotFound):
+        # Services can use the built-in networks, so clients also look for those with swarm scope.
+        local, _ = await local_networks(node, text) if scope != "swarm" or text in BUILT_IN else ([], set())
+    if local and text.casefold() in (local[0].id, local[0].spec.name.casefold()):
+        return local[0], NetworkNews()
+    if text == INGRESS and node.record() is not None:
+        return PREDEFINED[INGRESS], NetworkNews()
+    with suppress(NotFound):
+        rpc_request = pb.ListNetworksRequest(ids=[text], with_views=with_view)
+        if response := await _listed(node, rpc_request, required=scope == "swarm"):
+            network = from_message(response.networks[0], Network)
+            if scope != "local" or network.spec.config_only:
+                return network, from_message(response.views[0], NetworkNews) if with_view else NetworkNews()
+    if not local:
+        raise NotFound(f"network {text} not found", remedy="")
+    return local[0], NetworkNews()
+
+
+async def _listed(node: Node, request: pb.ListNetworksRequest, *, required: bool) -> Any:
+    if node.record() is None:
+        return None
+    try:
+        return await call_managers(
+            node, "ListNetworks", request, seconds=CALL_TIMEOUT_SECONDS if required else BEST_EFFORT_SECONDS
+        )
+    except SwarmError as error:
+        if required or isinstance(error, NotFound | InvalidArgument):
+            raise
+        log.warning("the cluster's networks are left out", reason=error.message)
+        return None

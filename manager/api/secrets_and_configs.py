@@ -1,0 +1,176 @@
+"""Secret and config methods of the Control service.
+
+A secret's data is write-only here. Only `dispatcher/serving` sends it out, to the nodes that need it.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.validation.secrets_configs import validate_payload
+from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
+from pyswarm.manager.operations.secret_rotation import Rotation, prune_payloads, rotate_payload
+from pyswarm.manager.operations.secrets import (
+    create_payload,
+    newest_config,
+    newest_secret,
+    relabel_payload,
+    remove_payload,
+)
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.objects import Config, Secret
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
+from pyswarm.proto.v1 import control_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+
+T = TypeVar("T")
+
+
+def secret_spec(message: types_pb2.SecretSpec, data: bytes) -> SecretSpec:
+    """Return a valid spec. Raises InvalidArgument."""
+    spec = replace(from_message(message, SecretSpec), data=data)
+    validate_payload(spec)
+    return spec
+
+
+def config_spec(message: types_pb2.ConfigSpec) -> ConfigSpec:
+    """Return a valid spec. Raises InvalidArgument."""
+    spec = from_message(message, ConfigSpec)
+    validate_payload(spec)
+    return spec
+
+
+async def off_loop_for_templates(template_drivers: Iterable[str], validate: Callable[[], T]) -> T:
+    """Run `validate`, in a thread if it renders templates: each may take half a second, and Raft needs the loop."""
+    return await asyncio.to_thread(validate) if any(template_drivers) else validate()
+
+
+class PayloadMethods:
+    """Mixed into the Control servicer."""
+
+    _store: Store
+    _writer: Writer
+    _consensus: Consensus
+    _entropy: Entropy
+
+    async def CreateSecret(self, request: pb.CreateSecretRequest, context: Any) -> types_pb2.Secret:
+        spec = await off_loop_for_templates(
+            [request.spec.template_driver], lambda: secret_spec(request.spec, request.data)
+        )
+        return to_message(await self._create(spec), types_pb2.Secret)
+
+    async def UpdateSecret(self, request: pb.UpdateSecretRequest, context: Any) -> types_pb2.Secret:
+        labels = dict(request.labels)
+        version, plan = await self._writer.update(
+            lambda snapshot: relabel_payload(
+                one_secret(snapshot, request.id), request.version, labels, same_data=request.same_data
+            )
+        )
+        # If nothing changed, return the secret as currently stored.
+        written = plan.written(Secret, version) or one_secret(self._store.view, request.id)
+        return to_message(written, types_pb2.Secret)
+
+    async def RemoveSecret(self, request: pb.RemoveSecretRequest, context: Any) -> pb.RemoveSecretResponse:
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: remove_payload(snapshot, one_secret(snapshot, request.id)))
+        return pb.RemoveSecretResponse()
+
+    async def ListSecrets(self, request: pb.ListSecretsRequest, context: Any) -> pb.ListSecretsResponse:
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        secrets = find_secrets(snapshot, request.ids)
+        return pb.ListSecretsResponse(
+            secrets=[to_message(s, types_pb2.Secret) for s in secrets], version=snapshot.version
+        )
+
+    async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> types_pb2.Config:
+        spec = await off_loop_for_templates([request.spec.template_driver], lambda: config_spec(request.spec))
+        return to_message(await self._create(spec), types_pb2.Config)
+
+    async def UpdateConfig(self, request: pb.UpdateConfigRequest, context: Any) -> types_pb2.Config:
+        labels = dict(request.labels)
+        version, plan = await self._writer.update(
+            lambda snapshot: relabel_payload(one_config(snapshot, request.id), request.version, labels)
+        )
+        # If nothing changed, return the config as currently stored.
+        written = plan.written(Config, version) or one_config(self._store.view, request.id)
+        return to_message(written, types_pb2.Config)
+
+    async def RemoveConfig(self, request: pb.RemoveConfigRequest, context: Any) -> pb.RemoveConfigResponse:
+        async with self._writer.serialized():
+            await self._writer.update(lambda snapshot: remove_payload(snapshot, one_config(snapshot, request.id)))
+        return pb.RemoveConfigResponse()
+
+    async def ListConfigs(self, request: pb.ListConfigsRequest, context: Any) -> pb.ListConfigsResponse:
+        await self._consensus.read_barrier()
+        snapshot = self._store.view
+        configs = find_configs(snapshot, request.ids)
+        return pb.ListConfigsResponse(
+            configs=[to_message(c, types_pb2.Config) for c in configs], version=snapshot.version
+        )
+
+    async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
+        rotation: Rotation | None = None
+
+        def rotate(snapshot: Snapshot) -> Plan:
+            nonlocal rotation
+            payload = _one_payload(snapshot, request.kind, request.name)
+            validate_payload(replace(payload.spec, data=request.data))
+            plan, rotation = rotate_payload(snapshot, payload, request.data, new_id=self._entropy.new_id)
+            return plan
+
+        async with self._writer.serialized():
+            _, plan = await self._writer.update(rotate)
+        assert rotation is not None
+        created = rotation.payload
+        return pb.RotatePayloadResponse(
+            id=created.id,
+            name=created.spec.name,
+            service_ids=rotation.service_ids,
+            removed=rotation.removed,
+            is_new=bool(plan.changes),
+        )
+
+    async def PrunePayloads(self, request: pb.PrunePayloadsRequest, context: Any) -> pb.PrunePayloadsResponse:
+        _check_kind(request.kind)
+        names: Sequence[str] = ()
+
+        def prune(snapshot: Snapshot) -> Plan:
+            nonlocal names
+            plan, names = prune_payloads(snapshot, request.kind, everything=request.everything)
+            return plan
+
+        async with self._writer.serialized():
+            await self._writer.update(prune)
+        return pb.PrunePayloadsResponse(names=names)
+
+    async def _create(self, spec: SecretSpec | ConfigSpec) -> Secret | Config:
+        """Write a new secret or config and return it."""
+        version, plan = await self._writer.update(
+            lambda snapshot: create_payload(snapshot, spec, new_id=self._entropy.new_id)
+        )
+        created = plan.written(Secret, version) or plan.written(Config, version)
+        assert created is not None
+        return created
+
+
+def _check_kind(kind: str) -> None:
+    if kind not in ("secret", "config"):
+        raise InvalidArgument(f"{kind!r} has no versions", remedy="Name a secret or a config.")
+
+
+def _one_payload(snapshot: Snapshot, kind: str, name: str) -> Secret | Config:
+    """Return the secret or config with this id, id prefix or name, even if only later versions of it remain."""
+    _check_kind(kind)
+    if kind == "secret":
+        return newest_secret(snapshot, name) or one_secret(snapshot, name)
+    return newest_config(snapshot, name) or one_config(snapshot, name)

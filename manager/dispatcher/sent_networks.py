@@ -1,0 +1,71 @@
+"""Track which network and routing mesh state a session has sent to its node, and compute the next update (pure)."""
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec import Struct
+
+from pyswarm.manager.dispatcher.contribution import MESH
+from pyswarm.manager.dispatcher.mesh import cluster_spec, place_of
+from pyswarm.manager.dispatcher.network_table import NetworkTable
+from pyswarm.manager.dispatcher.topic import Chunk, Topic
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.network_views import OwnPlace
+
+
+class PendingUpdate(Struct, frozen=True):
+    """`place` and `chunks` are sent before the tasks; `withdrawn` (by kind and id) is sent after them."""
+
+    place: OwnPlace | None = None
+    chunks: tuple[Chunk, ...] = ()
+    withdrawn: tuple[tuple[str, str], ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.place or self.chunks or self.withdrawn)
+
+
+NOTHING: Final = PendingUpdate()
+
+
+class SentNetworks:
+    """The network state that one session has sent. A new instance has sent nothing."""
+
+    def __init__(self, node_id: str, kinds: Collection[str]) -> None:
+        """`kinds` are the assignment kinds that the agent supports."""
+        self._node_id = node_id
+        self._kinds = kinds
+        self._place: OwnPlace | None = None
+        self._sent: dict[str, tuple[Topic, int]] = {}
+
+    @property
+    def knows_networks(self) -> bool:
+        return "place" in self._kinds
+
+    def must_wait(self, table: NetworkTable) -> bool:
+        """Whether nothing may be sent now: the node counts as lost, so the views lack the endpoints of its own tasks.
+
+        Such a session ends with the node's next heartbeat, and the next session marks the node as up again.
+        """
+        return is_lost(table.snapshot.node(self._node_id)) and bool(self._topics(table))
+
+    def catch_up(self, table: NetworkTable) -> PendingUpdate:
+        """Return the part of the table's current state that the node has not received, and record it as sent."""
+        node = table.snapshot.node(self._node_id)
+        if not self.knows_networks or node is None or (place := place_of(node, cluster_spec(table.snapshot))) is None:
+            return NOTHING
+        chunks: list[Chunk] = []
+        sent, self._sent = self._sent, {}
+        for topic in self._topics(table):
+            known, version = sent.pop(topic.id, (None, 0))
+            chunks += topic.since(version) if known is topic else topic.full_state()
+            self._sent[topic.id] = (topic, topic.version)
+            topic.up_to_date.add(self._node_id)
+        is_new, self._place = place != self._place, place
+        return PendingUpdate(place if is_new else None, tuple(chunks), tuple([(_kind(id), id) for id in sent]))
+
+    def _topics(self, table: NetworkTable) -> list[Topic]:
+        return [topic for topic in table.topics.subscribed_by(self._node_id) if _kind(topic.id) in self._kinds]
+
+
+def _kind(topic_id: str) -> str:
+    return "mesh" if topic_id == MESH else "network"

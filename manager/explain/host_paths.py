@@ -1,0 +1,158 @@
+"""Check the host paths that a service needs: which paths, which nodes to query, and the resulting warnings (pure).
+
+Only paths whose absence makes every task fail to start count: the source of a bind mount, a device, the directory or
+disk behind a volume, and the socket of a volume plugin or log driver. A path with a placeholder differs from task to
+task and is left out. `manager/api/needs.py` queries the nodes.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+
+from msgspec import Struct
+
+from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, log_settings
+from pyswarm.common.specs.privileges import privileges_of
+from pyswarm.common.specs.volume_options import LOCAL, PLUGIN_SOCKETS, binds
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.common.values.log_address import JOURNAL_SOCKET, SYSLOG_SOCKETS
+from pyswarm.manager.explain.verdicts import node_name
+from pyswarm.manager.scheduler.filters import CONSTRAINTS, PLATFORM, PRIVILEGES
+from pyswarm.manager.scheduler.node_index import NodeIndex
+from pyswarm.manager.scheduler.node_info import NodeInfo
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.objects import Node, Revision
+from pyswarm.proto.model.spec import LogDriver, Mount, ServiceSpec, TaskSpec
+from pyswarm.proto.model.states import Availability, MountType
+
+NODES_ASKED_MAX = 100
+"""For one service. If a hundred nodes lack a path, the user wants to know, whatever the other thousands have."""
+
+Answers = Mapping[str, Collection[str]]
+"""The paths that nodes lack, by their ids."""
+
+
+class RequiredPath(Struct, frozen=True):
+    """One of `paths` has to be there."""
+
+    paths: tuple[str, ...]
+    purpose: str
+    remedy: str
+
+    def is_lacking(self, missing: Collection[str]) -> bool:
+        return all(path in missing for path in self.paths)
+
+
+class PathCheck(Struct, frozen=True):
+    """What to check for one service. `covers_all_nodes`: `nodes` are all the nodes that it may run on."""
+
+    service: str
+    needs: tuple[RequiredPath, ...]
+    nodes: tuple[Node, ...]
+    covers_all_nodes: bool
+
+    def is_met(self, answers: Answers) -> bool:
+        """Whether one node has all that the service needs."""
+        return any(not any(need.is_lacking(missing) for need in self.needs) for missing in self.answered(answers))
+
+    def answered(self, answers: Answers) -> list[Collection[str]]:
+        return [answers[node.id] for node in self.nodes if node.id in answers]
+
+
+def path_checks(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[PathCheck]:
+    """Return one for each of the valid `specs` that needs a path and has a node to run on."""
+    active = {node.id: node for node in nodes if not is_lost(node) and node.spec.availability is Availability.ACTIVE}
+    index = NodeIndex(active.values())
+    allowed: dict[object, tuple[Node, ...]] = {}
+    checks = []
+    for spec in specs:
+        needs, placement = required_paths(spec), spec.task_template.placement
+        if not needs or (spec.mode.replicated is not None and not spec.mode.replicated.replicas):
+            continue
+        key = placement.constraints, placement.platforms, privileges_of(spec.task_template.container_spec)
+        if key not in allowed:
+            allowed[key] = tuple(islice(_allowed(spec.task_template, active, index), NODES_ASKED_MAX + 1))
+        if candidates := allowed[key]:
+            checks.append(PathCheck(spec.name, needs, candidates[:NODES_ASKED_MAX], len(candidates) <= NODES_ASKED_MAX))
+    return checks
+
+
+def paths_by_node(checks: Iterable[PathCheck]) -> dict[str, set[str]]:
+    """Return all the paths to check on each node, so that a node is queried only once."""
+    paths_of: dict[str, set[str]] = {}
+    for check in checks:
+        paths = [path for need in check.needs for path in need.paths]
+        for node in check.nodes:
+            paths_of.setdefault(node.id, set()).update(paths)
+    return paths_of
+
+
+def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
+    """Return why the service's tasks would fail; nothing when a node has all that they need, or none has answered."""
+    answered = check.answered(answers)
+    if not answered or check.is_met(answers):
+        return []
+    is_sure = check.covers_all_nodes and len(answered) == len(check.nodes)
+    begin = f"service {check.service} {'will' if is_sure else 'may'} fail to start"
+    where = _where([node for node in check.nodes if node.id in answers], is_sure=is_sure)
+    nowhere = [need for need in check.needs if all(need.is_lacking(missing) for missing in answered)]
+    if nowhere:
+        return [f"{begin}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in nowhere]
+    apart = [need.paths[0] for need in check.needs if any(need.is_lacking(missing) for missing in answered)]
+    return [f"{begin}: one of {', '.join(apart)} is missing on {where}. Have them all on one node."]
+
+
+def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:
+    template = spec.task_template
+    wanted = template.container_spec.confinement
+    devices = (
+        RequiredPath((each.source,), "a device", "Plug it in, or correct the path.")
+        for each in (wanted.devices if wanted else ())
+    )
+    candidates = (*map(_of_mount, template.container_spec.mounts), *devices, _of_log(template.log_driver))
+    return tuple(need for need in candidates if need is not None and not any(map(has_placeholder, need.paths)))
+
+
+def _of_mount(mount: Mount) -> RequiredPath | None:
+    make = "Make it there, or correct the path."
+    if mount.type is MountType.BIND and not mount.create_source:
+        return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", make)
+    if mount.type is not MountType.VOLUME or mount.volume is None:
+        return None
+    driver, options = mount.volume.driver, mount.volume.options
+    if driver not in ("", LOCAL):
+        socket = f"{PLUGIN_SOCKETS}/{driver}.sock"
+        return RequiredPath(
+            (socket,), f"the socket of the volume plugin {driver}", "Install the plugin there and start it."
+        )
+    device = options.get("device", "")
+    if binds(options) or device.startswith("/dev/"):
+        return RequiredPath((device,), f"the device of the volume on {mount.target}", make)
+    return None
+
+
+def _of_log(wanted: LogDriver) -> RequiredPath | None:
+    settings = log_settings(wanted)
+    paths: tuple[str, ...]
+    if settings.address is not None:
+        paths = (settings.address.path,) if settings.address.path and not settings.may_be_absent else ()
+    else:
+        paths = {JOURNALD: (JOURNAL_SOCKET,), SYSLOG: SYSLOG_SOCKETS}.get(settings.driver, ())
+    remedy = "Start the daemon that listens there, or choose another log driver."
+    return RequiredPath(paths, f"the socket of the log driver {settings.driver}", remedy) if paths else None
+
+
+def _allowed(template: TaskSpec, active: Mapping[str, Node], index: NodeIndex) -> Iterator[Node]:
+    """Yield the nodes that the scheduler may choose, regardless of their free capacity."""
+    selected, revision = index.candidates(template.placement.constraints), Revision("", task_template=template)
+    for node in active.values() if selected is None else map(active.__getitem__, selected):
+        info = NodeInfo(node, node.description.resources)
+        if all(admits(info, revision) for _, admits in (CONSTRAINTS, PLATFORM, PRIVILEGES)):
+            yield node
+
+
+def _where(nodes: Sequence[Node], *, is_sure: bool) -> str:
+    if len(nodes) == 1:
+        which = f"{node_name(nodes[0])}, the only node that"
+        return f"{which} it may run on" if is_sure else f"{which} has answered; the others are unknown"
+    which = f"each of the {len(nodes)} nodes that"
+    return f"{which} it may run on" if is_sure else f"{which} have answered; the others are unknown"

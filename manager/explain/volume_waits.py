@@ -1,0 +1,57 @@
+"""Remedies for tasks that wait for the node that has their volumes (pure).
+
+These tasks cannot run on any other node, so what other nodes would need is not reported.
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, reattach_command
+from pyswarm.manager.scheduler.volume_placement import VolumeNode, awaited_volume_nodes_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Task
+
+TASKS_MAX = 20
+"""How many tasks of a service are examined. The others seldom wait for a different reason."""
+
+
+def awaited_volume_nodes(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[VolumeNode, ...]:
+    """Return the nodes that `tasks` wait for because their data is there."""
+    sample, locations = islice(tasks, TASKS_MAX), VolumeLocations(snapshot)
+    by_node = {
+        volume_node.node_id: volume_node
+        for task in sample
+        for volume_node in awaited_volume_nodes_of(snapshot, task, locations)
+    }
+    return tuple(by_node[id] for id in sorted(by_node))
+
+
+def volume_node_groups(
+    snapshot: Snapshot, revision: Revision, volume_nodes: Iterable[VolumeNode]
+) -> tuple[NodeGroup, ...]:
+    """Return the filters' verdicts on these nodes only."""
+    names = {
+        node_name(node) for volume_node in volume_nodes if (node := snapshot.node(volume_node.node_id)) is not None
+    }
+    groups = [NodeGroup(tuple(n for n in g.nodes if n in names), g.verdicts) for g in node_groups(snapshot, revision)]
+    return tuple(group for group in groups if group.nodes)
+
+
+def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Iterable[VolumeNode]) -> tuple[str, ...]:
+    """Return how the tasks get to their data, and how they start without it."""
+    service = revision.service_name
+    advice = [
+        f"If node {volume_node.name or volume_node.node_id} has joined again, or its volumes were copied, say where "
+        "they are: "
+        f"`{reattach_command(volume_node.node_id, 'NODE')}`."
+        for volume_node in volume_nodes
+        if snapshot.node(volume_node.node_id) is None
+    ]
+    for group in volume_node_groups(snapshot, revision, volume_nodes):
+        advice += remedies(snapshot, revision, (group,))
+    advice.append(
+        "If it can do without the data that is there, it starts elsewhere with empty volumes: "
+        f"`pyswarm service update --volume-policy empty {service}`."
+    )
+    return tuple(dict.fromkeys(advice))

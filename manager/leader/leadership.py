@@ -1,0 +1,72 @@
+"""Run the leader's loops for exactly one term of leadership at a time, and propagate their failures."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from pyswarm.common.log import get_logger
+from pyswarm.manager.operations.nodes import sync_manager_addresses
+from pyswarm.manager.raft.port import Leadership, Member
+from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NotLeader, Unavailable
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 0.5
+"""Pause before retrying a write after a transient failure."""
+
+
+async def during_leadership(
+    changes: AsyncIterator[Leadership], lead: Callable[[int, bool], Coroutine[Any, Any, None]]
+) -> None:
+    """Run `lead(term, after_outage)` from when this manager leads and is ready until it loses leadership.
+
+    Ends with `changes`. `after_outage` is true if this process knows of no earlier leader, in which case no node had a
+    manager to report to.
+
+    `lead` is cancelled and has ended before the next term's begins. It never returns by itself.
+
+    Raises an ExceptionGroup of what `lead` raised, even while being cancelled. A leader whose loops have died would
+    freeze the cluster, so the caller has to exit.
+    """
+    async with asyncio.TaskGroup() as group:
+        leading: asyncio.Task[None] | None = None
+        term, after_outage = 0, True
+        try:
+            async for leadership in changes:
+                should_lead = leadership.is_leader and leadership.is_ready
+                if leading is not None and (not should_lead or leadership.term != term):
+                    await _end(leading)
+                    leading = None
+                if should_lead and leading is None:
+                    term = leadership.term
+                    leading = group.create_task(lead(term, after_outage), name=f"lead-term-{term}")
+                if should_lead or (leadership.leader is not None and not leadership.is_leader):
+                    after_outage = False
+        finally:
+            if leading is not None:
+                leading.cancel()
+
+
+async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
+    """Copy the managers' addresses from the Raft membership into the store, where workers look them up."""
+    async for current_members in members:
+        decide = partial(
+            sync_manager_addresses, addresses={member.raft_id: member.api_addr for member in current_members}
+        )
+        while True:
+            try:
+                await writer.update(decide)
+                break
+            except (NotLeader, Unavailable, Conflict) as error:
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                log.warning("the managers' addresses could not be written", reason=error.message)
+                await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _end(leading: "asyncio.Task[None]") -> None:
+    leading.cancel()
+    # Not awaited itself: if it fails now, that is the group's to raise.
+    await asyncio.wait({leading})

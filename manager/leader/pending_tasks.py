@@ -1,0 +1,254 @@
+"""The scheduler's queue of pending tasks: which of them to schedule or retry after each commit (no I/O).
+
+A task that no node could take is not retried on every change, since a task that ends frees capacity on only one node.
+Tasks with the same requirements share a queue, and only the first of each queue is retried; if it is placed, the next
+ones follow. Tasks that are bound to a node wait for that node, and tasks without an address wait for their network.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import attrgetter
+
+from pyswarm.manager.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.scheduler.filters import has_same_reasons, refusal
+from pyswarm.manager.scheduler.node_info import holds_resources
+from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.refusals import requirements_key
+from pyswarm.manager.scheduler.volume_placement import keeps_data
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Commit
+from pyswarm.manager.tasks.conditions import blocking_types
+from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.states import TaskState
+
+_ID_OF = attrgetter("id")
+
+TaskQueue = dict[str, None]
+"""Ids of tasks in the order in which they came to wait."""
+
+
+class PendingTasks:
+    """The node table and the pending tasks. Those in `fresh` are to be scheduled; the others were rejected."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.table = NodeTable(snapshot)
+        self._waiting = _by_age(snapshot)
+        """The pending tasks as of the last processed commit."""
+        self.fresh: TaskQueue = dict.fromkeys(self._waiting)
+        self._queues: defaultdict[object, TaskQueue] = defaultdict(dict)
+        """Rejected tasks, by their placement requirements."""
+        self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
+        """Those that were refused by the only node that they may run on."""
+        self._reasons: dict[object, str] = {}
+        """Why the tasks of each queue wait."""
+        self._affinity_queues: set[object] = set()
+        """The queues whose tasks have affinities."""
+        self._has_anti_affinity = False
+        """Whether any task has an anti-affinity. Then two services with the same requirements may get different
+        results.
+        """
+        self._freed_nodes: set[str] = set()
+        """Nodes where tasks have ended."""
+        self._have_nodes_changed = False
+        self._may_affect_affinity = False
+
+    @property
+    def is_done(self) -> bool:
+        """Whether there is nothing to schedule right now."""
+        may_have_capacity = self._queues and (self._freed_nodes or self._have_nodes_changed)
+        may_meet_affinity = self._may_affect_affinity and self._affinity_queues
+        has_woken = self.table.addresses.has_freed_addresses or self.table.writers.has_woken
+        return not (self.fresh or may_have_capacity or may_meet_affinity or has_woken)
+
+    def take(self, most: int, snapshot: Snapshot) -> list[Task]:
+        """Return up to `limit` tasks to schedule, those that have waited longest first."""
+        self._retry_queues(snapshot)
+        self.fresh.update(dict.fromkeys(self.table.addresses.dequeue_ready(snapshot)))
+        self.fresh.update(self.table.writers.take_woken())
+        ids = list(islice(self.fresh, most))
+        for id in ids:
+            del self.fresh[id]
+        waiting, is_booked = self._waiting, self.table.is_booked
+        return [task for id in ids if (task := waiting.get(id)) is not None and not is_booked(id)]
+
+    def decided(self, tasks: Sequence[Task], changes: Sequence[Change], snapshot: Snapshot) -> None:
+        """Record the outcome for `tasks`, which were scheduled on `snapshot`."""
+        made = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
+        placed = {task.id for task in made if task.status.state is TaskState.ASSIGNED}
+        if len(placed) == len(tasks) and not self._queues:
+            return
+        if self._has_anti_affinity is not bool(self.table.anti_affinities):
+            self._has_anti_affinity = bool(self.table.anti_affinities)
+            self._try_all()
+        errors = {task.id: task.status.err for task in made}
+        refused: list[tuple[object, str]] = []
+        for task in tasks:
+            # A task that waits for an address has not used the node capacity that it was retried for.
+            is_settled = task.id in placed or self.table.addresses.is_queued(task.id)
+            if task.node_id:
+                if not is_settled:
+                    self._bound[task.node_id][task.id] = None
+                continue
+            key = self._queue_key(task, snapshot)
+            if is_settled:
+                self._release(key, 2)
+                continue
+            refused.append((key, task.id))
+            why_not = errors.get(task.id, task.status.err)
+            if not has_same_reasons(self._reasons.get(key, why_not), why_not):
+                # The others have waited for another reason so far.
+                self._release(key, len(self._queues[key]))
+            self._reasons[key] = why_not
+        for key, id in refused:
+            self._queues[key][id] = None
+
+    def requeue(self, changes: Iterable[Change]) -> None:
+        """Roll back decisions that were not written, and schedule their tasks again."""
+        tasks = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
+        self.table.roll_back(tasks)
+        for task in tasks:
+            self.fresh[task.id] = None
+
+    def apply_commit(self, commit: Commit) -> None:
+        self._apply(commit)
+        if self._have_nodes_changed and self.table.impaired:
+            # Whether a node with a condition takes tasks depends on how the other nodes are doing.
+            for node_id in sorted(self._bound.keys() & self.table.impaired):
+                self._try_bound(node_id)
+
+    def _apply(self, commit: Commit) -> None:
+        for event in commit.events:
+            is_gone = event.action == "delete"
+            subject, old = event.object, event.old
+            if isinstance(subject, Task) and not is_gone and self.table.confirm(subject):
+                # The common case: one of our decisions was written.
+                self._waiting.pop(subject.id, None)
+                self._may_affect_affinity = True  # another task may have an affinity for it
+            elif isinstance(subject, Task):
+                before = old if isinstance(old, Task) else None
+                self._after_task(before, None if is_gone else subject, subject.id, commit.snapshot)
+            elif isinstance(subject, Node) and is_gone:
+                self.table.node_removed(subject.id)
+                self._try_bound(subject.id)
+                self._have_nodes_changed = True
+            elif isinstance(subject, Node) and not (isinstance(old, Node) and _is_same_for_placement(old, subject)):
+                self.table.node_changed(subject, commit.snapshot)
+                self._try_bound(subject.id)
+                self._have_nodes_changed = True
+            elif not isinstance(subject, Node):
+                self.table.other_changed(event)
+                if isinstance(subject, Service) and isinstance(old, Service):
+                    self._after_service(old, subject)
+
+    def _after_service(self, old: Service, new: Service) -> None:
+        self._may_affect_affinity |= old.spec.labels != new.spec.labels
+        if old.spec.volume_policy is not new.spec.volume_policy:
+            self.fresh.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
+
+    def _after_task(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
+        self.table.task_changed(old, new, snapshot)
+        if new is None or not _waits(new):
+            self._waiting.pop(id, None)
+        else:
+            if id not in self._waiting or (old is not None and old.spec_version != new.spec_version):
+                self.fresh[id] = None
+            self._waiting[id] = new
+        if (new is None or not holds_resources(new)) and old is not None and holds_resources(old):
+            self._freed_nodes.add(old.node_id)
+            self._try_bound(old.node_id)
+
+    def _try_bound(self, node_id: str) -> None:
+        self.fresh.update(self._bound.pop(node_id, {}))
+
+    def _queue_key(self, task: Task, snapshot: Snapshot) -> object:
+        revision = snapshot.revision_of(task)
+        if revision is None:
+            return task.revision_id
+        has_data = keeps_data(revision.task_template) or self.table.writers.is_waiting(task.id)
+        # Each slot waits for the node that has its own data.
+        own_key = (task.revision_id, task.slot) if has_data else task.revision_id
+        if revision.task_template.placement.affinities:
+            self._affinity_queues.add(own_key)
+        elif not self._has_anti_affinity and not has_data:
+            return requirements_key(revision, self.table)
+        return own_key
+
+    def _retry_queues(self, snapshot: Snapshot) -> None:
+        """Retry the first task of each queue, if something has happened that may let it be placed."""
+        if self._have_nodes_changed:
+            # Also to update the message if the nodes now reject the tasks for another reason.
+            keys = list(self._queues)
+        else:
+            keys = [key for key in self._queues if self._freed_nodes and self._has_capacity_for(key, snapshot)]
+            keys += self._affinity_queues if self._may_affect_affinity else ()
+        self._have_nodes_changed = self._may_affect_affinity = False
+        self._freed_nodes.clear()
+        for key in keys:
+            self._release(key, 1)
+
+    def _has_capacity_for(self, key: object, snapshot: Snapshot) -> bool:
+        """Whether one of the nodes with freed capacity accepts the first task of a queue."""
+        queue = self._queues[key]
+        while queue and (first := next(iter(queue))) not in self._waiting:
+            del queue[first]
+        revision = snapshot.revision_of(self._waiting[first]) if queue else None
+        if revision is None:
+            return True
+        affinity_filter, infos = affinity_filter_for(snapshot, revision, self.table), self.table.infos
+        return any(id in infos and not refusal(infos[id], revision, affinity_filter) for id in self._freed_nodes)
+
+    def _try_all(self) -> None:
+        for queue in self._queues.values():
+            self.fresh.update(queue)
+        self._queues.clear()
+        self._reasons.clear()
+        self._affinity_queues.clear()
+
+    def _release(self, key: object, count: int) -> None:
+        """Move up to `count` tasks from a queue to `fresh`."""
+        queue = self._queues.get(key)
+        if queue is None:
+            self._affinity_queues.discard(key)
+            return
+        while queue and count > 0:
+            id = next(iter(queue))
+            del queue[id]
+            if id in self._waiting:
+                self.fresh[id] = None
+                count -= 1
+        if not queue:
+            del self._queues[key]
+            self._reasons.pop(key, None)
+            self._affinity_queues.discard(key)
+
+
+def _by_age(snapshot: Snapshot) -> dict[str, Task]:
+    """Return the tasks that wait, by id: those that were written longest ago first, of one entry in the order of ids.
+
+    Tasks of one entry also lie side by side in memory, where a new leader has many to decide on.
+    """
+    of_version: defaultdict[int, list[Task]] = defaultdict(list)
+    for task in snapshot.tasks_unordered():
+        if _waits(task):
+            of_version[task.version].append(task)
+    return {task.id: task for version in sorted(of_version) for task in sorted(of_version[version], key=_ID_OF)}
+
+
+def _waits(task: Task) -> bool:
+    return task.status.state is TaskState.PENDING and task.is_wanted
+
+
+def _is_same_for_placement(old: Node, new: Node) -> bool:
+    """Whether a change of a node is irrelevant to the scheduler."""
+    if blocking_types(old) != blocking_types(new):
+        return False
+    return (old.spec, old.role, old.status.state, old.status.addr, old.description, old.number) == (
+        new.spec,
+        new.role,
+        new.status.state,
+        new.status.addr,
+        new.description,
+        new.number,
+    )

@@ -1,0 +1,102 @@
+"""The leader's scheduler loop: places tasks that wait for a node.
+
+It follows store events, so the node table and the set of waiting tasks are updated incrementally. A round schedules
+some tasks, writes, and processes the resulting events before the next round. Reservations that could not be written are
+rolled back. A task that fits nowhere is retried when a node or a node's tasks change.
+"""
+
+import asyncio
+from functools import partial
+from operator import attrgetter
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.manager.leader.offload import Offload, run_inline
+from pyswarm.manager.leader.pending_tasks import PendingTasks
+from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.store.changes import Change
+from pyswarm.manager.store.store import Overrun, Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
+
+log = get_logger(__name__)
+
+TASKS_PER_ROUND = 10_000
+"""Tasks scheduled before store events are processed again, so that those do not wait long."""
+
+TASKS_PER_DECISION = 2_000
+"""Tasks scheduled on one snapshot: a few hundredths of a second."""
+
+EVENTS_PER_YIELD = 200
+"""Events processed before yielding to the event loop."""
+
+RETRY_SECONDS = 0.5
+
+_ID_OF = attrgetter("id")
+
+_NODE_OF = attrgetter("object.node_id")
+"""Of the scheduler's changes, which are updates of tasks."""
+
+
+class SchedulerLoop:
+    """Runs the scheduler."""
+
+    def __init__(self, *, store: Store, writer: Writer, clock: Clock, offload: Offload = run_inline) -> None:
+        self._store = store
+        self._writer = writer
+        self._clock = clock
+        self._offload = offload
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            try:
+                await self._follow()
+            except Overrun:
+                log.warning("the scheduler fell behind the store; resyncing everything")
+            except (NotLeader, Unavailable) as error:
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                log.warning("placements could not be written", reason=error.message)
+                await asyncio.sleep(RETRY_SECONDS)
+
+    async def _follow(self) -> None:
+        snapshot, commits = self._store.view_and_watch({"task", "node", "service", "network", "attachment"})
+        with commits:
+            work = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
+            while True:
+                has_written = False if work.is_done else await self._round(work)
+                if not work.is_done and not has_written:
+                    continue  # else what was written comes back, so there is something to wait for
+                events = 0
+                for commit in await commits.next_batch():
+                    work.apply_commit(commit)
+                    events += len(commit.events)
+                    if events >= EVENTS_PER_YIELD:
+                        events = 0
+                        await asyncio.sleep(0)
+
+    async def _round(self, work: PendingTasks) -> bool:
+        """Decide on some tasks and write; return whether anything was written."""
+        changes: list[Change] = []
+        while not work.is_done and len(changes) < TASKS_PER_ROUND:
+            snapshot = self._store.view
+            tasks = work.take(TASKS_PER_DECISION, snapshot)
+            decide = partial(schedule, snapshot, tasks, now=self._clock.now(), table=work.table)
+            decided = (await self._offload(decide, tasks=len(tasks))).changes
+            work.decided(tasks, decided, snapshot)
+            changes += decided
+            await asyncio.sleep(0)
+        # Group by node: the fewer nodes a Raft entry concerns, the less its indexes and streams cost.
+        changes.sort(key=_NODE_OF)
+        try:
+            outcome = await self._writer.write_batch(changes, are_stamped=True)
+        except SwarmError:
+            work.requeue(changes)
+            raise
+        for part in outcome.overtaken:
+            # A task moved while we decided: its event is on the way.
+            log.debug("placement overtaken", kind=part.conflict.kind, id=part.conflict.id)
+            work.requeue(part.changes)
+        if changes:
+            log.info("placed", changes=len(changes))
+        return bool(changes)

@@ -1,0 +1,85 @@
+"""Corruption check: compare state hashes with the other managers at each checkpoint, and stop if outvoted.
+
+Nothing is repaired here. Diverged state is a bug in pyswarm, and a manager that kept running would spread it through
+snapshots. store/checkpoints.py decides what differs and who is outvoted.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+
+from pyswarm.common.log import get_logger
+from pyswarm.manager.raft.port import Member
+from pyswarm.manager.store.checkpoints import Checkpoint, find_disagreement
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.errors import Internal, SwarmError
+
+log = get_logger(__name__)
+
+COMPARE_SECONDS = 10.0
+FETCH_TIMEOUT_SECONDS = 5.0
+
+REMEDY = (
+    "Keep this manager's files and log for a report: this is a fault in pyswarm. Then demote and remove the node "
+    "(`pyswarm node demote`, `pyswarm node rm --force`), run `pyswarm leave --force` there, and let it join again."
+)
+
+FetchCheckpoints = Callable[[str], Awaitable[Sequence[Checkpoint]]]
+"""Fetch the checkpoints of the manager at this API address; raises SwarmError."""
+
+
+class CorruptionChecker:
+    def __init__(
+        self, *, own_node_id: str, members: Callable[[], Sequence[Member]], store: Store, ask: FetchCheckpoints
+    ) -> None:
+        self._own_node_id = own_node_id
+        self._members = members
+        self._store = store
+        self._fetch_checkpoints = ask
+        self._compared = 0
+        """The newest version that has been compared."""
+
+    async def run(self) -> None:
+        """Compare after each new checkpoint, until cancelled. Raises Internal when this manager must stop."""
+        while True:
+            await asyncio.sleep(COMPARE_SECONDS)
+            await self.compare()
+
+    async def compare(self) -> None:
+        """Compare with the other managers if there is a new checkpoint. An absent manager compares when it returns.
+
+        Raises:
+            Internal: a majority agrees on a state that differs from this manager's.
+        """
+        local = await checkpoints_of(self._store)
+        if not local or local[-1].version == self._compared:
+            return
+        self._compared = local[-1].version
+        members = self._members()
+        others = [member for member in members if member.node_id != self._own_node_id]
+        answers = await asyncio.gather(*(self._checkpoints_of(member) for member in others))
+        by_node = {member.node_id: answer for member, answer in zip(others, answers, strict=True)}
+        disagreement = find_disagreement(local, by_node, managers=len(members))
+        if disagreement is None:
+            return
+        differing = ", ".join(disagreement.differing)
+        if disagreement.is_outvoted:
+            raise Internal(
+                f"this manager's state at version {disagreement.version} is not that of the majority ({differing})",
+                remedy=REMEDY,
+            )
+        log.error("managers disagree about the state", version=disagreement.version, differing=differing)
+
+    async def _checkpoints_of(self, member: Member) -> Sequence[Checkpoint]:
+        try:
+            async with asyncio.timeout(FETCH_TIMEOUT_SECONDS):
+                return await self._fetch_checkpoints(member.api_addr)
+        except (SwarmError, TimeoutError) as error:
+            log.info("state not compared", node=member.node_id, reason=str(error) or "no answer in time")
+            return ()
+
+
+async def checkpoints_of(store: Store) -> tuple[Checkpoint, ...]:
+    """Return the store's checkpoints, yielding to the event loop while the digests are computed."""
+    while store.prepare_checkpoints():  # noqa: ASYNC110 - it is the loop that does the work, and nobody is waited for
+        await asyncio.sleep(0)
+    return store.checkpoints()

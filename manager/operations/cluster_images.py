@@ -1,0 +1,214 @@
+"""Images stored in the cluster itself: push, choose and replace their holders, and remove them (pure).
+
+`keepers` are the nodes assigned to hold an image; `holders` are those of them that have confirmed it. An assigned node
+that is down gets a replacement at once, but stays assigned until enough others have the image, because it may have the
+only copy. One that is up but does not get the image in time also gets a replacement, and keeps trying: the first three
+that have it remain.
+"""
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.image_reference import parse_reference, pinned
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
+from pyswarm.proto.model.objects import ClusterImage, Node
+from pyswarm.proto.model.states import Availability, NodeState
+
+IMAGE_REPLICAS: Final = 3
+ASSIGNED_NODES_MAX: Final = 12
+"""If this many nodes cannot get an image, the fault lies with those that have it."""
+FETCH_SECONDS: Final = 30.0
+"""How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
+UNTAGGED_RETENTION_SECONDS: Final = 600.0
+"""A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
+
+_SAME_ARCHITECTURE: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
+
+
+def name_of(text: str) -> str:
+    """Return a name with its tag as the cluster knows it. Raises InvalidReference."""
+    reference = parse_reference(text)
+    if reference.digest:
+        raise InvalidReference(f"{text} has a digest, which a push brings about", remedy="Name it by its tag.")
+    return reference.familiar
+
+
+def images_named(snapshot: Snapshot, text: str) -> tuple[ClusterImage, ...]:
+    """Return a name's current and former images; with a digest, only that one. Raises InvalidReference."""
+    reference = parse_reference(text)
+    images = snapshot.found_by(ClusterImage, "base", replace(reference, digest="").familiar)
+    return tuple(image for image in images if reference.digest in ("", image.digest))
+
+
+def push_image(
+    snapshot: Snapshot, name: str, digest: str, *, size_bytes: int, node_id: str, now: float, serving: Collection[str]
+) -> Plan:
+    """Point a name at an image that a node has. Its other holders are chosen from the nodes in `serving`.
+
+    Raises InvalidReference, NotFound.
+    """
+    name = name_of(name)
+    id = pinned(name, digest)
+    parse_reference(id)
+    if snapshot.node(node_id) is None:
+        raise NotFound(f"no such node: {node_id}", remedy="Push the image on a manager of this cluster.")
+    before = snapshot.find(ClusterImage, id)
+    image = before or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
+    image = replace(
+        image,
+        keepers=_with(image.keepers, node_id),
+        holders=_with(image.holders, node_id),
+        pushed_at=now,
+        former_since=0.0,
+    )
+    image = _with_assigned_nodes(snapshot, image, _chooser(snapshot, serving))
+    changes: list[Change] = [Create(image) if before is None else Update(image)]
+    others = [other for other in images_named(snapshot, name) if other.id != id and not other.former_since]
+    changes += [Update(replace(other, former_since=now)) for other in others]
+    return Plan(tuple(changes), why=f"{name} was pushed to the cluster")
+
+
+def check_for_all(snapshot: Snapshot, architecture: str, older: Collection[str]) -> None:
+    """Raise FailedPrecondition when a node could not fetch an image of the cluster, or not run it.
+
+    `older` are the nodes whose version fetches from no other.
+    """
+    for node in filter(is_up, snapshot.nodes()):
+        theirs = node.description.platform.architecture
+        if node.id in older:
+            raise FailedPrecondition(f"{node.description.hostname} runs an older version", remedy="Upgrade it.")
+        if theirs and architecture and _SAME_ARCHITECTURE.get(theirs, theirs) != architecture:
+            raise FailedPrecondition(
+                f"it is made for {architecture}, and {node.description.hostname} is {theirs}",
+                remedy="`pyswarm image push --cluster` takes it all the same.",
+            )
+
+
+def confirm_image(snapshot: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
+    """Record whether an assigned node has the image. A report from any other node changes nothing."""
+    changes = [
+        Update(replace(image, holders=_with(image.holders, node_id) if has_it else _without(image.holders, {node_id})))
+        for image in snapshot.found_by(ClusterImage, "node", node_id)
+        if image.digest == digest and (node_id in image.holders) != has_it
+    ]
+    return Plan(tuple(changes), why="an image holder has reported on its image")
+
+
+def remove_images(snapshot: Snapshot, text: str) -> Plan:
+    """Remove a name's current and former images. Raises NotFound, and FailedPrecondition while a service runs one."""
+    images = images_named(snapshot, text)
+    if not images:
+        raise NotFound(f"the cluster keeps no image {text}", remedy="`pyswarm image ls --cluster` lists them.")
+    used = _used(snapshot, with_rollbacks=False)
+    for image in images:
+        if image.id in used:
+            raise FailedPrecondition(
+                f"service {used[image.id]} needs {image.name}", remedy="Remove the service, or give it another image."
+            )
+    return Plan(tuple(Delete("image", image.id, image.version) for image in images), why=f"{text} was removed")
+
+
+def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float) -> Plan:
+    """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
+    images = list(snapshot.all(ClusterImage))
+    used = _used(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
+    choose = _chooser(snapshot, serving)
+    changes: list[Change] = []
+    recheck_times = []
+    for image in images:
+        if image.former_since and image.id not in used:
+            if now >= image.former_since + UNTAGGED_RETENTION_SECONDS:
+                changes.append(Delete("image", image.id, image.version))
+                continue
+            recheck_times.append(image.former_since + UNTAGGED_RETENTION_SECONDS)
+        updated, due = (
+            _with_assigned_nodes(snapshot, image, choose),
+            image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6,
+        )
+        if updated == image and (lacking := _lacking(snapshot, image)):
+            if now < due:
+                recheck_times.append(due)
+            else:
+                updated = replace(image, keepers=(*image.keepers, *choose(image.keepers, lacking)))
+        if updated != image:
+            changes.append(Update(updated))
+    return Plan(tuple(changes), min(recheck_times, default=None), "cluster images are to have three holders")
+
+
+def is_up(node: Node | None) -> bool:
+    return node is not None and node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED)
+
+
+def _with_assigned_nodes(
+    snapshot: Snapshot, image: ClusterImage, choose: Callable[[Collection[str], int], list[str]]
+) -> ClusterImage:
+    assigned = [node_id for node_id in image.keepers if snapshot.node(node_id) is not None]
+    up = [node_id for node_id in assigned if is_up(snapshot.node(node_id))]
+    safe = [node_id for node_id in up if node_id in image.holders]
+    if len(safe) >= IMAGE_REPLICAS:
+        assigned = safe[:IMAGE_REPLICAS]
+    else:
+        assigned = [node_id for node_id in assigned if node_id in up or node_id in image.holders]
+        assigned += choose(assigned, IMAGE_REPLICAS - len(up)) if len(up) < IMAGE_REPLICAS else ()
+    return replace(image, keepers=tuple(assigned), holders=tuple(each for each in image.holders if each in assigned))
+
+
+def _lacking(snapshot: Snapshot, image: ClusterImage) -> int:
+    """Return how many more assigned nodes could help: none while no node that has the image is up."""
+    safe = sum(is_up(snapshot.node(holder)) for holder in image.holders)
+    return max(0, min(IMAGE_REPLICAS - safe, ASSIGNED_NODES_MAX - len(image.keepers))) if safe else 0
+
+
+def _chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
+    """Return a function that picks `count` further nodes: those with the fewest images, round-robin, and
+    none drained.
+    """
+    ranked: list[str] | None = None
+    cursor = 0
+
+    def choose(besides: Collection[str], count: int) -> list[str]:
+        nonlocal ranked, cursor
+        if ranked is None:
+            nodes = [node for node in map(snapshot.node, serving) if node is not None and is_up(node)]
+            ranked = [node.id for node in nodes if node.spec.availability is not Availability.DRAIN]
+            ranked.sort(key=lambda id: (len(snapshot.ids_by(ClusterImage, "node", id)), id))
+        near = (ranked[(cursor + step) % len(ranked)] for step in range(min(len(ranked), len(besides) + count)))
+        chosen = [id for id in near if id not in besides][:count]
+        cursor += len(chosen)
+        return chosen
+
+    return choose
+
+
+def _used(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str]:
+    """Return the name of a service for each image that one needs."""
+    used: dict[str, str] = {}
+    for service in snapshot.services():
+        specs = [service.spec, *([service.previous_spec] if with_rollbacks and service.previous_spec else [])]
+        templates = [spec.task_template for spec in specs]
+        templates += [
+            revision.task_template for revision in snapshot.revisions_of_service(service.id) if with_rollbacks
+        ]
+        used |= {_familiar(template.container_spec.image): service.spec.name for template in templates}
+    for stack in snapshot.stacks() if with_rollbacks else ():
+        used |= {_familiar(spec.task_template.container_spec.image): spec.name for spec in stack.previous}
+    return used
+
+
+def _familiar(image: str) -> str:
+    try:
+        return parse_reference(image).familiar if "@" in image else image
+    except InvalidReference:
+        return image
+
+
+def _with(ids: tuple[str, ...], id: str) -> tuple[str, ...]:
+    return ids if id in ids else (*ids, id)
+
+
+def _without(ids: tuple[str, ...], gone: Collection[str]) -> tuple[str, ...]:
+    return tuple(id for id in ids if id not in gone)

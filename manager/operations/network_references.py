@@ -1,0 +1,101 @@
+"""Resolve the networks that a service spec names (pure). Their ids are filled in when it is written, as for secrets."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.network_usage import networks_of, present_networks
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.formats import SINCE, NotUpgradedYet
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
+from pyswarm.proto.model.objects import Network, Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec
+
+SHORT_ID_LENGTH: Final = 12
+"""The length of ids in listings. Anything shorter is a name, so that a missing network cannot match another's id."""
+
+
+def awaits_upgrade(snapshot: Snapshot) -> bool:
+    """Whether a manager is left that could not read a network."""
+    return snapshot.cluster is not None and snapshot.cluster.format < SINCE["Network"]
+
+
+def check_networks_known(snapshot: Snapshot) -> None:
+    """Raise NotUpgradedYet while `awaits_upgrade`."""
+    if awaits_upgrade(snapshot):
+        raise NotUpgradedYet("networks are new, and not all managers know them yet")
+
+
+def with_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bool = False) -> ServiceSpec:
+    """Return the spec with the ids and names of its networks, sorted by name.
+
+    Raises NotFound, FailedPrecondition for a rollback whose network is gone, InvalidArgument, NotUpgradedYet.
+    """
+    template = spec.task_template
+    if not template.networks:
+        return spec
+    check_networks_known(snapshot)
+    references: dict[str, NetworkReference] = {}
+    for requested in template.networks:
+        reference = _resolved(snapshot, spec.name, requested, is_rollback=is_rollback)
+        if references.setdefault(reference.network_name, reference) is not reference:
+            raise InvalidArgument(
+                f"service {spec.name}: it is on network {reference.network_name} twice",
+                remedy="Name each network once, with all of its aliases.",
+            )
+    return replace(
+        spec, task_template=replace(template, networks=tuple(references[name] for name in sorted(references)))
+    )
+
+
+def restore_removed_networks(
+    snapshot: Snapshot, service: Service, spec: ServiceSpec
+) -> tuple[Snapshot, tuple[Change, ...]]:
+    """Undo the removal of an earlier spec's networks that the service's tasks have not left yet. Return the snapshot
+    with these changes, and the changes.
+
+    A deploy prunes a network before it is known whether the update away from it succeeds.
+    """
+    going = [
+        n for n in networks_of(snapshot, spec.task_template) if n.is_going and not snapshot.named(Network, n.spec.name)
+    ]
+    if not going:
+        return snapshot, ()
+    live = {task.revision_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
+    needed = [network for network in going if not live.isdisjoint(snapshot.ids_by(Revision, "network", network.id))]
+    back = tuple(Update(replace(network, is_going=False)) for network in needed)
+    return snapshot.with_changes(back, version=snapshot.version + 1), back
+
+
+def _resolved(snapshot: Snapshot, service: str, requested: NetworkReference, *, is_rollback: bool) -> NetworkReference:
+    name = requested.network_name or requested.network_id
+    if name in BUILT_IN:
+        return replace(requested, network_id=name, network_name=name)
+    network = _find_network(snapshot, requested.network_id, name)
+    if network is None and is_rollback:
+        raise FailedPrecondition(
+            f"service {service} was on network {name} before, which has been removed",
+            remedy=f"Create it again, then roll back: `pyswarm network create {name}`.",
+        )
+    if network is None:
+        raise NotFound(
+            f"service {service} uses network {name}, which does not exist",
+            remedy=f"Create it first: `pyswarm network create {name}`.",
+        )
+    if network.spec.config_only:
+        raise InvalidArgument(
+            f"service {service}: network {name} only holds a configuration, and takes no containers",
+            remedy=f"Make a network of it: `pyswarm network create --config-from {name} NAME`.",
+        )
+    return replace(requested, network_id=network.id, network_name=network.spec.name)
+
+
+def _find_network(snapshot: Snapshot, id: str, name: str) -> Network | None:
+    """Return the network with this id or, if that has gone, the one that is called so now."""
+    for network in (snapshot.find(Network, id), snapshot.named(Network, name), snapshot.find(Network, name)):
+        if network is not None and not network.is_going:
+            return network
+    alike = [n for n in present_networks(snapshot) if n.id.startswith(name)] if len(name) >= SHORT_ID_LENGTH else []
+    return alike[0] if len(alike) == 1 else None

@@ -1,0 +1,126 @@
+"""Plan the removal and pruning of networks, and the cleanup of stale attachments (pure).
+
+Only users that are meant to stay prevent a network's removal. Tasks that are stopping still need it, so until they have
+ended it is marked `is_going`: its name is free but its subnet is not. The leader then deletes it (leader/networks.py).
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import chain, islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.manager.allocator.network_usage import (
+    is_used,
+    live_tasks_on,
+    may_still_run,
+    standalone_containers_on,
+    tasks_on,
+)
+from pyswarm.manager.store.changes import Change, Delete, Plan, Update
+from pyswarm.manager.store.kinds import YES, name_key
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Attachment, Network, Service, Task
+
+NAMED_MAX: Final = 10
+
+
+def remove_network(snapshot: Snapshot, network: Network) -> Plan:
+    """Raises FailedPrecondition, naming them, while services, live tasks or other networks use it."""
+    name = network.spec.name
+    if derived := [each.spec.name for each in snapshot.found_by(Network, "base", name_key(name))]:
+        raise FailedPrecondition(
+            f"configuration network {name} is in use by {listed('network', derived)}",
+            remedy=f"Remove that first: `pyswarm network rm {derived[0]}`.",
+        )
+    if services := sorted(service.spec.name for service in snapshot.found_by(Service, "network", network.id)):
+        raise FailedPrecondition(
+            f"network {name} is in use by {listed('service', services)}",
+            remedy=f"Take it out first: `pyswarm service update --network-rm {name} {services[0]}`.",
+        )
+    if tasks := list(live_tasks_on(snapshot, network.id)):
+        is_connected = any(
+            each.container_id == tasks[0].id for each in snapshot.found_by(Attachment, "network", network.id)
+        )
+        raise FailedPrecondition(
+            f"network {name} is in use by {listed('task', [container_name(snapshot, task) for task in tasks])}",
+            remedy=f"Disconnect it first: `pyswarm network disconnect {name} {container_name(snapshot, tasks[0])}`."
+            if is_connected
+            else "Their service has left the network: try again when its update has replaced them.",
+        )
+    if standalone := [each.name for each in standalone_containers_on(snapshot, network.id)]:
+        raise FailedPrecondition(
+            f"network {name} has active endpoints: it is in use by {listed('container', standalone)}",
+            remedy=f"Stop it first, or on its node: `pyswarm network disconnect {name} {standalone[0]}`.",
+        )
+    return Plan(removed_network(snapshot, network), why=f"network {name} was removed")
+
+
+def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[str, ...]]:
+    """Remove those of these networks that nothing uses; return their names as well."""
+    networks = (snapshot.find(Network, id) for id in dict.fromkeys(ids))
+    unused = [
+        network
+        for network in networks
+        if network is not None and not network.is_going and not is_used(snapshot, network)
+    ]
+    changes = tuple(change for network in unused for change in removed_network(snapshot, network))
+    names = tuple(sorted(network.spec.name for network in unused))
+    return Plan(changes, why=f"{len(unused)} networks were pruned" if unused else ""), names
+
+
+def removed_network(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
+    """Return what takes a network away: at once, or as soon as its tasks have ended."""
+    if _last_task(snapshot, network) is not None:
+        return (Update(replace(network, is_going=True)),)
+    return _deleted(snapshot, network)
+
+
+def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
+    """Delete removed networks that nothing runs on any more, and the attachments of containers that have ended.
+
+    Also returns the awaited tasks: nothing more can be deleted until one of them, or its node, changes. The end of a
+    standalone container is reported by its node; its attachment is also deleted with that node.
+    """
+    changes: dict[Change, None] = {}
+    awaited: list[Task] = []
+    for attachment in snapshot.all(Attachment):
+        task = snapshot.task(attachment.container_id)
+        has_ended = task.state.is_terminal if task is not None else not is_standalone_id(attachment.container_id)
+        if has_ended or snapshot.node(attachment.node_id) is None:
+            changes[Delete("attachment", attachment.id, attachment.version)] = None
+        elif task is not None:
+            awaited.append(task)
+    for network in snapshot.found_by(Network, "going", YES):
+        if (last := _last_task(snapshot, network)) is not None:
+            awaited.append(last)
+        else:
+            changes.update(dict.fromkeys(_deleted(snapshot, network)))
+    return Plan(tuple(changes), why="what was left of networks has ended" if changes else ""), tuple(awaited)
+
+
+def container_name(snapshot: Snapshot, task: Task) -> str:
+    revision = snapshot.revision_of(task)
+    return f"{revision.service_name if revision is not None else task.service_id}.{task.slot or task.node_id}.{task.id}"
+
+
+def listed(kind: str, names: Sequence[str]) -> str:
+    """Return "service a", or "services a, b and 3 more"."""
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return f"{kind}{'s' if len(names) > 1 else ''} {', '.join(islice(names, NAMED_MAX))}{more}"
+
+
+def _last_task(snapshot: Snapshot, network: Network) -> Task | None:
+    """Return a task that still needs the network: the last one, since they are stopped in slot order."""
+    connected = (snapshot.task(each.container_id) for each in snapshot.found_by(Attachment, "network", network.id))
+    tasks = [task for task in chain(connected, tasks_on(snapshot, network.id)) if task is not None]
+    return next((task for task in reversed(tasks) if may_still_run(snapshot, task)), None)
+
+
+def _deleted(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
+    left = [
+        Delete("attachment", each.id, each.version) for each in snapshot.found_by(Attachment, "network", network.id)
+    ]
+    return (*left, Delete("network", network.id, network.version))

@@ -1,0 +1,276 @@
+"""Plan the control API's writes of services: create, update, roll back, pause and remove (pure). Stacks are in
+stacks.py.
+
+Specs arrive validated (common/validation/specs.py). What depends on the rest of the cluster is checked here: names,
+ports, networks and versions.
+"""
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.ports import allocate_ports
+from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.operations.network_references import restore_removed_networks, with_networks
+from pyswarm.manager.operations.secrets import with_preconditions, with_references
+from pyswarm.manager.orchestrator.jobs import completed_slots
+from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.orchestrator.update import revision_for
+from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.formats import SINCE
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_eligible
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.proto.model.objects import (
+    AS_SENT_BYTES_MAX,
+    AsSent,
+    CronStatus,
+    Hold,
+    JobStatus,
+    Node,
+    Service,
+    UpdateStatus,
+)
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import Availability, NodeState, UpdateState
+
+
+def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_sent: AsSent | None = None) -> Plan:
+    """Raises AlreadyExists when the name or a port is taken."""
+    spec = with_networks(snapshot, with_references(snapshot, spec))
+    existing = snapshot.service_by_name(spec.name)
+    if existing is not None:
+        raise AlreadyExists(
+            f"a service called {existing.spec.name} already exists",
+            remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
+        )
+    service = replace(new_service(snapshot, spec, new_id), as_sent=_storable(snapshot, as_sent))
+    changes = with_preconditions(snapshot, (Create(service), Create(revision_for(service))))
+    return Plan(changes, why=f"service {spec.name} was created")
+
+
+def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
+    """Return a service of this spec, with its ports and addresses; its revision is the caller's to write."""
+    runs_at_once = spec.mode.is_job and spec.schedule is None
+    job_status = JobStatus(iteration=1) if runs_at_once else JobStatus()
+    return Service(
+        id=new_id(),
+        spec=spec,
+        spec_version=1,
+        ports=allocate_ports(snapshot, spec, None),
+        job_status=job_status,
+        cron=_cron(spec),
+        hold=Hold() if spec.depends_on else None,
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
+    )
+
+
+def update_service(
+    snapshot: Snapshot,
+    service_id: str,
+    version: int,
+    spec: ServiceSpec,
+    *,
+    rollback: bool = False,
+    as_sent: AsSent | None = None,
+) -> Plan:
+    """Raises OutOfSequence if the service is no longer at `version`, and InvalidArgument for a change of an immutable
+    field.
+
+    Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged one keeps its previous
+    spec.
+    """
+    service = _existing(snapshot, service_id)
+    if version and service.version != version:
+        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
+    if rollback:
+        if service.previous_spec is None:
+            raise FailedPrecondition(
+                f"service {service.spec.name} has no previous spec to go back to",
+                remedy="Only the last update of a service can be rolled back, once.",
+            )
+        spec = service.previous_spec
+    ahead, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
+    spec = with_networks(ahead, with_references(snapshot, spec), is_rollback=rollback)
+    check_immutable_fields(service, spec)
+    if as_sent is not None and spec == service.spec and not rollback:
+        return Plan((), why=f"service {spec.name} is as it was sent")
+    changed = changed_service(snapshot, service, spec, rollback=rollback, as_sent=_storable(snapshot, as_sent))
+    return Plan(with_preconditions(snapshot, (*changed, *restored)), why=f"service {spec.name} was updated")
+
+
+def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
+    """Return `as_sent` if it can be stored. Without it a service is shown with its defaults, which is no reason to
+    reject it.
+    """
+    if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
+        return None
+    return None if snapshot.cluster is not None and snapshot.cluster.format < SINCE["Service.as_sent"] else as_sent
+
+
+def depends_on_others(spec: ServiceSpec) -> bool:
+    """Whether validating a spec depends on other objects: published ports, secrets, configs or networks."""
+    container = spec.task_template.container_spec
+    return bool(spec.endpoint_spec.ports or container.secrets or container.configs or spec.task_template.networks)
+
+
+def _cron(spec: ServiceSpec) -> CronStatus:
+    """Return the initial cron status. The schedule starts when it is first reconciled."""
+    return CronStatus(forced=spec.task_template.force_update)
+
+
+def hold_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
+    """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
+
+    Raises FailedPrecondition when there is nothing to pause or resume, OutOfSequence as `update_service`.
+    """
+    service = _existing(snapshot, service_id)
+    if version and service.version != version:
+        raise OutOfSequence(f"service {service.spec.name} is at version {service.version}, not {version}")
+    state = service.update_status.state
+    transitions = RESUMES if resume else PAUSES
+    if state not in transitions:
+        expected_state = "paused" if resume else "under way"
+        raise FailedPrecondition(
+            f"no update of service {service.spec.name} is {expected_state}",
+            remedy=f"`pyswarm service inspect --pretty {service.spec.name}` shows how its update stands.",
+        )
+    # Only tasks made since `started_at` are held against an update.
+    status = UpdateStatus(transitions[state], now if resume else service.update_status.started_at)
+    status = replace(status, message="resumed by request" if resume else "paused by request")
+    return Plan((Update(replace(service, update_status=status)),), why=f"the update of {service.spec.name} was held")
+
+
+PAUSES = {
+    UpdateState.UPDATING: UpdateState.PAUSED,
+    UpdateState.ROLLBACK_STARTED: UpdateState.ROLLBACK_PAUSED,
+}
+RESUMES = {paused: under_way for under_way, paused in PAUSES.items()}
+
+
+def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
+    """Raise InvalidArgument if `spec` changes the service's name or mode."""
+    if spec.name != service.spec.name:
+        raise InvalidArgument("a service cannot be renamed", remedy="Create a new one and remove the old.")
+    if spec.mode.name != service.spec.mode.name:
+        raise InvalidArgument(
+            f"service {spec.name} is {service.spec.mode.name} and cannot become {spec.mode.name}",
+            remedy="Remove it and create it again.",
+        )
+
+
+def changed_service(
+    snapshot: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
+) -> tuple[Change, ...]:
+    """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
+    ports = allocate_ports(snapshot, spec, service)
+    affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
+    is_job = spec.mode.is_job
+    is_other = replace(spec, depends_on=()) != replace(service.spec, depends_on=())
+    runs_again = is_job and spec.schedule is None and is_other
+    keeps_schedule = spec.schedule == service.spec.schedule
+    state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
+    changed = replace(
+        service,
+        spec=spec,
+        as_sent=as_sent,
+        previous_spec=service.spec if affects_tasks else _rollback_spec(service, spec),
+        ports=ports,
+        virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
+        spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
+        # Only a change of tasks begins an update; the reconciler stamps its start.
+        update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,
+        # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule to run by, or only what
+        # comes before its first start has changed.
+        job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
+        runs=() if runs_again else service.runs,
+        cron=service.cron if keeps_schedule else CronStatus(forced=_runs_forced(service)),
+    )
+    return (Update(changed), Create(revision_for(changed))) if affects_tasks else (Update(changed),)
+
+
+def _runs_forced(service: Service) -> int:
+    """Return up to which forced update a job has been run: by its schedule, or at once if it had none."""
+    return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
+
+
+IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
+"""An update in one of these states has not yet proven its tasks. UNSET is one that is about to begin."""
+
+
+def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return the previous spec of a service whose tasks are not affected by its change to `spec`.
+
+    While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
+    is scaled meanwhile would be rolled back to the very version that fails.
+    """
+    before, now = service.previous_spec, service.spec
+    if before is None or service.update_status.state not in IN_PROGRESS:
+        return now
+    if (before.task_template, before.endpoint_spec) == (now.task_template, now.endpoint_spec):
+        return now
+    return replace(spec, task_template=before.task_template, endpoint_spec=before.endpoint_spec)
+
+
+def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
+    """Delete a service at once. The reaper then stops its tasks and deletes them.
+
+    The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
+    """
+    service = _existing(snapshot, service_id)
+    changes = (removed_service(service), *prune_volume_locations(snapshot, (service,)))
+    return Plan(changes, why=f"service {service.spec.name} was removed")
+
+
+def removed_service(service: Service) -> Change:
+    return Delete("service", service.id, service.version)
+
+
+def _existing(snapshot: Snapshot, service_id: str) -> Service:
+    service = snapshot.service(service_id)
+    if service is None:
+        raise NotFound(f"no such service: {service_id}", remedy="`pyswarm service ls` lists what there is.")
+    return service
+
+
+class ReplicaCounts(Struct, frozen=True):
+    """What `service ls` shows as REPLICAS; `completed` is of a job's present run."""
+
+    running: int
+    desired: int
+    completed: int = 0
+
+
+def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
+    """Count a service's tasks."""
+    # A task on a lost node stays RUNNING in the store, because no agent can correct it.
+    running = snapshot.running_of_service(service.id)
+    mode = service.spec.mode
+    if mode.replicated is not None:
+        return ReplicaCounts(running, mode.replicated.replicas)
+    if mode.global_mode is not None:
+        return ReplicaCounts(running, len(_nodes_to_run_on(snapshot, service)))
+    tasks = snapshot.tasks_of_service(service.id)
+    live = sum([t.is_live for t in tasks])
+    completed = len(completed_slots(service, tasks))
+    if service.spec.schedule is not None and not service.job_status.is_active:
+        return ReplicaCounts(running, 0, completed)
+    if mode.replicated_job is not None:
+        left = mode.replicated_job.total_completions - completed
+        return ReplicaCounts(running, min(left, mode.replicated_job.max_concurrent or left), completed)
+    return ReplicaCounts(running, live, completed)
+
+
+def _nodes_to_run_on(snapshot: Snapshot, service: Service) -> list[Node]:
+    """Return the nodes that a global service is to run on, whether or not it has its tasks there yet."""
+    constraints = service.spec.task_template.placement.constraints
+    held = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
+    return [
+        node
+        for node in snapshot.nodes()
+        if is_eligible(node, constraints)
+        # A paused node keeps what it has, and gets nothing new.
+        and (
+            node.id in held or (node.spec.availability is Availability.ACTIVE and node.status.state is NodeState.READY)
+        )
+    ]

@@ -1,0 +1,90 @@
+"""Plan the changes to a stack's networks when it is deployed, pruned or removed (pure).
+
+A network belongs to the stack that created it, by its label. An existing network is used as it is, regardless of its
+creator.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.network_usage import present_networks, standalone_containers_on
+from pyswarm.manager.operations.network_removal import container_name, listed, removed_network
+from pyswarm.manager.operations.networks import NetworkStep, configured, differing_fields, new_networks
+from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.store.kinds import name_key
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Service
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+def networks_of_stack(snapshot: Snapshot, stack: str) -> list[Network]:
+    """Return the networks that a stack has made, by name."""
+    networks = [network for network in present_networks(snapshot) if network.spec.labels.get(STACK_LABEL) == stack]
+    return sorted(networks, key=lambda network: network.spec.name)
+
+
+def apply_networks(
+    snapshot: Snapshot, stack: str, requested: Sequence[NetworkSpec], *, new_id: NewId
+) -> list[NetworkStep]:
+    """Return a step for each network of a stack. Raises InvalidArgument for two of one name, and as `new_networks`."""
+    specs: dict[str, NetworkSpec] = {}
+    for request in requested:
+        spec = replace(request, labels={**request.labels, STACK_LABEL: stack})
+        if differing_fields(specs.setdefault(name_key(spec.name), spec), spec):
+            raise InvalidArgument(f"stack {stack} has two networks called {spec.name}", remedy="Rename one of them.")
+    existing = {key: network for key in specs if (network := snapshot.named(Network, key)) is not None}
+    made = iter(new_networks(snapshot, [spec for key, spec in specs.items() if key not in existing], new_id=new_id))
+    return [_unchanged(snapshot, existing[key], spec) if key in existing else next(made) for key, spec in specs.items()]
+
+
+def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[ServiceSpec]) -> None:
+    """Raise FailedPrecondition for a service that would lose its networks because an older client sends none."""
+    present = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
+    if losing := [s.spec.name for s in present if s and s.stack == stack and s.spec.task_template.networks]:
+        raise FailedPrecondition(
+            f"this deploy would take {listed('service', losing)} off all networks, and does not say that it means to",
+            remedy="Upgrade the command line: one from before networks cannot deploy a stack that has them.",
+        )
+
+
+def drop_networks(snapshot: Snapshot, networks: Iterable[Network]) -> list[NetworkStep]:
+    """Remove networks, except those still in use. `snapshot` has the stack's services as they will be."""
+    return [
+        NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {users}",))
+        if (users := _users(snapshot, network))
+        else NetworkStep(network, "removed", removed_network(snapshot, network))
+        for network in networks
+    ]
+
+
+def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> NetworkStep:
+    present, desired = (_without_stack(spec) for spec in (network.spec, configured(snapshot, request)))
+    if not (fields := differing_fields(present, desired)):
+        return NetworkStep(network, "unchanged")
+    warning = (
+        f"network {network.spec.name} exists, and stays as it is, although the stack says otherwise of: "
+        f"{', '.join(fields)}. To have that, give it another name, or remove it with its services and deploy again."
+    )
+    if desired.is_encrypted and not present.is_encrypted:
+        warning += " Until then it is not encrypted."
+    return NetworkStep(network, "unchanged", warnings=(warning,))
+
+
+def _without_stack(spec: NetworkSpec) -> NetworkSpec:
+    return replace(spec, labels={key: value for key, value in spec.labels.items() if key != STACK_LABEL})
+
+
+def _users(snapshot: Snapshot, network: Network) -> str:
+    """Describe what stays on a network, or return "" if nothing does. Tasks whose service has left it do not count."""
+    if services := sorted(service.spec.name for service in snapshot.found_by(Service, "network", network.id)):
+        return listed("service", services)
+    if made := [each.spec.name for each in snapshot.found_by(Network, "base", name_key(network.spec.name))]:
+        return listed("network", made)
+    if standalone := [each.name for each in standalone_containers_on(snapshot, network.id)]:
+        return listed("container", standalone)
+    connected = (snapshot.task(each.container_id) for each in snapshot.found_by(Attachment, "network", network.id))
+    staying = [task for task in connected if task is not None and task.is_live and snapshot.service(task.service_id)]
+    return listed("task", [container_name(snapshot, task) for task in staying]) if staying else ""

@@ -1,0 +1,223 @@
+"""Plan the deployment, removal and rollback of a stack (pure).
+
+A stack is changed by one plan, and so atomically. Its current and its previous deployment are stored: a rollback
+deploys the previous one, restores services that were removed and removes those that were new. Its networks are created
+and removed in the same plan (stack_networks.py), so no service ever lacks one.
+"""
+
+from collections.abc import Collection, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.operations.network_references import with_networks
+from pyswarm.manager.operations.networks import NetworkStep
+from pyswarm.manager.operations.secrets import (
+    apply_payloads,
+    kind_of_payload,
+    payloads_of_stack,
+    remove_payload,
+    with_preconditions,
+    with_references,
+)
+from pyswarm.manager.operations.services import changed_service, check_immutable_fields, new_service, removed_service
+from pyswarm.manager.operations.stack_networks import (
+    apply_networks,
+    check_keeps_networks,
+    drop_networks,
+    networks_of_stack,
+)
+from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.orchestrator.update import revision_for
+from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
+from pyswarm.manager.store.formats import SINCE
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
+
+
+class StackChange(Struct, frozen=True):
+    """What an apply did to one object; `action` is created, updated, unchanged or removed.
+
+    A network that was to go and is used by others is kept.
+    """
+
+    id: str
+    name: str
+    action: str
+    kind: str = "service"
+    warnings: tuple[str, ...] = ()
+
+
+StackDecision = tuple[Plan, tuple[StackChange, ...]]
+
+
+def apply_stack(
+    snapshot: Snapshot,
+    name: str,
+    specs: Sequence[ServiceSpec],
+    *,
+    payloads: Sequence[SecretSpec | ConfigSpec] = (),
+    networks: Sequence[NetworkSpec] = (),
+    leaves_networks: bool = True,
+    prune: bool,
+    new_id: NewId,
+) -> StackDecision:
+    """Create, update and (with `prune`) remove services so that the stack matches `specs`.
+
+    `payloads` are the stack's secrets and configs. They and its `networks` are created atomically with the services.
+    With `prune`, networks that the stack no longer names are removed too. Unless `leaves_networks` is set, no service
+    may lose all of its networks.
+
+    Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
+    """
+    if not name:
+        raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
+    if snapshot.cluster is not None and snapshot.cluster.format < SINCE["ServiceSpec.depends_on"]:
+        # Managers of an older version, which are still there, start all at once.
+        specs = [replace(spec, depends_on=()) for spec in specs]
+    if not leaves_networks:
+        check_keeps_networks(snapshot, name, specs)
+    wanted = {spec.name.casefold() for spec in specs}
+    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
+    changes, outcome, ahead = _applied(snapshot, name, specs, payloads, networks, gone=gone, new_id=new_id)
+    if prune:
+        named = _names_of(networks)
+        unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() not in named]
+        _add(drop_networks(ahead, unnamed), changes, outcome)
+    changes += _record_deployment(snapshot.stack(name), name, tuple(specs), tuple(networks))
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
+
+
+def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDecision:
+    """Make the stack what it was before its last deploy; doing it again undoes it.
+
+    Raises NotFound for an unknown stack, FailedPrecondition when nothing is known of the time before.
+    """
+    stack = snapshot.stack(name)
+    if stack is None:
+        raise NotFound(f"nothing is known of stack {name}", remedy="`pyswarm stack ls` lists what there is.")
+    if stack.deploys < 2:
+        raise FailedPrecondition(
+            f"stack {name} was deployed once: there is nothing to go back to",
+            remedy=f"Deploy another file, or remove the stack: `pyswarm stack rm {name}`.",
+        )
+    kept = {spec.name.casefold() for spec in stack.previous}
+    new = {spec.name.casefold() for spec in stack.services} - kept
+    gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in new]
+    changes, outcome, ahead = _applied(
+        snapshot, name, stack.previous, (), stack.previous_networks, gone=gone, new_id=new_id
+    )
+    added = _names_of(stack.networks) - _names_of(stack.previous_networks)
+    unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() in added]
+    _add(drop_networks(ahead, unnamed), changes, outcome)
+    changes += _record_deployment(stack, name, stack.previous, stack.previous_networks)
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
+
+
+def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
+    """Raises NotFound when nothing belongs to the stack."""
+    services = [service for service in snapshot.services() if service.stack == name]
+    payloads = payloads_of_stack(snapshot, name, STACK_LABEL)
+    networks = networks_of_stack(snapshot, name)
+    stack = snapshot.stack(name)
+    if not services and not payloads and not networks and stack is None:
+        raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists what there is.")
+    changes: list[Change] = [*map(removed_service, services), *prune_volume_locations(snapshot, services)]
+    outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
+    left = snapshot.with_changes(changes, version=snapshot.version + 1)
+    for payload in payloads:
+        changes += remove_payload(left, payload).changes
+        outcome.append(StackChange(payload.id, payload.spec.name, "removed", kind_of_payload(payload.spec)))
+    _add(drop_networks(left, networks), changes, outcome)
+    if stack is not None:
+        changes.append(Delete("stack", stack.id, stack.version))
+    return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
+
+
+def _applied(
+    snapshot: Snapshot,
+    name: str,
+    specs: Sequence[ServiceSpec],
+    payloads: Sequence[SecretSpec | ConfigSpec],
+    networks: Sequence[NetworkSpec],
+    *,
+    gone: Collection[Service],
+    new_id: NewId,
+) -> tuple[list[Change], list[StackChange], Snapshot]:
+    """Return the changes, the outcome to show to the user, and the resulting snapshot."""
+    changes: list[Change] = []
+    outcome: list[StackChange] = []
+    # Each spec is checked against the result of those before it, so that two of them cannot share a port.
+    ahead = snapshot
+    for service in gone:
+        removed = removed_service(service)
+        changes.append(removed)
+        ahead = ahead.with_changes((removed,), version=snapshot.version + 1)
+        outcome.append(StackChange(service.id, service.spec.name, "removed"))
+    for change, action, payload in apply_payloads(ahead, payloads, new_id=new_id):
+        changes.append(change)
+        ahead = ahead.with_changes((change,), version=snapshot.version + 1)
+        outcome.append(StackChange(payload.id, payload.spec.name, action, kind_of_payload(payload.spec)))
+    steps = apply_networks(ahead, name, networks, new_id=new_id)
+    _add(steps, changes, outcome)
+    ahead = ahead.with_changes([change for each in steps for change in each.changes], version=snapshot.version + 1)
+    for requested in specs:
+        step, stack_change = _service_step(ahead, name, requested, new_id)
+        changes += step
+        outcome.append(stack_change)
+        ahead = ahead.with_changes(step, version=snapshot.version + 1)
+    return changes, outcome, ahead
+
+
+def _add(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:
+    for step in steps:
+        changes += step.changes
+        outcome.append(StackChange(step.network.id, step.network.spec.name, step.action, "network", step.warnings))
+
+
+def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
+    return {spec.name.casefold() for spec in networks}
+
+
+def _service_step(
+    ahead: Snapshot, name: str, requested: ServiceSpec, new_id: NewId
+) -> tuple[tuple[Change, ...], StackChange]:
+    if requested.labels.get(STACK_LABEL) != name:
+        raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}")
+    spec = with_networks(ahead, with_references(ahead, requested))
+    existing = ahead.service_by_name(spec.name)
+    if existing is None:
+        created = new_service(ahead, spec, new_id)
+        return (Create(created), Create(revision_for(created))), StackChange(created.id, spec.name, "created")
+    if existing.stack != name:
+        owner = f"stack {existing.stack}" if existing.stack else "no stack"
+        raise AlreadyExists(
+            f"a service called {spec.name} already exists and belongs to {owner}",
+            remedy="Choose another name for the service or the stack.",
+        )
+    spec = _as_forced(spec, existing.spec.task_template.force_update)
+    if existing.spec == spec:
+        return (), StackChange(existing.id, spec.name, "unchanged")
+    check_immutable_fields(existing, spec)
+    return changed_service(ahead, existing, spec, rollback=False), StackChange(existing.id, spec.name, "updated")
+
+
+def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
+    """Keep the service's force-update counter, which stack files do not carry, so that a deploy does not restart it."""
+    return replace(spec, task_template=replace(spec.task_template, force_update=times))
+
+
+def _record_deployment(
+    stack: Stack | None, name: str, specs: tuple[ServiceSpec, ...], networks: tuple[NetworkSpec, ...]
+) -> list[Change]:
+    """Store the stack's specs as requested, unresolved: references are resolved again when it is redeployed."""
+    if stack is None:
+        return [Create(Stack(id=name, services=specs, networks=networks))]
+    if (stack.services, stack.networks) == (specs, networks):
+        return []
+    before = replace(stack, previous=stack.services, previous_networks=stack.networks)
+    return [Update(replace(before, services=specs, networks=networks, deploys=stack.deploys + 1))]

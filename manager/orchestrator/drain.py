@@ -1,0 +1,151 @@
+"""Node drain and task moves: decide which tasks of a replicated service to move now, and which moves are over (pure).
+
+A task is moved if it runs on a drained node or is marked to be moved (rebalance.py, overcommit.py). Its slot gets a new
+task first and keeps the old one until the new one runs; a stop-first service has no task in the slot meanwhile. The
+service's move configuration limits how many slots are disrupted at once, whatever the cause. A drained node is vacated
+in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time stays where it is.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+
+from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
+from pyswarm.manager.orchestrator.restart import after_death
+from pyswarm.manager.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_being_emptied, is_drained, is_lost
+from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.states import TaskState, UpdateOrder
+
+MOVE_TIMEOUT_SECONDS = 300.0
+"""How long a marked task waits for its replacement to run."""
+
+
+class MoveStep(Struct, frozen=True):
+    """What to do now: tasks to stop with the reason, slots that get a new task, and tasks that lose their mark."""
+
+    stop: tuple[tuple[Task, str], ...] = ()
+    replace: tuple[tuple[Slot, str], ...] = ()
+    unmark: tuple[Task, ...] = ()
+    recheck_times: tuple[float, ...] = ()
+
+
+def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float) -> MoveStep:
+    """Return the next step of all moves of a service."""
+    stop: list[tuple[Task, str]] = []
+    unmark: list[Task] = []
+    recheck_times: list[float] = []
+    waiting: list[tuple[Slot, str]] = []
+    node_ids = {task.node_id for slot in slots.values() for task in slot.live}
+    drained = {id for id in node_ids if (node := snapshot.node(id)) is not None and is_drained(node)}
+    for slot in slots.values():
+        if not slot.live or (len(slot.live) == 1 and slot.live[0].move is None and slot.live[0].node_id not in drained):
+            continue
+        leaving = {t.id: why for t in slot.live if (why := reason_to_move(snapshot, t, now=now))}
+        if not leaving:
+            stop += [(task, "its slot has another running task") for task in _surplus(slot)]
+            continue
+        why = next(iter(leaving.values()))
+        staying = [t for t in slot.live if t.id not in leaving]
+        late = [t for t in slot.live if _is_late(snapshot, t, now)]
+        if any(t.state is TaskState.RUNNING for t in staying):
+            stop += [(t, leaving[t.id]) for t in slot.live if t.id in leaving]
+        elif late:
+            unmark += late
+            stop += [(t, "what it was to replace stays where it is") for t in staying]
+        else:
+            recheck_times += [m for t in slot.live if (m := _ends_at(snapshot, t)) is not None]
+            if not staying and len(slot.live) > 1:
+                # Both tasks of a move have to leave. One of them holds the slot until the next one runs.
+                stop += [(task, leaving[task.id]) for task in slot.live[:-1]]
+            # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
+            # triggers another pass.
+            elif not staying and not is_being_emptied(snapshot, slot.tasks):
+                start_after = _may_start_at(service, slot, now)
+                recheck_times += [] if start_after is None else [start_after]
+                if start_after is not None and start_after <= now:
+                    waiting.append((slot, why))
+    free_budget = disruption_budget(service, len(slots)) - disturbed(snapshot, slots.values(), now=now)
+    begun = waiting[: max(0, free_budget)]
+    if not starts_first(service):
+        stop += [(task, why) for slot, why in begun for task in slot.live]
+    return MoveStep(tuple(stop), tuple(begun), tuple(unmark), tuple(recheck_times))
+
+
+def reason_to_move(snapshot: Snapshot, task: Task, *, now: float) -> str:
+    """Return why a running task is to be moved, "" when it may stay, or must leave at once."""
+    if task.state is not TaskState.RUNNING or not task.is_live:
+        return ""
+    node = snapshot.node(task.node_id)
+    if node is None or is_lost(node):
+        return ""
+    if is_drained(node):
+        since = f"node {node.description.hostname or node.id} is drained (index {node.version})"
+        return since if now < drained_by(node) else ""
+    return task.move.why if task.move is not None else ""
+
+
+def drained_by(node: Node) -> float:
+    """Return when the tasks of a drained node must have left it."""
+    return node.availability_since + node.spec.drain_timeout_seconds
+
+
+def starts_first(service: Service) -> bool:
+    """Whether a slot's new task runs before the old one stops.
+
+    Tasks that write a volume or a host path overlap only if the move order says so, and never if it is exclusive.
+    """
+    order, template = service.spec.move_config.order, service.spec.task_template
+    if order is not UpdateOrder.UNSET:
+        return order is UpdateOrder.START_FIRST and not has_exclusive_mount(template)
+    if has_writable_mount(template):
+        return False
+    mode = service.spec.mode.replicated
+    is_single = mode is not None and mode.replicas == 1
+    return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST
+
+
+def disruption_budget(service: Service, slots: int) -> int:
+    """Return how many slots may be disturbed at once."""
+    return service.spec.move_config.parallelism or max(1, -(-slots // 4))
+
+
+def disturbed(snapshot: Snapshot, slots: Iterable[Slot], *, now: float) -> int:
+    """Return how many slots do not run a task, or are in the middle of a move."""
+    return sum(not slot.is_running or _is_moving(snapshot, slot, now) for slot in slots)
+
+
+def _is_moving(snapshot: Snapshot, slot: Slot, now: float) -> bool:
+    return len(slot.live) > 1 and any(reason_to_move(snapshot, task, now=now) for task in slot.live)
+
+
+def _surplus(slot: Slot) -> list[Task]:
+    """Return a slot's surplus tasks: those started for a move that is no longer wanted."""
+    if len(slot.live) < 2:
+        return []
+    newest = max(t.spec_version for t in slot.live)
+    alike = [t for t in slot.live if t.spec_version == newest]
+    keep = next((t for t in alike if t.state is TaskState.RUNNING), None)
+    return [] if keep is None else [t for t in alike if t.id != keep.id]
+
+
+def _is_late(snapshot: Snapshot, task: Task, now: float) -> bool:
+    ends_at = _ends_at(snapshot, task)
+    return task.move is not None and ends_at is not None and ends_at <= now and task.state is TaskState.RUNNING
+
+
+def _ends_at(snapshot: Snapshot, task: Task) -> float | None:
+    """Return when a move is given up, or for a drained node must be over; None when the task is not to be moved."""
+    node = snapshot.node(task.node_id)
+    if node is not None and is_drained(node):
+        return drained_by(node)
+    return None if task.move is None else task.move.since + MOVE_TIMEOUT_SECONDS
+
+
+def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:
+    """Return when a slot's next task may be created. After a failed replacement, the restart policy decides."""
+    newest = slot.newest
+    if not newest.state.is_failure:
+        return now
+    return after_death(slot, newest, service.spec.task_template.restart_policy, now=now).start_after

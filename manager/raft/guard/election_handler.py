@@ -1,0 +1,144 @@
+"""Election message handling: pre-vote, votes and TimeoutNow. Timers and vote counting are in elections.py.
+
+Unguarded, the core campaigns whenever its timeout expires, and votes for any candidate with a longer log. Here it may
+campaign only after winning a pre-vote, and does not see vote requests while there is a working leader.
+"""
+
+from typing import Any
+
+from pyswarm.common.entropy import Entropy
+from pyswarm.manager.raft.guard.context import GuardContext
+from pyswarm.manager.raft.guard.core import RaftNode
+from pyswarm.manager.raft.guard.elections import Elections
+from pyswarm.manager.raft.records.codec import PreVote, PreVoteRequest, TermNotice, TimeoutNow, Vote, VoteRequest
+from pyswarm.manager.raft.records.membership import majority
+
+
+class ElectionHandler:
+    def __init__(self, context: GuardContext, entropy: Entropy) -> None:
+        self._context = context
+        self._elections = Elections(
+            own_id=context.own_id,
+            election_seconds=context.settings.election_seconds,
+            heartbeat_seconds=context.settings.heartbeat_seconds,
+            now=context.now,
+            uniform=entropy.uniform,
+            rules=context.rules,
+        )
+
+    def leader_heard(self) -> None:
+        self._elections.leader_heard(self._context.now)
+        self._context.may_campaign = False
+
+    def link_lost(self, raft_id: str) -> None:
+        leader = self._context.core.known_leader
+        if leader is not None and leader.id == raft_id:
+            self._elections.leader_vanished(self._context.now)
+
+    def yield_elections(self, should_yield: bool) -> None:
+        self._elections.should_yield = should_yield
+
+    def discount_stall(self, seconds: float) -> None:
+        self._elections.discount_stall(seconds, self._context.now)
+
+    def knows_leader(self, now: float) -> bool:
+        return self._elections.knows_leader(now)
+
+    # -- campaigning
+
+    def pre_campaign_if_due(self) -> None:
+        """Rule `pre_vote`: start a pre-vote once the election timeout has expired."""
+        context = self._context
+        if not context.nodes or not self._elections.is_due(context.now) or not context.host.is_voter():
+            return
+        if not context.rules.pre_vote:
+            self._elections.reset_timer(context.now)
+            self._campaign()
+            return
+        term = context.term + 1
+        context.may_campaign = False
+        self._elections.begin_pre_vote(term, context.now)
+        request = PreVoteRequest(term, context.journal.last_index, context.journal.last_term)
+        for raft_id in context.nodes:
+            context.post(raft_id, request)
+
+    def on_pre_vote(self, node: RaftNode, response: PreVote) -> None:
+        needed = majority(len(self._context.nodes) + 1)
+        if response.is_granted and self._elections.record_pre_vote(node.id, response.term, needed=needed):
+            self._campaign()
+
+    def _campaign(self) -> None:
+        """Let the core campaign. Its timeout has normally expired, and it only waits for a connected peer.
+
+        If the leader's stream has just ended, that timeout is still running, so the core is sent `timeout_now`.
+        """
+        leader = self._context.core.known_leader
+        if leader is not None and self._elections.suspects_leader:
+            self._context.deliver(leader, {"type": "timeout_now", "term": self._context.term})
+        self._context.may_campaign = True
+        self._context.show_linked()
+
+    def on_timeout_now(self, node: RaftNode, message: TimeoutNow) -> None:
+        """Accept a leadership transfer, but only from the current leader."""
+        leader = self._context.core.known_leader
+        if leader is None or leader != node or not self._context.host.is_voter():
+            return
+        self._elections.transfer_term = message.term + 1
+        self._elections.leader_lost()
+        self._context.deliver(node, {"type": "timeout_now", "term": message.term})
+        self._campaign()
+
+    def send_request(self, node: RaftNode, message: dict[str, Any]) -> None:
+        """Send the core's vote request to `node`. A candidate votes for itself, so the request waits for the disk."""
+        self._context.hide_all()
+        term = message["term"]
+        self._elections.begin_campaign(term)
+        is_transfer = term == self._elections.transfer_term
+        request = VoteRequest(term, message["last_log_index"], message["last_log_term"], is_transfer)
+        self._context.post_when_durable(node.id, request)
+
+    def on_vote(self, node: RaftNode, vote: Vote) -> None:
+        """Rule `count_votes_once` (S3)."""
+        if self._elections.record_vote(node.id, vote.term):
+            self._context.deliver(node, {"type": "response_vote", "term": vote.term})
+
+    # -- voting
+
+    def on_pre_vote_request(self, node: RaftNode, request: PreVoteRequest) -> None:
+        context = self._context
+        if request.term <= context.term:
+            context.post(node.id, TermNotice(context.term))
+            return
+        local_log = (context.journal.last_term, context.journal.last_index)
+        candidate_log = (request.last_term, request.last_index)
+        is_rival = candidate_log == local_log and self._elections.wins_tie(node.id, request.term, context.now)
+        is_granted = candidate_log >= local_log and not is_rival and not self._has_working_leader()
+        if is_granted:
+            self._elections.granted_pre_vote(context.now)
+        context.post(node.id, PreVote(request.term, is_granted))
+
+    def on_vote_request(self, node: RaftNode, request: VoteRequest) -> None:
+        """Rule `sticky_leader`: while there is a working leader, vote only in a leadership transfer."""
+        if self._has_working_leader() and not request.is_transfer:
+            return
+        candidacy = {
+            "type": "request_vote",
+            "term": request.term,
+            "last_log_index": request.last_index,
+            "last_log_term": request.last_term,
+        }
+        self._context.deliver(node, candidacy)
+
+    def send_vote(self, node: RaftNode, term: int) -> None:
+        self._elections.reset_timer(self._context.now)
+        self._context.post_when_durable(node.id, Vote(term))
+
+    def _has_working_leader(self) -> bool:
+        """Whether there is a leader that works, as far as this member can tell."""
+        context = self._context
+        if not context.rules.sticky_leader:
+            return False
+        if context.core.is_leader:
+            low, _ = context.settings.election_seconds
+            return len(context.heard_within(low)) >= majority(len(context.nodes) + 1)
+        return self._elections.is_sticky(context.now)

@@ -1,0 +1,78 @@
+"""The binpack strategy: place each task on the fullest node that still has capacity (pure).
+
+Fullness is measured in reservations (node_table.py), so services that reserve nothing all go to one node. The fullest
+nodes come from a heap shared by all services with the same constraints and reservations, so a decision is logarithmic
+in the number of nodes.
+"""
+
+import heapq
+from collections.abc import Sequence
+
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
+from pyswarm.manager.scheduler.filters import has_capacity, lacking, passes_fixed_filters
+from pyswarm.manager.scheduler.least_loaded import Placed
+from pyswarm.manager.scheduler.node_info import NodeInfo
+from pyswarm.manager.scheduler.node_table import NodeTable, Packed
+from pyswarm.manager.scheduler.refusals import Refusals
+from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.resources import NO_RESOURCES
+
+
+def place_packed(
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    refusals: Refusals,
+    affinity_filter: RevisionAffinityFilter | None,
+) -> list[Placed]:
+    """Return what becomes of each task, and book each decision."""
+    placement, wanted = revision.task_template.placement, revision.task_template.resources.reservations
+    heap = table.packed(
+        (placement.constraints, placement.platforms, table.need_of(revision), wanted),
+        lambda info: passes_fixed_filters(info, revision),
+    )
+    failing = set(table.failing_nodes(revision.id, now))
+    skipped: list[Packed] = []
+    placed: list[Placed] = []
+    for number, task in enumerate(tasks):
+        info = _fullest(heap, failing, skipped, revision, table, affinity_filter)
+        if info is None:
+            why_not = refusals.note(revision, affinity_filter)
+            placed += [(left, "", why_not) for left in tasks[number:]]
+            break
+        table.book(task, info, revision)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
+        placed.append((task, info.node.id, ""))
+    for entry in skipped:
+        heapq.heappush(heap, entry)
+    return placed
+
+
+def _fullest(
+    heap: list[Packed],
+    failing: set[str],
+    skipped: list[Packed],
+    revision: Revision,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+) -> NodeInfo | None:
+    """Return the fullest node with capacity, or None. Entries without capacity are added to `skipped`.
+
+    Entries that lack the resources are dropped instead: the heap is for these reservations, and nodes only fill up.
+    """
+    wanted = revision.task_template.resources.reservations
+    while heap:
+        entry = heap[0]
+        if table.is_current(entry):
+            info = table.infos[entry[2]]
+            if info.node.id not in failing and has_capacity(info, revision, affinity_filter):
+                return info
+            if wanted == NO_RESOURCES or not lacking(info, wanted):
+                skipped.append(entry)
+        heapq.heappop(heap)
+    # Only nodes where this version fails are left, if any.
+    left = [table.infos[id] for id in failing if passes_fixed_filters(table.infos[id], revision)]
+    fit = [info for info in left if has_capacity(info, revision, affinity_filter)]
+    return min(fit, key=lambda info: (-info.fullness, info.node.id)) if fit else None

@@ -1,0 +1,191 @@
+"""The default strategy: place each task on the least loaded node that accepts it (pure but for the `NodeTable`).
+
+To a service, all nodes differ only in their load, except the few where it already runs or has failed. So the best node
+is the least loaded of the others, kept in a heap that all services with the same constraints share, or else the best of
+those few. A service that runs on many nodes gets its own heap, and one that is constrained to a few nodes needs none. A
+decision is logarithmic in the number of nodes, however many services there are.
+"""
+
+import heapq
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
+from pyswarm.manager.scheduler.filters import has_capacity, passes_fixed_filters
+from pyswarm.manager.scheduler.node_info import NodeInfo, Rank
+from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.pool import Pool
+from pyswarm.manager.scheduler.refusals import Refusals
+from pyswarm.manager.tasks.placement import satisfies
+from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.spec import Placement
+
+Placed = tuple[Task, str, str]
+"""A task, the id of its node or "", and the reason if it has none."""
+
+WIDE_NODES: Final = 500
+"""A service that runs on this many nodes gets its own pool: checking all of them took milliseconds in each round."""
+
+FEW_NODES: Final = 50
+"""Up to this many candidate nodes are checked one by one."""
+
+FEW_TASKS: Final = 50
+"""For so few tasks it does not pay to build a pool of the nodes that meet their constraints, if most do."""
+
+_DEFAULT_PLACEMENT: Final = Placement()
+
+
+def place_fast_path(task: Task, revision: Revision, table: NodeTable, now: float) -> str:
+    """Book the first task of a service without placement requirements on the least loaded node; return that node's id.
+
+    "" leaves the task to the general path, which would choose the same node. With thousands of single-task services,
+    that path takes about a tenth longer.
+    """
+    template = revision.task_template
+    if (
+        task.node_id
+        or template.placement != _DEFAULT_PLACEMENT
+        or template.networks
+        or template.container_spec.mounts
+        or template.resources.reservations.generic
+        or table.anti_affinities
+        or table.distinct_nodes(revision, now)
+    ):
+        return ""
+    info = _pool(1, revision, table, None, "")[0].emptiest()
+    if info is None or not has_capacity(info, revision, None):
+        return ""
+    table.book(task, info, revision)
+    return info.node.id
+
+
+def place_least_loaded(
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    refusals: Refusals,
+    affinity_filter: RevisionAffinityFilter | None,
+    wide_nodes: int | None = None,
+) -> list[Placed]:
+    """Return what becomes of each task, and book each decision."""
+    service_id = revision.service_id
+    candidates = _candidate_nodes(revision, table, affinity_filter)
+    is_few = candidates is not None and len(candidates) <= FEW_NODES
+    node_count = len(table.nodes_of_service.get(service_id, ()))
+    is_wide = not is_few and node_count >= (WIDE_NODES if wide_nodes is None else wide_nodes)
+    pool, unchecked = (
+        (None, ()) if is_few else _pool(len(tasks), revision, table, candidates, service_id if is_wide else "")
+    )
+    if candidates is not None and is_few:
+        apart = set(candidates)
+    else:
+        apart = set(table.failing_nodes(revision.id, now)) if is_wide else table.distinct_nodes(revision, now)
+    known = known_nodes(apart, revision, table, now) if apart else []
+    skipped: list[int] = []
+    placed: list[Placed] = []
+    for number, task in enumerate(tasks):
+        info = best_node(pool, known, apart, skipped, revision, table, now, affinity_filter, unchecked)
+        if info is None:
+            why_not = refusals.note(revision, affinity_filter)
+            placed += [(left, "", why_not) for left in tasks[number:]]
+            break
+        table.book(task, info, revision)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
+        placed.append((task, info.node.id, ""))
+        if number + 1 < len(tasks) and (not is_wide or info.node.id in apart):
+            apart.add(info.node.id)
+            heapq.heappush(known, info.rank(service_id, revision.id, now))
+            if (
+                number == 0
+                and pool is not None
+                and affinity_filter is not None
+                and affinity_filter.candidate_nodes() == {info.node.id}
+            ):
+                # The remaining tasks must go to the same node or nowhere.
+                pool.put_back(skipped)
+                pool = None
+    if pool is not None and skipped:
+        pool.put_back(skipped)
+    return placed
+
+
+def known_nodes(apart: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
+    """Return a heap, by rank, of the nodes that differ from all others for this service."""
+    infos = (info for id in apart if (info := table.infos.get(id)) is not None)
+    ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]
+    heapq.heapify(ranks)
+    return ranks
+
+
+def best_node(
+    pool: Pool | None,
+    known: list[Rank],
+    apart: Collection[str],
+    skipped: list[int],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    affinity_filter: RevisionAffinityFilter | None,
+    unchecked: tuple[str, ...] = (),
+) -> NodeInfo | None:
+    """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
+
+    `unchecked` are constraints that the pool's nodes were not filtered by.
+    """
+    while pool is not None and (emptiest := pool.emptiest()) is not None:
+        if (
+            emptiest.node.id not in apart
+            and has_capacity(emptiest, revision, affinity_filter)
+            and (not unchecked or satisfies(emptiest.node, unchecked))
+        ):
+            return emptiest
+        skipped.append(pool.skip())
+    while known:
+        rank = heapq.heappop(known)
+        info = table.infos[rank[3]]
+        fresh = info.rank(revision.service_id, revision.id, now)
+        if fresh != rank:
+            heapq.heappush(known, fresh)
+        elif has_capacity(info, revision, affinity_filter):
+            return info
+    return None
+
+
+def _candidate_nodes(
+    revision: Revision, table: NodeTable, affinity_filter: RevisionAffinityFilter | None
+) -> Collection[str] | None:
+    """Return the ids of the nodes that constraints or affinities select, None if they do not narrow them down."""
+    constraints = revision.task_template.placement.constraints
+    candidates = table.index.candidates(constraints) if constraints else None
+    near = affinity_filter.candidate_nodes() if affinity_filter is not None else None
+    return candidates if near is None or (candidates is not None and len(candidates) <= len(near)) else near
+
+
+def _pool(
+    tasks: int, revision: Revision, table: NodeTable, candidates: Collection[str] | None, service_id: str
+) -> tuple[Pool, tuple[str, ...]]:
+    """Return the pool of nodes to choose from, and the constraints that must still be checked."""
+    placement = revision.task_template.placement
+    key = (placement.constraints, placement.platforms, table.need_of(revision))
+    if (
+        placement.constraints
+        and tasks <= FEW_TASKS
+        and not service_id
+        and not table.has_pool(key)
+        and (unchecked := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))
+        and table.index.excluded(unchecked) * 2 <= len(table.infos)
+        # Which conditions are tolerated depends on all constraints.
+        and not (table.impaired and table.tolerated(revision))
+    ):
+        pooled = tuple([text for text in placement.constraints if text not in unchecked])
+        placement = replace(placement, constraints=pooled)
+        revision = replace(revision, task_template=replace(revision.task_template, placement=placement))
+        return table.pool(
+            (pooled, *key[1:]), lambda info: passes_fixed_filters(info, revision), among=candidates
+        ), unchecked
+    return table.pool(key, lambda info: passes_fixed_filters(info, revision), service_id, among=candidates), ()

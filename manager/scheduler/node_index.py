@@ -1,0 +1,78 @@
+"""Index of nodes by the attributes that constraints test, so that a task limited to three nodes checks only three
+(pure).
+
+Values are compared as in placement.py: case-insensitively, and with architecture names as images spell them. `node.ip`
+tests for a network and is not indexed.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+from pyswarm.common.specs.constraint import LABEL_PREFIXES, Constraint, parse_constraint
+from pyswarm.manager.tasks.placement import normal_architecture
+from pyswarm.proto.model.objects import Node
+
+_PLAIN: Final[Mapping[str, Callable[[Node], str]]] = {
+    "node.id": lambda node: node.id,
+    "node.hostname": lambda node: node.description.hostname,
+    "node.role": lambda node: node.role.name,
+    "node.platform.os": lambda node: node.description.platform.os,
+    "node.platform.arch": lambda node: normal_architecture(node.description.platform.architecture),
+}
+
+_Ids = dict[tuple[str, str], list[str]]
+
+
+class NodeIndex:
+    """Built lazily, since most clusters have few constraints. Valid as long as no node changes."""
+
+    def __init__(self, nodes: Iterable[Node]) -> None:
+        self._nodes = tuple(nodes)
+        self._ids: dict[str, _Ids] = {}
+        """The indexes built so far: one for all labels, and one for each other key."""
+
+    def having(self, constraint: Constraint) -> Collection[str] | None:
+        """Return the ids of the nodes of which `key==value` is true, None when that cannot be looked up."""
+        key, value = constraint.key, constraint.value
+        if key.startswith(LABEL_PREFIXES):
+            index = self._ids.get("labels")
+            if index is None:
+                index = self._ids["labels"] = self._by_label()
+        elif key in _PLAIN:
+            index = self._ids.get(key)
+            if index is None:
+                index = self._ids[key] = self._by(key)
+            value = normal_architecture(value) if key == "node.platform.arch" else value
+        else:
+            return None
+        return index.get((key, value.casefold()), ())
+
+    def candidates(self, constraints: Iterable[str]) -> Collection[str] | None:
+        """Return the ids of the only nodes that may meet all `constraints`, None if these do not narrow them down."""
+        smallest: Collection[str] | None = None
+        for constraint in map(parse_constraint, constraints):
+            if constraint.is_equal and (ids := self.having(constraint)) is not None:
+                smallest = ids if smallest is None or len(ids) < len(smallest) else smallest
+        return smallest
+
+    def excluded(self, constraints: Iterable[str]) -> int:
+        """Return an upper bound on the number of nodes that fail constraints of the form `key!=value`."""
+        id_sets = [self.having(parse_constraint(text)) for text in constraints]
+        return sum(len(self._nodes) if ids is None else len(ids) for ids in id_sets)
+
+    def _by_label(self) -> _Ids:
+        ids: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        for node in self._nodes:
+            for name, value in node.spec.labels.items():
+                ids[f"node.labels.{name}", value.casefold()].append(node.id)
+            for name, value in node.description.engine_labels.items():
+                ids[f"engine.labels.{name}", value.casefold()].append(node.id)
+        return dict(ids)
+
+    def _by(self, key: str) -> _Ids:
+        ids: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        value_of = _PLAIN[key]
+        for node in self._nodes:
+            ids[key, value_of(node).casefold()].append(node.id)
+        return dict(ids)

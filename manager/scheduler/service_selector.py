@@ -1,0 +1,36 @@
+"""Resolve an affinity's selector to services: the one with that name, or all that carry a label.
+
+Mutable, owned by node_table.py.
+"""
+
+from collections import defaultdict
+
+from pyswarm.common.specs.affinity import Affinity
+from pyswarm.manager.store.snapshot import Snapshot
+
+
+class ServiceSelector:
+    """Scans the services once for each label that affinities name, and again when the snapshot changes."""
+
+    def __init__(self) -> None:
+        self._version = -1
+        self._labelled: dict[str, dict[str, frozenset[str]]] = {}
+
+    def select(self, affinity: Affinity, seen: Snapshot) -> frozenset[str]:
+        """Return the ids of the services."""
+        if not affinity.label:
+            service = seen.service_by_name(affinity.value)
+            return frozenset() if service is None else frozenset({service.id})
+        if self._version != seen.version:
+            self._version, self._labelled = seen.version, {}
+        if affinity.label not in self._labelled:
+            self._labelled[affinity.label] = _by_value(affinity.label, seen)
+        return self._labelled[affinity.label].get(affinity.value.casefold(), frozenset())
+
+
+def _by_value(label: str, snapshot: Snapshot) -> dict[str, frozenset[str]]:
+    ids: defaultdict[str, set[str]] = defaultdict(set)
+    for service in snapshot.services():
+        if value := service.spec.labels.get(label, ""):
+            ids[value.casefold()].add(service.id)
+    return {value: frozenset(service_ids) for value, service_ids in ids.items()}

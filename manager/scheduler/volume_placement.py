@@ -1,0 +1,333 @@
+"""Volume-aware placement: which node has a task's data, and whether the task waits for it (pure but for the
+`NodeTable`).
+
+A volume is a directory on one node, unless its driver or options let other nodes reach the same data; such volumes do
+not count here (`specs/volume_options.py`). A task that went elsewhere would find an empty or stale volume: a database
+would start from scratch, and its users would see none of their data. So the task returns to the node where its slot
+last ran with these volumes, however loaded that is. If the node does not take it (it is lost, drained or full, or the
+constraints exclude it) the task waits, unless its service has the volume policy `empty`, in which case it starts
+elsewhere.
+
+Jobs and services of one replica also follow data that other services wrote (`volume_locations.py`).
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from heapq import nsmallest
+from typing import NamedTuple
+
+from pyswarm.common.rules.mount_claims import (
+    Claim,
+    Writer,
+    claims_of,
+    has_exclusive_mount,
+    has_writable_mount,
+    slot_values,
+)
+from pyswarm.common.specs.volume_options import is_node_local_volume
+from pyswarm.manager.scheduler.affinity import RevisionAffinityFilter
+from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
+from pyswarm.manager.scheduler.node_info import NodeInfo, holds_resources
+from pyswarm.manager.scheduler.node_table import NodeTable
+from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, data_node, has_run, local_volumes
+from pyswarm.manager.store.formats import SINCE
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost, satisfies
+from pyswarm.proto.model.objects import Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
+from pyswarm.proto.model.states import Availability, TaskState, VolumePolicy
+
+EMPTY_POLICY_HINT = "with --volume-policy empty it starts without them"
+
+NAMES_MAX = 3
+"""Nodes that a message lists by name."""
+
+
+class VolumeNode(NamedTuple):
+    """Where a slot's data is; `last` is the task that had it, while it is known."""
+
+    node_id: str
+    name: str = ""
+    last: Task | None = None
+
+
+class Destination(NamedTuple):
+    """The nodes on which a slot finds its data; without any, it may go anywhere.
+
+    Unless `is_required`, they are only preferred. `split` has the nodes of each volume if no node has them all.
+    """
+
+    volume_nodes: tuple[VolumeNode, ...] = ()
+    is_required: bool = True
+    split: Mapping[str, Mapping[str, str]] | None = None
+
+
+def keeps_data(template: TaskSpec) -> bool:
+    """Whether tasks leave data on their node for those after them: a volume without a name goes with its container."""
+    mounts = template.container_spec.mounts  # most have none, and the scheduler asks for each group of tasks
+    return bool(mounts) and any(map(is_node_local_volume, mounts))
+
+
+def volumes_of(template: TaskSpec) -> frozenset[str]:
+    """Return the names of the volumes in which tasks leave data."""
+    return frozenset([mount.source for mount in template.container_spec.mounts if is_node_local_volume(mount)])
+
+
+def _waits(snapshot: Snapshot, service: Service | None) -> bool:
+    """Whether tasks of a service with volumes wait for their data. They do so only once all managers support volume
+    policies.
+    """
+    is_known = snapshot.cluster is None or snapshot.cluster.format >= SINCE["ServiceSpec.volume_policy"]
+    return is_known and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
+
+
+def stays_with_its_data(snapshot: Snapshot, service: Service | None) -> bool:
+    """Whether tasks of a service wait for the node that has their volumes. Those of a global one have no other."""
+    return (
+        service is not None
+        and _waits(snapshot, service)
+        and not service.spec.mode.is_per_node
+        and keeps_data(service.spec.task_template)
+    )
+
+
+def scheduling_order(snapshot: Snapshot, revision: Revision, task: Task) -> int:
+    """Return when tasks with mounts are placed among those of equal priority: lower numbers first.
+
+    A slot gets its exclusive volume back before another task can take it, and a service that writes a volume is placed
+    before the jobs and readers that follow it.
+    """
+    template, service = revision.task_template, snapshot.service(revision.service_id)
+    if task.attempt and has_exclusive_mount(template):
+        return -2
+    if not keeps_data(template):
+        return 0 if task.node_id else 1
+    is_owner = service is not None and not service.spec.mode.is_job and has_writable_mount(template)
+    return -1 if is_owner else 0
+
+
+def volume_location_id(service_name: str, slot: int) -> str:
+    """Return the id of a slot's volume location record, which a service of the same name finds again."""
+    return f"{service_name}.{slot}"
+
+
+def ran_last(snapshot: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
+    """Return each slot's newest task that ran with one of the volumes. A task that never ran has left no data."""
+    has_volumes: dict[str, bool] = {}
+    by_slot: dict[int, Task] = {}
+    for task in snapshot.tasks_of_service(service_id):
+        if not has_run(task):
+            continue
+        if (with_them := has_volumes.get(task.revision_id)) is None:
+            revision = snapshot.revision_of(task)
+            with_them = revision is None or not volumes.isdisjoint(volumes_of(revision.task_template))
+            has_volumes[task.revision_id] = with_them
+        if with_them:
+            by_slot[task.slot] = task
+    return by_slot
+
+
+def place_by_mounts(
+    snapshot: Snapshot,
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+    now: float,
+) -> Iterator[tuple[Task, str, str]]:
+    """Yield each task that goes to its data with that node, and each that must wait with "" and the reason.
+
+    All others may go to any node. The decisions are booked.
+    """
+    template, service = revision.task_template, snapshot.service(revision.service_id)
+    locations = table.writers.locations(snapshot)
+    has_data = keeps_data(template) and not tasks[0].node_id
+    before = ran_last(snapshot, revision.service_id, volumes_of(template)) if has_data else {}
+    is_exclusive = affinity_filter is not None and affinity_filter.exclusive is not None
+    is_single = service is not None and follows_other_services(service.spec)
+    common = () if is_single else claims_of(template.container_spec.mounts, slot_values(revision.service_name))
+    shared_keys = {claim.key for claim in common}
+    open_slots: set[int | str] = set()
+    for task in tasks:
+        placed: tuple[Task, str, str] | None = None
+        slot = task.slot or task.node_id
+        if (blocker := table.writers.blocker(snapshot, task, revision, shared_keys)) is not None:
+            placed = task, "", _waits_for_writer(snapshot, *blocker)
+        elif is_exclusive and slot in open_slots:
+            # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
+            placed = task, "", "waits for the earlier task of its slot, which has the same exclusive mount"
+        elif has_data:
+            destination = destination_of(locations, service, revision, task.slot, before.get(task.slot))
+            placed = _place_with_data(snapshot, task, revision, destination, table, affinity_filter, now)
+        if placed is None:
+            open_slots.add(slot)
+        else:
+            yield placed
+        if (is_exclusive or placed is not None) and not table.is_booked(task.id):
+            table.writers.wait(task, revision)
+
+
+def awaited_volume_nodes_of(snapshot: Snapshot, task: Task, locations: VolumeLocations) -> tuple[VolumeNode, ...]:
+    """Return where the data is for which a task without a node waits; nothing when it may go anywhere."""
+    revision, service = snapshot.revision_of(task), snapshot.service(task.service_id)
+    if revision is None or task.node_id or not stays_with_its_data(snapshot, service):
+        return ()
+    last = ran_last(snapshot, task.service_id, volumes_of(revision.task_template)).get(task.slot)
+    destination = destination_of(locations, service, revision, task.slot, last)
+    return destination.volume_nodes if destination.is_required else ()
+
+
+def destination_of(
+    locations: VolumeLocations, service: Service | None, revision: Revision, slot: int, last: Task | None
+) -> Destination:
+    """Return where a slot's next task finds its data; `last` is the slot's task from `ran_last`."""
+    snapshot, template = locations.snapshot, revision.task_template
+    own = _volume_node_of(snapshot, revision, slot, last)
+    own_destination = Destination((own,) if own is not None else ())
+    volumes = local_volumes(template, revision.service_name, slot)
+    if service is None or not follows_other_services(service.spec):
+        return own_destination
+    is_job = service.spec.mode.is_job
+    if own is not None and not is_job and any(volumes.values()):
+        return own_destination
+    known = {volume: location for volume in volumes if (location := locations.of(volume)) is not None}
+    written = {volume: each for volume, each in known.items() if each.evidence > Evidence.READER}
+    if not known or (not written and own is not None):
+        return own_destination
+    node_names = [location.node_names for location in (written or known).values()]
+    common = {id: name for id, name in node_names[0].items() if all(id in names for names in node_names[1:])}
+    if own is not None and own.node_id in common:
+        return own_destination
+    candidates = common or {id: name for names in node_names for id, name in names.items()}
+    volume_nodes = [VolumeNode(id, name) for id, name in sorted(candidates.items())]
+    if not common and is_job and written:
+        return Destination(tuple(volume_nodes), split={volume: each.node_names for volume, each in written.items()})
+    nodes = {
+        volume_node: node for volume_node in volume_nodes if (node := snapshot.node(volume_node.node_id)) is not None
+    }
+    allowed = [volume_node for volume_node, node in nodes.items() if satisfies(node, template.placement.constraints)]
+    if allowed or (not nodes and (is_job or own is None)):
+        return Destination(tuple(allowed or volume_nodes), is_required=bool(written))
+    # The constraints exclude every node with data. A service was put elsewhere on purpose, as two databases with one
+    # volume name are; so was a job that has run elsewhere before. A new job must not succeed on an empty volume.
+    return Destination(tuple(nodes)) if is_job and own is None and written else own_destination
+
+
+def follows_other_services(spec: ServiceSpec) -> bool:
+    """Whether tasks are placed with data that other services wrote."""
+    replicated = spec.mode.replicated
+    return spec.mode.replicated_job is not None or (replicated is not None and replicated.replicas == 1)
+
+
+def locations_text(split: Mapping[str, Mapping[str, str]]) -> str:
+    return ", ".join(f"{volume} on {name_list(names.values())}" for volume, names in split.items())
+
+
+def name_list(names: Collection[str]) -> str:
+    first = nsmallest(NAMES_MAX, names)
+    return " and ".join(first) + (f" and {len(names) - len(first)} more" if len(names) > len(first) else "")
+
+
+def _place_with_data(
+    snapshot: Snapshot,
+    task: Task,
+    revision: Revision,
+    destination: Destination,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+    now: float,
+) -> tuple[Task, str, str] | None:
+    """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
+    waits = destination.is_required and _waits(snapshot, snapshot.service(revision.service_id))
+    volume_nodes = destination.volume_nodes
+    if not volume_nodes or (not waits and volume_nodes[0].last is not None and volume_nodes[0].last.move is not None):
+        return None
+    if destination.split and waits:
+        return task, "", f"no node has all of its volumes ({locations_text(destination.split)}); {EMPTY_POLICY_HINT}"
+    reasons = [
+        _why_not(snapshot, task, volume_node, table.infos.get(volume_node.node_id), revision, table, affinity_filter)
+        for volume_node in volume_nodes
+    ]
+    usable = [
+        table.infos[volume_node.node_id]
+        for volume_node, why_not in zip(volume_nodes, reasons, strict=True)
+        if not why_not
+    ]
+    if usable:
+        info = min(
+            usable, key=lambda each: (each.node.id in table.impaired, each.rank(revision.service_id, revision.id, now))
+        )
+        table.book(task, info, revision)
+        if affinity_filter is not None:
+            affinity_filter.record_placement(info)
+        return task, info.node.id, ""
+    if not waits:
+        return None
+    name, first = volume_nodes[0].name or volume_nodes[0].node_id, table.infos.get(volume_nodes[0].node_id)
+    if (
+        first is not None
+        and is_ready(first)
+        and affinity_filter is not None
+        and (refused := affinity_filter.mount_refusal(first))
+    ):
+        return task, "", f"waits for node {name}, which has its volumes: {refused}"
+    return task, "", f"waits for node {name}, which has its volumes and {reasons[0]}; {EMPTY_POLICY_HINT}"
+
+
+def _waits_for_writer(snapshot: Snapshot, holder: Writer, claim: Claim) -> str:
+    node = snapshot.node(holder.node_id)
+    name = holder.node_id if node is None else node.spec.name or node.description.hostname or node.id
+    storage = f"exclusive {claim.label}" if claim.is_exclusive else claim.label
+    if is_lost(node):
+        return (
+            f"waits for {storage}: service {holder.service} may still write it on node {name}, which is down; "
+            f"once that machine is off for good, run `pyswarm node rm --force {name}`"
+        )
+    doing = "is still stopping" if holder.is_stopping else "has it mounted for writing"
+    return f"waits for {storage}: a task of service {holder.service} on node {name} {doing}"
+
+
+def _volume_node_of(snapshot: Snapshot, revision: Revision, slot: int, last: Task | None) -> VolumeNode | None:
+    remembered = snapshot.find(VolumeHome, volume_location_id(revision.service_name, slot))
+    if last is not None:
+        node_id = last.node_id
+    elif remembered is not None and not volumes_of(revision.task_template).isdisjoint(remembered.volumes):
+        node_id = remembered.node_id
+    else:
+        return None
+    if (node := data_node(snapshot, node_id)) is not None:
+        return VolumeNode(node.id, node.spec.name or node.description.hostname, last if node.id == node_id else None)
+    return VolumeNode(
+        node_id, remembered.hostname if remembered is not None and remembered.node_id == node_id else "", last
+    )
+
+
+def _why_not(
+    snapshot: Snapshot,
+    task: Task,
+    volume_node: VolumeNode,
+    info: NodeInfo | None,
+    revision: Revision,
+    table: NodeTable,
+    affinity_filter: RevisionAffinityFilter | None,
+) -> str:
+    """Return why a task cannot be where its data is, "" when it can."""
+    if info is None:
+        return "was removed from the cluster"
+    last = volume_node.last
+    leaving = last is not None and holds_resources(last) and not last.is_wanted
+    old = snapshot.revision_of(last) if last is not None and leaving else None
+    if last is None or old is None:
+        why_not = refusal(info, revision, affinity_filter, is_tied=True)
+    else:
+        # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
+        table.lift(last, old)
+        why_not = refusal(info, revision, affinity_filter, is_tied=True)
+        table.put_back(last, old)
+    if not why_not and leaving and task.desired_state >= TaskState.RUNNING:
+        # It was given up with its node, and may run on there: never two at once with the same data.
+        return "still stops the task before it"
+    if why_not != READY[0]:
+        return f"does not take it ({why_not})" if why_not else ""
+    if info.node.spec.availability is not Availability.ACTIVE:
+        return "is drained" if info.node.spec.availability is Availability.DRAIN else "is paused"
+    return f"is {info.node.status.state.name.lower()}"

@@ -1,0 +1,40 @@
+"""Modules that idle daemons import: a node's daemons must fit into 160 MiB, and modules are most of that."""
+
+import subprocess
+import sys
+
+import pytest
+
+_FOR_OTHERS = {"yaml", "difflib", "pyswarm.cli", "pyswarm.engine", "pyswarm.common.compose"}
+_OF_CERTIFICATES = {"cryptography", "pysyncobj"}
+_BEYOND_THE_STANDARD_LIBRARY = {"_ssl", "_hashlib", "msgspec", "google", "grpc", "uvloop", "aiohttp"}
+
+DAEMONS = {
+    "worker.node": ((), _BEYOND_THE_STANDARD_LIBRARY | _OF_CERTIFICATES),
+    "worker.dns.main": ((), _BEYOND_THE_STANDARD_LIBRARY | _OF_CERTIFICATES | {"argparse"}),
+    "worker.main": (("worker.member",), {"aiohttp", "pysyncobj", "pyswarm.manager", "pyswarm.agent_runtime"}),
+    "manager.main": (("manager.daemon",), {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"}),
+    "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | {"pyswarm.common.dockerfile"}),
+}
+"""For each daemon: what it also imports once it is working, and what it must not import."""
+
+LOADED = """
+import runpy, sys
+main, *later = sys.argv[1:]
+sys.argv[1:] = ["--help"]
+try:
+    runpy.run_module(f"pyswarm.{main}", run_name="__main__")
+except SystemExit:
+    for name in later:
+        __import__(f"pyswarm.{name}")
+    print("\\n", *(name for name, module in sys.modules.items() if module is not None))
+"""
+
+
+@pytest.mark.parametrize("main", DAEMONS)
+def test_an_idle_daemon_imports_no_heavy_module_it_does_not_need(main: str):
+    later, heavy = DAEMONS[main]
+    done = subprocess.run([sys.executable, "-c", LOADED, main, *later], capture_output=True, text=True, check=True)
+    loaded = set(done.stdout.splitlines()[-1].split())
+    assert "asyncio" in loaded
+    assert loaded & (heavy | _FOR_OTHERS) == set()

@@ -1,0 +1,139 @@
+"""Who may import what: the contracts of pyproject.toml, and what they cannot see."""
+
+import ast
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from lib.source import (
+    ROOT,
+    calls,
+    chains_from,
+    dotted,
+    imports_of,
+    module_of,
+    modules,
+    product_files,
+    top_level,
+    tree_of,
+)
+
+IMPURE = {
+    *("asyncio", "time", "random", "secrets", "uuid", "os", "socket", "subprocess", "threading", "grpc", "pysyncobj"),
+    *("multiprocessing", "concurrent", "tempfile", "shutil", "selectors", "signal"),
+}
+CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+PURE_PACKAGES = next(each["source_modules"] for each in CONTRACTS if each["name"] == "Decisions are pure")
+PURE_THEMSELVES = {"pyswarm.agent_runtime.container.lifecycle", "pyswarm.worker.supervisor.transitions"}
+"""They name records of modules that also read files, so only the contract on their own imports holds for them."""
+
+PURE_MODULES = (
+    "pyswarm.proto.errors",
+    "pyswarm.common.backoff",
+    "pyswarm.manager.store.changes",
+    "pyswarm.manager.store.kinds",
+    "pyswarm.manager.store.conflict",
+    "pyswarm.manager.store.tables",
+    "pyswarm.manager.store.transition",
+    "pyswarm.manager.store.snapshot",
+    "pyswarm.manager.store.apply",
+    "pyswarm.manager.store.snapshot_codec",
+)
+
+
+def pure_modules() -> list[str]:
+    within = [m for m in modules() if any(m == p or m.startswith(p + ".") for p in PURE_PACKAGES)]
+    return sorted({*within, *PURE_MODULES} - PURE_THEMSELVES)
+
+
+def files_importing(*names: str) -> set[Path]:
+    return {f for f in product_files() if any(top_level(m) in names or m in names for m, _ in imports_of(f))}
+
+
+def test_the_import_contracts_hold() -> None:
+    tool = Path(sys.executable).parent / "lint-imports"
+    done = subprocess.run([tool, "--no-cache"], cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
+
+
+@pytest.mark.parametrize("module", pure_modules())
+def test_pure_modules_import_no_clock_randomness_or_io(module: str) -> None:
+    reached = {
+        f"{' -> '.join(chain)} imports {name} (line {line})"
+        for chain, name, line in chains_from(module)
+        if top_level(name) in IMPURE
+    }
+    assert not reached
+
+
+@pytest.mark.parametrize("module", pure_modules())
+def test_pure_modules_do_not_read_the_time_or_open_files(module: str) -> None:
+    asked = [
+        f"{name}() in line {call.lineno}"
+        for name, call in calls(modules()[module])
+        if name in ("open", "input", "print")
+        or name.endswith((".now", ".utcnow", ".today", ".read_text", ".read_bytes", ".write_text", ".write_bytes"))
+    ]
+    assert not asked
+
+
+def test_pickle_is_imported_in_at_most_one_place() -> None:
+    outside = {
+        f
+        for f in files_importing("pickle", "cPickle", "dill", "shelve", "marshal")
+        if f.parts[:2] != ("manager", "raft")
+    }
+    assert not outside
+
+
+def test_pysyncobj_is_imported_in_one_place() -> None:
+    assert {f for f in files_importing("pysyncobj") if f.parts[:2] != ("manager", "raft")} == set()
+
+
+def test_ctypes_is_imported_in_three_places() -> None:
+    allowed = (("agent_runtime", "kernel"), ("worker", "network"), ("engine", "heap.py"))
+    assert {f for f in files_importing("ctypes") if f.parts[:2] not in allowed} == set()
+
+
+def test_the_runtime_daemon_never_forks() -> None:
+    """gRPC's threads make fork undefined (DESIGN: only the spawner, a process of its own, makes processes)."""
+    forbidden_modules = ("subprocess", "multiprocessing", "pty")
+    forbidden_calls = (
+        "os.fork", "os.forkpty", "os.system", "os.popen", "asyncio.create_subprocess_exec",
+        "asyncio.create_subprocess_shell",
+    )  # fmt: skip
+    found: list[str] = []
+    for file in product_files():
+        is_spawner = file.parts[-2:] in (("spawner", "spawner.py"), ("spawner", "main.py"))
+        if file.parts[0] != "agent_runtime" or is_spawner or "oci" in file.parts:
+            continue
+        found += [f"{file}:{line} imports {m}" for m, line in imports_of(file) if top_level(m) in forbidden_modules]
+        for node in ast.walk(tree_of(file)):
+            name = dotted(node) if isinstance(node, ast.Attribute) else ""
+            if name in forbidden_calls or name.endswith("ProcessPoolExecutor"):
+                found.append(f"{file}:{getattr(node, 'lineno', 0)} uses {name}")
+    assert not found
+
+
+@pytest.mark.parametrize(
+    "module", ["pyswarm.worker.node", "pyswarm.worker.dns.main", "pyswarm.agent_runtime.container.spawner.main"]
+)
+def test_long_lived_processes_need_only_the_standard_library(module: str) -> None:
+    """The supervisor, DNS server and spawners must start, and stay small, whatever is wrong with the rest."""
+    assert module in modules()
+    foreign = {
+        f"{' -> '.join(chain)} imports {name}"
+        for chain, name, _ in chains_from(module)
+        if top_level(name) not in sys.stdlib_module_names
+    }
+    assert not foreign
+
+
+def test_the_rules_see_imports_inside_functions() -> None:
+    """The rules above depend on this helper: it must find even a lazy import deep in the CLI."""
+    file = next(f for f in product_files() if module_of(f) == "pyswarm.manager.store.watch")
+    assert {"asyncio", "threading", "pyswarm.manager.store.snapshot"} <= {name for name, _ in imports_of(file)}
+    reached = {name for _, name, _ in chains_from("pyswarm.manager.store.store")}
+    assert {"asyncio", "immutables", "msgspec", "logging"} <= {top_level(n) for n in reached}

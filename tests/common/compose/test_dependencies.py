@@ -1,0 +1,117 @@
+"""`depends_on` in every syntax, unsatisfiable dependencies, and the output for Docker."""
+
+from typing import Any
+
+import pytest
+import yaml
+
+from pyswarm.common.compose import StackFile, merged_text, parse_stack
+from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.model.spec import Dependency
+from pyswarm.proto.model.states import StartCondition
+
+OTHERS = "  db: {image: db}\n  first: {image: first, deploy: {mode: replicated-job}}\n"
+
+
+def parsed(*texts: str) -> StackFile:
+    return parse_stack([(f"f{n}", text) for n, text in enumerate(texts)], stack="s", environment={})
+
+
+def web(depends_on: str) -> str:
+    return f"services:\n  web: {{image: web, depends_on: {depends_on}}}\n{OTHERS}"
+
+
+def of_web(found: StackFile) -> tuple[Dependency, ...]:
+    return next(spec.depends_on for spec in found.services if spec.name == "s_web")
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("[db]", [("s_db", StartCondition.STARTED, False)]),
+        ("{db: {condition: service_started}}", [("s_db", StartCondition.STARTED, False)]),
+        ("{db: }", [("s_db", StartCondition.STARTED, False)]),
+        ("{db: {condition: service_healthy, required: true}}", [("s_db", StartCondition.HEALTHY, False)]),
+        (
+            "{db: {condition: service_healthy, required: false}, first: {condition: service_completed_successfully}}",
+            [("s_db", StartCondition.HEALTHY, True), ("s_first", StartCondition.COMPLETED, False)],
+        ),
+        ("{elsewhere: {condition: service_healthy, required: false}}", [("s_elsewhere", StartCondition.HEALTHY, True)]),
+        ("[]", []),
+    ],
+)
+def test_every_syntax_gives_the_dependencies(text: str, expected: list[Any]) -> None:
+    found = parsed(web(text))
+    assert of_web(found) == tuple(Dependency(*each) for each in expected)
+    assert found.warnings == ()
+
+
+def test_several_files_add_to_each_other_whatever_their_spelling() -> None:
+    more = "services: {web: {depends_on: {first: {condition: service_completed_successfully}}}}"
+    assert [each.service for each in of_web(parsed(web("[db]"), more))] == ["s_db", "s_first"]
+    later = "services: {web: {depends_on: [db, first]}}"
+    names = {each.service: each.condition for each in of_web(parsed(web("{db: {condition: service_healthy}}"), later))}
+    assert names == {"s_db": StartCondition.HEALTHY, "s_first": StartCondition.STARTED}
+
+
+@pytest.mark.parametrize(
+    ("text", "place", "message", "remedy"),
+    [
+        ("{db: {condition: ready}}", "f0:2:50", "must be one of service_started, service_healthy", ""),
+        ("{db: {when: now}}", "f0:2:39", "unknown key services.web.depends_on.db.when", "Known here"),
+        ("db", "f0:2:33", "services.web.depends_on must be a list", ""),
+    ],
+)
+def test_what_can_never_be_is_refused_where_it_stands(text: str, place: str, message: str, remedy: str) -> None:
+    with pytest.raises(InvalidStackFile) as refused:
+        parsed(web(text))
+    assert refused.value.message.startswith(f"{place}: ")
+    assert message in refused.value.message
+    assert remedy in refused.value.remedy
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("[dbb, db]", "f0:2:34: services.web.depends_on is ignored: no service is called dbb. Did you mean db?"),
+        (
+            "[web, db]",
+            "f0:2:21: services.web.depends_on is ignored: web waits for web, so none of them would ever start",
+        ),
+    ],
+)
+def test_a_file_that_docker_deploys_is_deployed_with_a_warning(text: str, warning: str) -> None:
+    found = parsed(web(text))
+    assert found.warnings == (warning,)
+    assert [each.service for each in of_web(found)] == ["s_db"]
+
+
+def test_services_that_wait_for_each_other_are_named_in_their_order() -> None:
+    circle = {"a": "b", "b": "c", "c": "a", "d": "a"}
+    text = "services:\n" + "".join(f"  {n}:\n    image: i\n    depends_on: [{o}]\n" for n, o in circle.items())
+    found = parsed(text)
+    (warning,) = found.warnings
+    ways = ("a waits for b waits for c waits for a", "b waits for c waits for a waits for b")
+    assert any(way in warning for way in (*ways, "c waits for a waits for b waits for c")), warning
+    assert [len(spec.depends_on) for spec in found.services] == [0, 0, 0, 1], "who only waits for the circle still does"
+
+
+def test_what_starts_again_whenever_it_has_completed_is_warned_of() -> None:
+    (warning,) = parsed(web("{db: {condition: service_completed_successfully}}")).warnings
+    assert warning.startswith("f0:2:21: services.web.depends_on: db is started again whenever it has completed")
+
+
+def test_a_restart_with_the_other_service_is_warned_of() -> None:
+    (warning,) = parsed(web("{db: {condition: service_healthy, restart: true}}")).warnings
+    assert "services.web.depends_on.db.restart is ignored" in warning
+    assert parsed(web("{db: {condition: service_healthy, restart: false}}")).warnings == ()
+
+
+def test_docker_gets_a_list_and_nothing_is_lost_by_it() -> None:
+    text = web("{db: {condition: service_healthy, required: false}, first: {condition: service_started}}")
+    made = merged_text([("f0", text)], environment={})
+    service = yaml.safe_load(made)["services"]["web"]
+    assert service["depends_on"] == ["db", "first"]
+    assert service["x-depends-on"]["db"] == {"condition": "service_healthy", "required": False}
+    assert parsed(made).services == parsed(text).services
+    assert "x-depends-on" not in merged_text([("f0", web("[db]"))], environment={})

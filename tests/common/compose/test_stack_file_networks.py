@@ -1,0 +1,199 @@
+"""`networks:` of stack files, and what else in them is about networks: `network_mode`, `links`."""
+
+import pytest
+import yaml
+
+from pyswarm.common.compose import StackFile, merged_text, parse_stack
+from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.model.networks import NetworkSpec, Subnet
+from pyswarm.proto.model.objects import STACK_LABEL
+
+OURS = {STACK_LABEL: "s"}
+DEFAULT = NetworkSpec("s_default", OURS, "overlay")
+
+
+def parse(*texts: str, **environment: str) -> StackFile:
+    return parse_stack([(f"{n}.yaml", text) for n, text in enumerate(texts)], stack="s", environment=environment)
+
+
+def file(web: str = "", networks: str = "", *, db: str | None = None) -> str:
+    """Line 2 is the service web, line 3 db, line 4 has the networks."""
+    second = "" if db is None else f"  db: {{image: db, {db}}}"
+    return f"services:\n  web: {{image: web, {web}}}\n{second}\nnetworks: {networks}\n"
+
+
+def names(found: StackFile) -> list[dict[str, list[str]]]:
+    return [{use.network_name: list(use.aliases) for use in s.task_template.networks} for s in found.services]
+
+
+@pytest.mark.parametrize(
+    ("web", "top"), [("", ""), ("networks: []", "[]"), ("networks: {}", "{}"), ("networks: ", "~")]
+)
+def test_a_file_without_networks_implies_the_default_one(web: str, top: str) -> None:
+    found = parse(file(web, top))
+    assert (names(found), found.networks, found.warnings) == ([{"s_default": ["web"]}], (DEFAULT,), ())
+    assert found.implies_networks
+
+
+def test_only_networks_in_use_are_created_and_validated() -> None:
+    found = parse(file("networks: [front, back]", "{back: , front: {name: edge}, lan: {driver: macvlan}}"))
+    assert [spec.name for spec in found.networks] == ["s_back", "edge"]
+    assert list(names(found)[0].items()) == [("edge", ["web"]), ("s_back", ["web"])]
+    assert not found.implies_networks
+
+
+def test_default_needs_no_declaration_beside_other_networks() -> None:
+    found = parse(file("networks: [default, a]", "{a: }", db=""))
+    assert names(found) == [{"s_a": ["web"], "s_default": ["web"]}, {"s_default": ["db"]}]
+
+
+@pytest.mark.parametrize(
+    ("entry", "name"),
+    [("{external: true}", "default"), ("{external: {name: edge}}", "edge"), ("{external: yes, name: edge}", "edge")],
+)
+def test_an_external_network_is_not_made_and_has_no_prefix(entry: str, name: str) -> None:
+    found = parse(file("", f"{{default: {entry}}}"))
+    assert (names(found), found.networks) == ([{name: ["web"]}], ())
+    assert {name: place.line for name, place in found.external_networks.items()} == {name: 4}
+
+
+EVERYTHING = """{default: {
+  name: "${NAME}", driver: overlay, internal: "${IS}", attachable: "true", labels: [a=b], enable_ipv4: true,
+  enable_ipv6: true, driver_opts: {encrypted: , com.docker.network.driver.mtu: 1400}, x-note: 1,
+  ipam: {driver: default, options: {k: v}, config: [
+    {subnet: "fd00:1::/64"},
+    {subnet: 10.5.0.0/16, ip_range: 10.5.1.0/24, gateway: 10.5.0.254, aux_addresses: {nas: 10.5.1.9}}]}}}"""
+
+
+def test_every_network_option_is_applied() -> None:
+    found = parse(
+        file("networks: {default: {aliases: [www, web], driver_opts: {k: 1}}}", EVERYTHING), NAME="n", IS="on"
+    )
+    subnets = (Subnet("10.5.0.0/16", "10.5.1.0/24", "10.5.0.254", {"nas": "10.5.1.9"}), Subnet("fd00:1::/64"))
+    options = {"encrypted": "", "com.docker.network.driver.mtu": "1400"}
+    assert found.networks == (
+        NetworkSpec("n", {"a": "b", **OURS}, "overlay", options, True, True, True, subnets, {"k": "v"}),
+    )
+    (use,) = found.services[0].task_template.networks
+    assert (use.aliases, use.options, found.warnings) == (("www", "web"), {"k": "1"}, ())
+
+
+@pytest.mark.parametrize("name", ["host", "none"])
+def test_a_built_in_network_is_named_as_external_or_as_the_mode(name: str) -> None:
+    for text in (file("networks: [own]", f"{{own: {{external: true, name: {name}}}}}"), file(f"network_mode: {name}")):
+        found = parse(text)
+        assert (names(found), found.networks, found.external_networks, found.warnings) == ([{name: []}], (), {}, ())
+
+
+def test_the_mode_bridge_is_no_network_so_that_tasks_from_before_networks_stay() -> None:
+    found = parse(file("network_mode: bridge"))
+    assert (names(found), found.networks, found.warnings) == ([{}], (), ())
+    assert names(parse(file("networks: [bridge]", "{bridge: {external: true}}"))) == [{"bridge": []}]
+
+
+@pytest.mark.parametrize(
+    ("web", "top", "said"),
+    [
+        ("", "{default: {driver: bridge}}", "bridge is taken as overlay"),
+        ("", "{default: {driver_opts: {com.docker.network.bridge.name: br0}}}", "an overlay network has no bridge"),
+        ("networks: {default: {ipv4_address: 10.0.0.5}}", "", "ipv4_address is ignored"),
+        ("network_mode: 'service:db'", "", "network_mode is ignored"),
+        ("network_mode: host, networks: [default]", "", "the service names its networks"),
+        ("network_mode: host, ports: ['8080:80']", "", "no port could be published under another number"),
+        ("network_mode: host, sysctls: [net.core.somaxconn=9]", "", "would be those of the node"),
+        ("network_mode: none, ports: ['80:80']", "", "nothing would reach its published ports"),
+        ("links: [elsewhere]", "", "elsewhere is no service of the file"),
+        ("links: ['web:a b']", "", "cannot be looked up"),
+        ("links: db", "", "it is no list"),
+    ],
+)
+def test_what_cannot_be_as_written_is_warned_of_and_leaves_the_default_network(web: str, top: str, said: str) -> None:
+    found = parse(file(web, top))
+    assert (names(found), found.networks) == ([{"s_default": ["web"]}], (DEFAULT,))
+    (warning,) = found.warnings
+    assert said in warning
+    assert warning.startswith("0.yaml:2:" if web else "0.yaml:4:")
+
+
+@pytest.mark.parametrize(
+    ("web", "top", "said"),
+    [
+        ("", "{default: {external: true, attachable: true}}", "an external network is as it was made"),
+        ("", "{default: {driver_opts: {encrypted: 'false'}}}", "encrypted with any value"),
+        ("networks: {host: {aliases: [a]}}", "{host: {external: true}}", "host has no names"),
+        ("networks: [host], ports: ['81:80']", "{host: {external: true}}", "reached at the ports that it listens on"),
+    ],
+)
+def test_what_has_another_effect_than_it_seems_is_warned_of(web: str, top: str, said: str) -> None:
+    (warning,) = parse(file(web, top)).warnings
+    assert said in warning
+
+
+@pytest.mark.parametrize(
+    ("web", "top", "line", "said"),
+    [
+        ("networks: [frnt]", "{front: }", 2, "Did you mean front?"),
+        ("networks: [host]", "", 2, "network_mode: host"),
+        ("networks: front", "{front: }", 2, "must be a list"),
+        ("networks: [a, host]", "{a: , host: {external: true}}", 2, "can be on no other network"),
+        ("networks: [a, bridge]", "{a: {internal: true}, bridge: {external: true}}", 2, "on no other network"),
+        ("networks: [host, bridge]", "{host: {external: true}, bridge: {external: true}}", 2, "on no other network"),
+        ("networks: {default: {priority: 9}}", "", 2, "networks.default.priority is not supported"),
+        ("networks: {default: {aliases: ['a b']}}", "", 2, "no name that can be looked up"),
+        ("networks: [a, b]", "{a: {name: n}, b: {name: N}}", 4, "another network of the file is called N"),
+        ("", "[a]", 4, "networks must be a mapping"),
+        ("", "{unused: {atachable: true}}", 4, "Did you mean attachable?"),
+        ("", "{default: {driver: macvlan}}", 4, "no network driver 'macvlan'"),
+        ("", "{default: {driver: host}}", 4, "`name: host`"),
+        ("", "{default: {name: a, external: {name: b}}}", 4, "contradicts"),
+        ("", "{default: {enable_ipv4: false}}", 4, "without IPv4 is not supported"),
+        ("", "{default: {ipam: {driver: dhcp}}}", 4, "ipam.driver is not supported"),
+        ("", "{default: {ipam: {config: [10.0.0.0/24]}}}", 4, "a list of mappings"),
+        ("", "{default: {ipam: {config: [{gateway: 10.0.0.1}]}}}", 4, "has no subnet"),
+        ("", "{default: {ipam: {config: [{subnet: 10.0.0.0/33}]}}}", 4, "is no subnet"),
+    ],
+)
+def test_what_cannot_work_is_refused_with_its_line(web: str, top: str, line: int, said: str) -> None:
+    with pytest.raises(InvalidStackFile) as raised:
+        parse(file(web, top))
+    assert raised.value.message.startswith(f"0.yaml:{line}:")
+    assert said in str(raised.value)
+
+
+def test_bridge_beside_a_network_with_a_way_out_is_left_out_with_a_warning() -> None:
+    found = parse(file("networks: [out, a, b]", "{out: {external: {name: bridge}}, a: {internal: true}, b: }"))
+    assert (names(found), found.external_networks) == ([{"s_a": ["web"], "s_b": ["web"]}], {})
+    (warning,) = found.warnings
+    assert "out in services.web.networks is ignored" in warning
+
+
+def test_the_name_in_a_link_becomes_an_alias_on_the_networks_that_both_are_on() -> None:
+    found = parse(file("links: [db, 'db:mysql']", "{a: }", db="networks: [default, a]"))
+    assert (names(found)[1], found.warnings) == ({"s_a": ["db"], "s_default": ["db", "mysql"]}, ())
+
+
+def test_a_link_does_not_make_one_name_mean_two_services() -> None:
+    found = parse(file("links: ['db:peer']", db="links: ['web:peer', 'db:web']"))
+    assert names(found) == [{"s_default": ["web"]}, {"s_default": ["db"]}]
+    assert len(found.warnings) == 3
+
+
+def test_a_later_file_adds_networks_in_either_spelling_and_replaces_subnets() -> None:
+    first = file("networks: [a, test]", "{a: {internal: true, ipam: {config: [{subnet: 10.1.0.0/24}]}}, test: }")
+    second = file("networks: {a: {aliases: [www]}, b: }", "{a: {ipam: {config: [{subnet: 10.2.0.0/24}]}}, b: }")
+    found = parse(first, second)
+    assert names(found) == [{"s_a": ["www", "web"], "s_b": ["web"], "s_test": ["web"]}]
+    assert (found.networks[0].internal, found.networks[0].subnets) == (True, (Subnet("10.2.0.0/24"),))
+
+
+def test_what_config_prints_has_dockers_keys_alone_and_means_the_same() -> None:
+    text = file("networks: {default: }", EVERYTHING.replace("overlay", "bridge"))
+    printed = merged_text([("a", text)], environment={"NAME": "n", "IS": "on"})
+    tree = yaml.safe_load(printed)
+    assert tree["services"]["web"]["networks"] == {"default": None}
+    assert {key: value for key, value in tree["networks"]["default"].items() if not key.startswith("x-")} == {
+        "name": "n", "driver": "overlay", "internal": True, "attachable": True, "labels": ["a=b"],
+        "driver_opts": {"encrypted": "", "com.docker.network.driver.mtu": 1400},
+        "ipam": {"driver": "default", "config": [{"subnet": "fd00:1::/64"}, {"subnet": "10.5.0.0/16"}]},
+    }  # fmt: skip
+    assert parse(printed).networks == parse(text, NAME="n", IS="on").networks

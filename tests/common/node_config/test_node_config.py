@@ -1,0 +1,183 @@
+"""`config.toml`: its valid settings, and the errors for invalid ones."""
+
+import re
+import tomllib
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pyswarm.common.node_config.parse import (
+    DEFAULT_SETTINGS,
+    ParsedConfig,
+    as_toml,
+    complete,
+    read_given,
+    read_text,
+)
+from pyswarm.common.node_config.schema import KEYS
+from pyswarm.deploy.lab.topology import HostPlan, LabPlan, config_toml
+from pyswarm.proto.model.resources import GenericResource
+
+DOCS = Path(__file__).parents[3] / "docs"
+
+EVERY_SETTING = """
+insecure-registries = ["10.77.0.0/24", "registry.lab:5000"]
+cgroup-parent = "machines/pyswarm"
+log-level = "Debug"
+labels = ["disk=ssd", "edge"]
+node-generic-resources = ["gpu=GPU-7a1c", "licence=3"]
+native-executor = false
+[network]
+subnet = "10.230.0.0/16"
+mesh-mark-bit = 20
+allow-direct-routing = true
+ip-forward-no-drop = true
+[reserve]
+memory = "1g"
+pids = 1000
+cpus = 0.5
+[images]
+peers = false
+upload-mbit = 100
+remove-above-percent = 0
+[docker-api]
+enabled = false
+group = "ci"
+max-version = "1.41"
+listen = "[::]:2376"
+certificate = "/etc/ssl/node.pem"
+key = "/etc/ssl/node.key"
+client-ca = "clients.pem"
+[services]
+privileged = true
+devices = ["/dev/dri/", "c 42:* rmw"]
+gpus = false
+capabilities = ["cap_net_admin"]
+namespaces = ["pid"]
+new-privileges = false
+unconfined = true
+shm-size = false
+tuning = false
+[raft]
+heartbeat-seconds = 0.5
+election-seconds = [3, 6.0]
+"""
+
+
+def test_every_setting_is_read():
+    reading = read_text(EVERY_SETTING.encode())
+    settings = reading.settings
+    assert reading.mistakes == ()
+    assert settings.insecure_registries == ("10.77.0.0/24", "registry.lab:5000")
+    assert (settings.cgroup_parent, settings.log_level) == ("machines/pyswarm", "debug")
+    assert settings.labels == (("disk", "ssd"), ("edge", ""))
+    assert settings.node_generic_resources == (GenericResource("gpu", name="GPU-7a1c"), GenericResource("licence", 3))
+    assert (settings.native_executor, settings.subnet, settings.mesh_mark_bit) == (False, "10.230.0.0/16", 20)
+    assert (settings.heartbeat_seconds, settings.election_seconds) == (0.5, (3.0, 6.0))
+    assert (settings.docker_api_max_version, settings.docker_api_listen) == ("1.41", "[::]:2376")
+    assert (settings.devices, settings.capabilities) == (("/dev/dri", "c 42:* rmw"), ("NET_ADMIN",))
+    assert (settings.reserve_memory, settings.reserve_pids, settings.reserve_cpus) == (1 << 30, 1000, 0.5)
+    assert set(reading.given) == set(KEYS), "what is new belongs into this test"
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        pytest.param(b"\xef\xbb\xbf" + EVERY_SETTING.encode(), id="byte order mark"),
+        pytest.param(EVERY_SETTING.replace("\n", "\r\n").encode(), id="Windows' line ends"),
+        pytest.param(EVERY_SETTING.replace("\n", "\r\n").encode("utf-16"), id="PowerShell"),
+        pytest.param(EVERY_SETTING.replace(" = ", "\N{NO-BREAK SPACE}= ").encode(), id="copied from a web page"),
+        pytest.param(EVERY_SETTING.rstrip().encode(), id="no line end at the end"),
+    ],
+)
+def test_how_an_editor_saves_the_file_does_not_matter(saved: bytes):
+    assert read_text(saved) == read_text(EVERY_SETTING.encode())
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('insecure-registry = ["a"]', "there is no setting insecure-registry: did you mean insecure-registries?"),
+        ('log_level = "info"', "there is no setting log_level: did you mean log-level?"),
+        ("heartbeat-seconds = 0.5", "there is no setting heartbeat-seconds: write heartbeat-seconds below [raft]"),
+        (
+            '[raft]\nlabels = ["a=b"]',
+            "there is no setting raft.labels: write labels above [raft] and every other section",
+        ),
+        ("[raft]\nheartbeat = 1", "there is no setting raft.heartbeat: did you mean raft.heartbeat-seconds?"),
+        ("[rafts]\n", "there is no setting rafts"),
+        ("raft = 1", "raft is a section: write [raft], and its settings below"),
+        ("debug = true", "there is no setting debug"),
+        ('log-level = "loud"', 'log-level cannot be "loud": write one of debug, info, warning, error, critical'),
+        ('native-executor = "no"', 'native-executor cannot be "no": write true or false'),
+        ('labels = "disk=ssd"', 'labels cannot be "disk=ssd": write a list of NAME=VALUE, as ["disk=ssd"]'),
+        ('[labels]\ndisk = "ssd"', 'labels cannot be {"disk": "ssd"}: write a list of NAME=VALUE, as ["disk=ssd"]'),
+        ('cgroup-parent = "/pyswarm"', 'cgroup-parent cannot be "/pyswarm": write a relative path without `..`'),
+        ("network.mesh-mark-bit = 32", "network.mesh-mark-bit cannot be 32: write a number from 0 to 31"),
+        ('network.subnet = "10.0.0.1/8"', 'network.subnet cannot be "10.0.0.1/8": write an IPv4 network'),
+        ('insecure-registries = ["a", 5]', 'insecure-registries cannot be ["a", 5]: write a list of hosts'),
+        ("[raft]\nelection-seconds = [2, 1]", "raft.election-seconds cannot be [2, 1]: write two numbers"),
+        ("[raft]\nheartbeat-seconds = 0.5", "raft.heartbeat-seconds 0.5 does not fit raft.election-seconds [0.4, 0.8]"),
+        ("\nlabels = [“a”]\n", "it is not TOML: Invalid value (at line 2, column 11) in `labels = [“a”]`"),
+        ('labels = ["a"]\nlabels = ["b"]', "it is not TOML: Cannot overwrite a value (at"),
+    ],
+)
+def test_a_mistake_is_named_with_what_is_right(text: str, said: str):
+    reading = read_text(text.encode())
+    (mistake,) = reading.mistakes
+    assert mistake.startswith(said)
+    assert reading.settings == DEFAULT_SETTINGS
+
+
+def test_all_errors_are_reported_at_once_and_the_rest_is_read():
+    reading = read_text(b'a = 1\nlog-level = "error"\nlabels = 5\n')
+    assert len(reading.mistakes) == 2
+    assert reading.settings.log_level == "error"
+
+
+@pytest.mark.parametrize(
+    "content", [b"\xff", b"\0", b"\xff\xfe\0", b"[[raft]]", b"a = 1979-05-27", b"x = nan", b"x = " + b"[" * 9999, b""]
+)
+def test_no_content_ends_in_a_traceback(content: bytes):
+    assert read_text(content).settings == DEFAULT_SETTINGS
+
+
+values = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
+)
+
+
+@given(st.dictionaries(st.sampled_from(sorted(KEYS)) | st.text(max_size=12), values, max_size=4))
+def test_no_value_ends_in_a_traceback(written: dict[str, object]):
+    reading = read_given(written)
+    assert read_given(reading.given) == ParsedConfig(reading.settings, reading.given), "what is taken has no mistake"
+    assert len(reading.mistakes) + len(reading.given) >= len(written)
+
+
+def test_every_example_in_the_documentation_is_right():
+    pages = [page.read_text() for page in [*DOCS.rglob("*.md"), DOCS.parent / "README.md"]]
+    examples = [text for page in pages for text in re.findall(r"```toml\n(.*?)```", page, re.S)]
+    assert len(examples) > 1
+    assert [mistake for text in examples for mistake in read_text(text.encode()).mistakes] == []
+
+
+def test_the_config_reference_lists_each_setting_with_its_default_and_allowed_values():
+    rows = [line for line in (DOCS / "reference/config.md").read_text().splitlines() if line.startswith("| `")]
+    assert rows == [
+        f"| `{name}` | `{as_toml(key.about.usual)}` | {key.about.meaning} | {key.about.allowed} |"
+        for name, key in KEYS.items()
+    ]
+
+
+def test_a_lab_hosts_settings_are_right():
+    host = HostPlan("m1", "10.77.1.1", True)
+    assert read_text(config_toml(LabPlan("lab", (host,)), host).encode()).mistakes == ()
+
+
+def test_what_is_in_force_can_be_copied_into_the_file():
+    shown = "\n".join(f"{name} = {as_toml(value)}" for name, value in complete({}).items())
+    assert tomllib.loads(shown)
+    assert read_text(shown.encode()).settings == DEFAULT_SETTINGS

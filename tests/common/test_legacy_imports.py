@@ -1,0 +1,31 @@
+"""Import paths of earlier releases lead to the moved modules, with a warning, and still work with `python -m`."""
+
+import subprocess
+import sys
+
+import pytest
+
+from pyswarm.common.legacy_imports import MOVED_MODULES
+
+CHECK = """
+import importlib, sys, warnings
+old, new = sys.argv[1:]
+with warnings.catch_warnings(record=True) as caught:
+    warnings.simplefilter("always")
+    module = importlib.import_module(old)
+assert module is importlib.import_module(new) and module.__spec__.name == new
+assert f"{old} has moved to {new}" in [str(each.message) for each in caught if each.category is DeprecationWarning]
+"""
+
+
+@pytest.mark.parametrize(("old", "new"), MOVED_MODULES.items())
+def test_an_old_path_imports_the_moved_module_in_a_new_process(old: str, new: str) -> None:
+    subprocess.run([sys.executable, "-c", CHECK, old, new], check=True)
+
+
+def test_an_earlier_pyswarmd_can_start_the_dns_server() -> None:
+    def usage(module: str) -> tuple[int, str]:
+        run = subprocess.run([sys.executable, "-m", module, "--help"], capture_output=True, text=True)
+        return run.returncode, run.stdout + run.stderr
+
+    assert usage("pyswarm.worker.names.main") == usage("pyswarm.worker.dns.main")

@@ -1,0 +1,154 @@
+"""Parsing of a client's Solve options and file listings, and the status messages that it gets."""
+
+import stat
+from contextlib import suppress
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from pyswarm.common.dockerfile.location import SourceLocation
+from pyswarm.engine.buildkit.cache import filter_records
+from pyswarm.engine.buildkit.file_listing import FileFilter, go_mode, index_of, unix_mode
+from pyswarm.engine.buildkit.solve_request import (
+    SolveOptions,
+    Source,
+    definition_of,
+    is_remote_context,
+    parse_solve_request,
+)
+from pyswarm.engine.buildkit.status import Vertexes, failure_of
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.v1 import build_pb2 as pb
+from pyswarm.proto.v1 import buildkit_pb2 as kit
+
+LINK, FOLDER = go_mode(stat.S_IFLNK), go_mode(stat.S_IFDIR)
+
+
+def parsed(options: dict[str, str], inputs: dict[str, kit.Graph] | None = None, **order: object) -> SolveOptions:
+    frontend_request = kit.Wish(frontend="dockerfile.v0", options=options, inputs=inputs)
+    return parse_solve_request(kit.Order(session="own", **order), frontend_request, "key")
+
+
+def test_options_become_the_builders() -> None:
+    options = {"no-cache": "a,b", "ulimit": "nofile=1:2", "add-hosts": "db=10.0.0.5", "label:k": "v", "shm-size": "9"}
+    exporters = [kit.Choice(kind="moby", options={"name": "a,b", "push": "true"}), kit.Choice(kind="tar")]
+    solve_options = parsed(
+        options | {"attest:provenance": "mode=min,inline-only=true", "vcs:source": "x"}, exporters=exporters
+    )
+    request = solve_options.request
+    assert (request.no_cache, request.no_cache_stages, request.tags) == (False, ["a", "b"], ["a", "b"])
+    assert (request.ulimits[0].hard, request.extra_hosts, request.shm_bytes) == (2, ["db:10.0.0.5"], 9)
+    assert (solve_options.exports, solve_options.warnings, request.exports_files, request.no_image) == (
+        {1: "tar"},
+        (),
+        True,
+        False,
+    )
+    assert parsed({"no-cache": ""}).request.no_cache
+    dated = parsed({}, lone_exporter="moby", lone_options={"source-date-epoch": "7"})
+    assert dated.request.arguments == {"SOURCE_DATE_EPOCH": "7"}
+
+
+def test_contexts_are_the_clients_directories_addresses_or_other_targets() -> None:
+    options = {"context:a": "local:a", "local-sessionid:a": "shared", "context:b": "input:b"}
+    solve_options = parsed(options, {"b": definition_of("sha256:1")})
+    assert solve_options.directories == {"": Source("own", "context"), "a": Source("shared", "a")}
+    assert solve_options.request.named_contexts["b"].address == "docker-image://sha256:1"
+    assert parsed({"context": "https://example.org/a.git"}).dockerfile is None
+    assert parsed({"context": "https://example.org/a.git", "dockerfilekey": "d"}).dockerfile == Source("own", "d")
+
+
+@pytest.mark.parametrize(
+    ("options", "order", "words"),
+    [
+        ({"requestid": "frontend.lint"}, {}, "--check"),
+        ({"cgroup-parent": "/x"}, {}, "--cgroup-parent"),
+        ({"attest:sbom": ""}, {}, "--sbom=false"),
+        ({"context:a": "input:a"}, {}, "is LLB"),
+        ({"shm-size": "9" * 30}, {}, "shm-size"),
+        ({}, {"graph": definition_of("x")}, "neither LLB"),
+        ({}, {"policy_session": "p"}, "policies"),
+        ({}, {"entitlements": ["security.insecure"]}, "security.insecure"),
+        ({}, {"lone_exporter": "oci"}, "type=oci"),
+        ({}, {"lone_exporter": "image", "lone_options": {"push": "true"}}, "does not push"),
+        ({}, {"lone_exporter": "moby", "lone_options": {"annotation.a": "b"}}, "annotation.a"),
+    ],
+)
+def test_what_cannot_be_done_is_refused_by_name(options: dict[str, str], order: dict[str, object], words: str) -> None:
+    with pytest.raises(InvalidArgument, match=words):
+        parsed(options, **order)
+
+
+def test_only_a_lone_repository_or_address_passes_for_a_context() -> None:
+    source = kit.Operation(source=kit.Named(name="git://example.org/a.git")).SerializeToString()
+    graphs = [kit.Graph(operations=each) for each in ([source, b""], [source, b"", b"", b""], [b"\xff", b""])]
+    assert [is_remote_context(each) for each in (*graphs, definition_of("x"))] == [True, False, False, False]
+
+
+def test_what_has_no_effect_is_a_warning() -> None:
+    caches = kit.Caches(
+        exports=[kit.Choice(kind="inline")], imports=[kit.Choice(kind="registry"), kit.Choice(kind="s3")]
+    )
+    warnings = parsed({"novel": "1"}, caches=caches).warnings
+    assert [each[:20] for each in warnings] == ["--cache-to type=inli", "--cache-from type=s3", "the option novel is "]
+
+
+_NAMES = ["add-hosts", "ulimit", "shm-size", "context", "context:", "context:a", "attest:sbom", "no-cache", "filename"]
+_TEXTS = st.lists(st.sampled_from(["local:", "input:", "=", ":", ",", '"', "-", "~=", "id", "1"]) | st.text(max_size=3))
+
+
+@settings(max_examples=30)
+@given(st.dictionaries(st.sampled_from(_NAMES), _TEXTS.map("".join)))
+def test_any_options_and_filters_are_taken_or_refused(options: dict[str, str]) -> None:
+    with suppress(InvalidArgument):
+        parsed(options)
+    with suppress(InvalidArgument):
+        filter_records([pb.BuildCacheRecord(id="1")], list(options.values()))
+
+
+@settings(max_examples=30)
+@given(st.sampled_from([stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFCHR]), st.integers(0, 0o7777))
+def test_modes_come_back_from_gos(kind: int, rights: int) -> None:
+    assert unix_mode(go_mode(kind | rights)) == kind | rights
+
+
+@pytest.mark.parametrize(
+    ("only", "followed"),
+    [(["/a/*.go", "b/"], ["a/*.go", "b"]), (["a/**/b", "c/grün"], ["a", "c"]), (["a", "."], []), (["a", "!b"], [])],
+)
+def test_a_client_is_asked_for_more_rather_than_less(only: list[str], followed: list[str]) -> None:
+    assert FileFilter(only=only).headers() == [("followpaths", each) for each in followed]
+
+
+def test_links_are_followed_within_the_list_and_not_for_ever() -> None:
+    links = {b"up": b"../../d/f", b"d/abs": b"/up", b"loop": b"loop", b"out": b"/etc/passwd"}
+    files = [kit.File(path=b"d", mode=FOLDER), kit.File(path=b"d/f")]
+    files += [kit.File(path=path, mode=LINK, link=link) for path, link in links.items()]
+    assert [index_of(path, files) for path in ("up", "d/abs", "loop", "out", "d")] == [1, 1, None, None, None]
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(st.text("a/.", max_size=4), st.sampled_from([0, LINK, FOLDER]), st.text("a/.", max_size=4))))
+def test_any_list_comes_to_an_end(listed: list[tuple[str, int, str]]) -> None:
+    files = [kit.File(path=path.encode(), mode=mode, link=link.encode()) for path, mode, link in listed]
+    assert index_of("a", files) in (None, *range(len(files)))
+    assert set(FileFilter(["ü"]).kept(files)) <= set(range(len(files)))
+
+
+def test_a_name_longer_than_any_path_is_not_followed() -> None:
+    assert index_of("a/" * 3000 + "../" * 3000 + "f", [kit.File(path=b"f")]) is None
+
+
+def test_steps_under_way_are_cancelled_and_those_without_a_name_not_shown() -> None:
+    steps = Vertexes("build")
+    assert steps.update(pb.BuildNews(step=1)) is None
+    (begun,) = steps.update(pb.BuildNews(step=2, name="RUN", at=1.5)).steps
+    (ended,) = steps.cancel_all(2).steps
+    assert (ended.id, ended.begun.nanos, ended.error) == (begun.id, 500_000_000, "context canceled")
+
+
+def test_an_error_keeps_its_own_excerpt_where_the_client_cannot_show_one() -> None:
+    error = SourceLocation("Dockerfile", 1, ("FORM x",)).error("unknown instruction", "Write FROM.")
+    assert failure_of(error, "Dockerfile", b"FORM x").message == "unknown instruction\nWrite FROM."
+    assert failure_of(error, "Dockerfile") == kit.Failure(code=2, message=str(error))

@@ -1,0 +1,185 @@
+"""Create, update and delete the template's resources in moto, through boto3, which validates the field names."""
+
+import builtins
+import json
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any
+
+from lib.aws.template import ACCOUNT, REGION, statements_of
+
+Made = dict[str, str]
+"""What `Ref` gives, under the empty key, and the attributes."""
+Undo = Callable[[], object]
+
+_NUMBERS = {"FromPort", "ToPort", "VolumeSize", "MinSize", "MaxSize", "DesiredCapacity"}
+
+
+def typed(part: Any) -> Any:
+    """CloudFormation takes numbers as text."""
+    if isinstance(part, dict):
+        return {key: int(each) if key in _NUMBERS else typed(each) for key, each in part.items()}
+    return [typed(each) for each in part] if isinstance(part, list) else part
+
+
+def _tagged(kind: str, properties: Mapping[str, Any]) -> dict[str, Any]:
+    return {"TagSpecifications": [{"ResourceType": kind, "Tags": properties["Tags"]}]}
+
+
+def _permission(rule: Mapping[str, Any]) -> dict[str, Any]:
+    sources = {
+        "CidrIp": ("IpRanges", "CidrIp"),
+        "SourceSecurityGroupId": ("UserIdGroupPairs", "GroupId"),
+        "SourcePrefixListId": ("PrefixListIds", "PrefixListId"),
+    }
+    ports = {key: rule[key] for key in ("IpProtocol", "FromPort", "ToPort")}
+    return ports | {kind: [{member: rule[key]}] for key, (kind, member) in sources.items() if key in rule}
+
+
+class Resources:
+    """`client(service, role)` calls as that role, through the proxy; without a role it calls moto directly."""
+
+    def __init__(self, client: Callable[..., Any]) -> None:
+        self._client = client
+        self.policies: dict[str, list[Any]] = {}
+        self.hooks: dict[str, str] = {}
+        """By group."""
+        self._functions: dict[str, Mapping[str, Any]] = {}
+
+    def make(self, kind: str, name: str, wanted: dict[str, Any], stack_id: str) -> tuple[Made, Undo]:
+        ec2, iam, scaling = self._client("ec2"), self._client("iam"), self._client("autoscaling")
+        plain = {key: value for key, value in wanted.items() if key != "Tags"}
+        match kind.rpartition("::")[2]:
+            case "VPC":
+                ref = ec2.create_vpc(CidrBlock=wanted["CidrBlock"], **_tagged("vpc", wanted))["Vpc"]["VpcId"]
+                return {"": ref}, lambda: ec2.delete_vpc(VpcId=ref)
+            case "InternetGateway":
+                response = ec2.create_internet_gateway(**_tagged("internet-gateway", wanted))
+                ref = response["InternetGateway"]["InternetGatewayId"]
+                return {"": ref}, lambda: ec2.delete_internet_gateway(InternetGatewayId=ref)
+            case "VPCGatewayAttachment":
+                ec2.attach_internet_gateway(**wanted)
+                return {"": name}, lambda: ec2.detach_internet_gateway(**wanted)
+            case "RouteTable":
+                ref = ec2.create_route_table(**plain, **_tagged("route-table", wanted))["RouteTable"]["RouteTableId"]
+                return {"": ref}, lambda: ec2.delete_route_table(RouteTableId=ref)
+            case "Route":
+                ec2.create_route(**wanted)
+                del plain["GatewayId"]
+                return {"": name}, lambda: ec2.delete_route(**plain)
+            case "Subnet":
+                is_public = plain.pop("MapPublicIpOnLaunch")
+                ref = ec2.create_subnet(**plain, **_tagged("subnet", wanted))["Subnet"]["SubnetId"]
+                ec2.modify_subnet_attribute(SubnetId=ref, MapPublicIpOnLaunch={"Value": is_public})
+                return {"": ref}, lambda: ec2.delete_subnet(SubnetId=ref)
+            case "SubnetRouteTableAssociation":
+                ref = ec2.associate_route_table(**wanted)["AssociationId"]
+                return {"": ref}, lambda: ec2.disassociate_route_table(AssociationId=ref)
+            case "SecurityGroup":
+                members = {"GroupName": name, "Description": wanted["GroupDescription"], "VpcId": wanted["VpcId"]}
+                ref = ec2.create_security_group(**members, **_tagged("security-group", wanted))["GroupId"]
+                self.change(kind, {"": ref}, {"SecurityGroupIngress": []}, wanted)
+                return {"": ref, ".GroupId": ref}, lambda: ec2.delete_security_group(GroupId=ref)
+            case "SecurityGroupIngress":
+                rule = {"GroupId": wanted["GroupId"], "IpPermissions": [_permission(wanted)]}
+                ec2.authorize_security_group_ingress(**rule)
+                return {"": name}, lambda: ec2.revoke_security_group_ingress(**rule)
+            case "PrefixList":
+                response = ec2.create_managed_prefix_list(**plain, **_tagged("prefix-list", wanted))
+                ref = response["PrefixList"]["PrefixListId"]
+                return {"": ref}, lambda: ec2.delete_managed_prefix_list(PrefixListId=ref)
+            case "KeyPair":
+                ec2.import_key_pair(**plain, **_tagged("key-pair", wanted))
+                return {"": wanted["KeyName"]}, lambda: ec2.delete_key_pair(KeyName=wanted["KeyName"])
+            case "Role":
+                trust = json.dumps(wanted["AssumeRolePolicyDocument"])
+                arn = iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust, Tags=wanted["Tags"])["Role"]["Arn"]
+                self.change(kind, {"": name}, wanted, wanted)
+                return {"": name, ".Arn": arn}, lambda: self._delete_role(name, wanted)
+            case "InstanceProfile":
+                arn = iam.create_instance_profile(InstanceProfileName=name)["InstanceProfile"]["Arn"]
+                return {"": name, ".Arn": arn}, lambda: iam.delete_instance_profile(InstanceProfileName=name)
+            case "Function":
+                # moto would run it in a container of Docker.
+                arn = f"arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}"
+                self._functions[arn] = wanted
+                return {"": name, ".Arn": arn}, lambda: self._functions.pop(arn)
+            case "ParameterPath":
+                ref = self._invoke(wanted["ServiceToken"], "Create", stack_id)
+                return {"": ref}, lambda: self._invoke(wanted["ServiceToken"], "Delete", stack_id)
+            case "LaunchTemplate":
+                ref = ec2.create_launch_template(LaunchTemplateName=name, **wanted)["LaunchTemplate"][
+                    "LaunchTemplateId"
+                ]
+                return {"": ref, ".LatestVersionNumber": "1"}, lambda: ec2.delete_launch_template(
+                    LaunchTemplateName=name
+                )
+            case "AutoScalingGroup":
+                ref = wanted["AutoScalingGroupName"]
+                scaling.create_auto_scaling_group(
+                    **wanted | {"VPCZoneIdentifier": ",".join(wanted["VPCZoneIdentifier"])}
+                )
+                return {"": ref}, lambda: scaling.delete_auto_scaling_group(AutoScalingGroupName=ref, ForceDelete=True)
+            case "LifecycleHook":
+                scaling.put_lifecycle_hook(**wanted)
+                self.hooks[wanted["AutoScalingGroupName"]] = wanted["LifecycleHookName"]
+                return {"": name}, lambda: self.hooks.pop(wanted["AutoScalingGroupName"])
+        raise AssertionError(f"the mock knows no {kind}")
+
+    def change(self, kind: str, made: Made, old: dict[str, Any], new: dict[str, Any]) -> Made:
+        """Update a resource in place. No update may replace any other kind, because machines depend on them."""
+        ec2, ref = self._client("ec2"), made[""]
+        match kind.rpartition("::")[2]:
+            case "SecurityGroup":
+                for call, rules in (
+                    (ec2.revoke_security_group_ingress, old),
+                    (ec2.authorize_security_group_ingress, new),
+                ):
+                    for rule in rules["SecurityGroupIngress"]:
+                        call(GroupId=ref, IpPermissions=[_permission(rule)])
+            case "PrefixList":
+                added = [each for each in new["Entries"] if each not in old["Entries"]]
+                removed = [each for each in old["Entries"] if each not in new["Entries"]]
+                (there,) = ec2.describe_managed_prefix_lists(PrefixListIds=[ref])["PrefixLists"]
+                ec2.modify_managed_prefix_list(
+                    PrefixListId=ref, CurrentVersion=there["Version"], AddEntries=added, RemoveEntries=removed
+                )
+            case "Role":
+                self.policies[ref] = statements_of(new)
+                for each in new["Policies"]:
+                    document = json.dumps(each["PolicyDocument"])
+                    self._client("iam").put_role_policy(RoleName=ref, **each | {"PolicyDocument": document})
+            case "LaunchTemplate":
+                # moto cannot start a machine from the user-data of a later version.
+                name = ec2.delete_launch_template(LaunchTemplateId=ref)["LaunchTemplate"]["LaunchTemplateName"]
+                return self.make(kind, name, new, "")[0]
+            case "AutoScalingGroup":
+                members = {key: value for key, value in new.items() if key not in ("Tags", "VPCZoneIdentifier")}
+                self._client("autoscaling").update_auto_scaling_group(**members)
+            case _:
+                raise AssertionError(f"an update would replace the {kind} {ref}")
+        return made
+
+    def _delete_role(self, name: str, role: Mapping[str, Any]) -> None:
+        for each in role["Policies"]:
+            self._client("iam").delete_role_policy(RoleName=name, PolicyName=each["PolicyName"])
+        self._client("iam").delete_role(RoleName=name)
+        del self.policies[name]
+
+    def _invoke(self, arn: str, request: str, stack_id: str) -> str:
+        """Run the function's own code with its own role, and return the resource's id."""
+        function, answers = self._functions[arn], []
+
+        def send(event, context, status, data, physicalResourceId=None, noEcho=False, reason=None):
+            answers.append((status, physicalResourceId, reason))
+
+        modules = {
+            "boto3": SimpleNamespace(client=lambda service: self._client(service, function["Role"].split("/")[-1])),
+            "cfnresponse": SimpleNamespace(SUCCESS="SUCCESS", FAILED="FAILED", send=send),
+        }
+        space: dict[str, Any] = {"__builtins__": vars(builtins) | {"__import__": lambda name, *_: modules[name]}}
+        exec(function["Code"]["ZipFile"], space)
+        space[function["Handler"].removeprefix("index.")]({"RequestType": request, "StackId": stack_id}, None)
+        ((status, ref, reason),) = answers
+        assert status == "SUCCESS", reason
+        return ref

@@ -1,0 +1,76 @@
+"""Network invariants of a simulated cluster, checked against what its nodes know and run."""
+
+from collections.abc import Mapping
+
+from lib.cluster_sim.agent import AgentTask, SimAgent
+from lib.cluster_sim.invariants import InvariantBroken
+from lib.network.expected_views import expected_views, same_views
+
+from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
+from pyswarm.manager.dispatcher.networks import addresses_of, is_serving
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Commit
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.objects import Task
+
+DECIDED_SECONDS = 0.4
+"""A new leader counts from when a stop was decided, which may be so long before it was committed."""
+
+
+class NetworkChecker:
+    def __init__(self, agents: Mapping[str, SimAgent]) -> None:
+        self._agents = agents
+        self._stopped_at: dict[str, float] = {}
+        """By task that was serving: when it was committed that it shall stop."""
+        self.releases = 0
+        """Stops that were sent before their deadline."""
+
+    def committed(self, commit: Commit, now: float) -> None:
+        for event in commit.events:
+            old, new = event.old, event.object
+            if not (isinstance(old, Task) and isinstance(new, Task)) or is_lost(commit.snapshot.node(new.node_id)):
+                continue
+            if new.addresses and is_serving(old) and not new.is_wanted:
+                self._stopped_at[new.id] = now
+
+    def started(self, agent: SimAgent, held: AgentTask, snapshot: Snapshot) -> None:
+        """No address has two owners: neither two containers, also on a node that is down, nor a service and one."""
+        task = held.assigned.task
+        if len(task.addresses) != len(held.assigned.revision.task_template.networks):
+            raise InvariantBroken(f"task {task.id} starts with the addresses {task.addresses}")
+        if not task.addresses:
+            return
+        others = [o.assigned.task for a in self._agents.values() for o in a.tasks.values() if o.is_running]
+        taken = {address for other in others if other.id != task.id for address in other.addresses}
+        taken |= {virtual.address for service in snapshot.services() for virtual in service.virtual_addresses}
+        if twice := taken.intersection(task.addresses):
+            raise InvariantBroken(f"{sorted(twice)} has two owners, with task {task.id}")
+        for network_id, address in addresses_of(task, held.assigned.revision).items():
+            view = agent.views.networks.get(network_id)
+            if view is None or address not in view.endpoints or view.endpoints[address].container_id != task.id:
+                raise InvariantBroken(f"task {task.id} starts on {agent.node_id}, which does not know its endpoint")
+
+    def stop_requested(self, held: AgentTask, now: float) -> None:
+        """Before its time is up, no node with a session and a container on its networks takes a task for serving."""
+        task = held.assigned.task
+        stopped_at = self._stopped_at.pop(task.id, None)
+        if stopped_at is None or not held.is_running or now >= stopped_at + RELEASE_SECONDS - DECIDED_SECONDS:
+            return
+        self.releases += 1
+        for network_id, address in addresses_of(task, held.assigned.revision).items():
+            for agent in self._agents.values():
+                view = agent.views.networks.get(network_id)
+                endpoint = view.endpoints.get(address) if view is not None else None
+                if endpoint is not None and endpoint.is_serving and _is_waited_for(agent, network_id, stopped_at):
+                    raise InvariantBroken(f"task {task.id} is told to stop, and {agent.node_id} sends it connections")
+
+    def stale_views(self, snapshot: Snapshot) -> str:
+        """Return the nodes whose network views differ from the store."""
+        behind = [id for id, agent in self._agents.items() if not same_views(agent.views, expected_views(snapshot, id))]
+        return f"the views of {behind} are not the store's" if behind else ""
+
+
+def _is_waited_for(agent: SimAgent, network_id: str, stopped_at: float) -> bool:
+    running = [held.assigned for held in agent.tasks.values() if held.is_running]
+    is_on_it = any(network_id in addresses_of(each.task, each.revision) for each in running)
+    return is_on_it and agent.has_session_since(stopped_at)

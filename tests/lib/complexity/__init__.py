@@ -1,0 +1,1 @@
+"""Measure algorithmic complexity by counting steps, with adversarial inputs for every text parser."""

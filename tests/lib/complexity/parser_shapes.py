@@ -1,0 +1,358 @@
+"""Every parser of untrusted text, and adversarial inputs for them.
+
+`PARSERS` has an entry, by file and name, for each public function of the shared packages and `cli/flags/` that takes
+text; tests/common/test_text_growth.py checks that none is missing. `growth_of` is what `make bench-growth` prints.
+"""
+
+import ast
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from lib.complexity import dockerfile_shapes
+from lib.complexity.growth import growth
+from lib.source import product_files, tree_of
+
+from pyswarm.cli.commands.shared import parse_filters
+from pyswarm.cli.flags import networks, since, values, words
+from pyswarm.common import compose, printable
+from pyswarm.common.backup import backup_file
+from pyswarm.common.compose import comments, document
+from pyswarm.common.docker_api import filters as docker_filters
+from pyswarm.common.docker_api.container_body.create import parse_create_request
+from pyswarm.common.docker_api.image_progress import platform_in
+from pyswarm.common.docker_api.json_object import JsonObject, parse_json
+from pyswarm.common.docker_api.registry_auth import login_of
+from pyswarm.common.docker_api.times import parse_time_or_age, parse_timestamp
+from pyswarm.common.docker_api.top import top_json
+from pyswarm.common.node_config import parse as node_settings
+from pyswarm.common.pki import join_token, unlock_key
+from pyswarm.common.specs import (
+    affinity,
+    canary,
+    constraint,
+    device_text,
+    generic_resources,
+    log_settings,
+    mount_text,
+    security_options,
+)
+from pyswarm.common.template import actions, engine, expression, payload_template, placeholders
+from pyswarm.common.validation import confinement, host_settings, network, problems, secrets_configs, specs
+from pyswarm.common.values import (
+    cron,
+    env_file,
+    image_reference,
+    log_address,
+    object_name,
+    ports,
+    shell_words,
+    signals,
+    units,
+    volume_name,
+)
+from pyswarm.common.values import subnets as subnet_text
+from pyswarm.common.values.detach_keys import parse_keys
+from pyswarm.common.values.text_encoding import encoding_of
+from pyswarm.engine.http.target import read_target
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec, Subnet
+from pyswarm.proto.model.spec import (
+    ClusterSpec,
+    ConfigSpec,
+    ContainerSpec,
+    CronSchedule,
+    EndpointSpec,
+    LogDriver,
+    Mount,
+    NodeSpec,
+    Placement,
+    PortConfig,
+    ServiceSpec,
+    TaskSpec,
+)
+from pyswarm.proto.v1.runtime_pb2 import TopContainerResponse
+
+SIZES: Final = (500, 5_000)
+"""Python refuses to read a number of more than 4,300 digits, with an exception of its own."""
+
+Parser = Callable[[str], object]
+
+_NAMES_OF_TEXTS = frozenset({"text", "texts", "template", "content"})
+_PARSING = ("parse_", "validate_")
+
+
+def parsers_of_the_source() -> Iterator[str]:
+    """Yield `file:function` for each public function that takes a text from outside, or what is made of some."""
+    for file in product_files():
+        if str(file).startswith(("proto/", "common/", "cli/flags/")):
+            for node in tree_of(file).body:
+                if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
+                    taken = {argument.arg for argument in (*node.args.args, *node.args.kwonlyargs)}
+                    if taken & _NAMES_OF_TEXTS or node.name.startswith(_PARSING):
+                        yield f"{file}:{node.name}"
+
+
+def _payload(text: str) -> object:
+    values = dict.fromkeys(placeholders.PLACEHOLDERS, "x")
+    return payload_template.render_payload(text.encode(), values, env=str, secret=str, config=str)
+
+
+def _service(text: str) -> object:
+    """Validate a service that has the text in every text field, and each line of it as an entry of its lists."""
+    many = tuple(text.split("\n"))
+    container = ContainerSpec(
+        image=text, command=many, env=many, dir=text, user=text, hostname=text, stop_signal=text, capability_add=many,
+        mounts=tuple(Mount(source=each, target=f"/{each}") for each in many), dns_servers=many, dns_search=many,
+        dns_options=many, extra_hosts=many, sysctls=dict.fromkeys(many, text), groups=many,
+    )  # fmt: skip
+    placement = Placement(constraints=many, preferences=many, affinities=many)
+    task = TaskSpec(container_spec=container, placement=placement, log_driver=LogDriver("json-file", {"tag": text}))
+    listening = EndpointSpec(ports=tuple(PortConfig(name=each, protocol=each, target_port=80) for each in many))
+    return specs.validate_service_spec(
+        ServiceSpec(name=text, labels=dict.fromkeys(many, ""), task_template=task, endpoint_spec=listening)
+    )
+
+
+def _creation(text: str) -> object:
+    """Read a container that has each line of the text as an entry of its lists."""
+    many = [f"/{number}{line}" for number, line in enumerate(text.split("\n"))]
+    host = {"Binds": many, "Links": many, "ExtraHosts": many, "PortBindings": {"80": [{"HostIp": text}]}}
+    body = {"Image": text, "Env": many, "Volumes": dict.fromkeys(many), "HostConfig": host}
+    with suppress(SwarmError):
+        parse_create_request(JsonObject(body), name=text, version=(1, 44))
+    return parse_create_request(
+        JsonObject({**body, "HostConfig": {**host, "PortBindings": None}}), name=text, version=(1, 44)
+    )
+
+
+def _network(text: str) -> object:
+    subnets = (Subnet(text), Subnet("10.0.0.0/8", text), Subnet("10.0.0.0/8", aux_addresses={text: text}))
+    return network.validate_network(NetworkSpec(text, driver=text, options={MTU_OPTION: text}, subnets=subnets))
+
+
+def _words(text: str) -> object:
+    with suppress(ValueError):
+        return shell_words.split_words(text)
+    return ()
+
+
+def _schedule(text: str) -> CronSchedule:
+    return CronSchedule(expression=text)
+
+
+def _stack(text: str) -> object:
+    return compose.parse_stack([("web.yaml", text)], stack="s", environment={}, read_text=lambda _: text)
+
+
+PARSERS: Final[Mapping[str, Parser]] = {
+    **dockerfile_shapes.PARSERS,
+    "common/values/detach_keys.py:parse_keys": parse_keys,
+    "common/docker_api/filters.py:parse_filters": lambda text: docker_filters.parse_filters(
+        json.dumps({"label": text.split(",")}), ["label"]
+    ).labels({}),
+    "common/docker_api/json_object.py:parse_json": parse_json,
+    "common/docker_api/times.py:parse_timestamp": partial(parse_timestamp, what="since"),
+    "common/docker_api/times.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
+    "common/docker_api/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
+    "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
+    "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
+    "cli/flags/networks.py:long_form_fields": networks.long_form_fields,
+    "cli/flags/networks.py:parse_network": networks.parse_network,
+    "cli/flags/networks.py:parse_subnets": lambda text: networks.parse_subnets(
+        ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}
+    ),
+    "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
+    "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
+    "cli/flags/values.py:parse_env": lambda text: values.parse_env(text.split("\n"), {}),
+    "cli/flags/values.py:parse_publish": values.parse_publish,
+    "cli/flags/values.py:parse_mount": values.parse_mount,
+    "cli/flags/values.py:parse_file_use": lambda text: values.parse_file_use(text, "secret"),
+    "cli/flags/values.py:parse_secret": values.parse_secret,
+    "cli/flags/values.py:parse_config": values.parse_config,
+    "cli/flags/values.py:parse_preference": values.parse_preference,
+    "cli/flags/values.py:parse_scale": lambda text: values.parse_scale(text.split("\n")),
+    "cli/flags/words.py:words_of": lambda text: words.words_of("--entrypoint", text),
+    "common/backup/backup_file.py:parse_key": backup_file.parse_key,
+    "common/printable.py:escape_line": printable.escape_line,
+    "common/printable.py:escape_message": printable.escape_message,
+    "common/printable.py:escape_text": printable.escape_text,
+    "common/pki/join_token.py:parse_join_token": join_token.parse_join_token,
+    "common/pki/unlock_key.py:parse_unlock_key": unlock_key.parse_unlock_key,
+    "common/specs/affinity.py:parse_affinity": affinity.parse_affinity.__wrapped__,
+    "common/specs/affinity.py:with_stack_name": lambda text: affinity.with_stack_name(text, stack="s", services=()),
+    "common/specs/canary.py:parse_canary": lambda text: [*canary.canary_problems("update", canary.parse_canary(text))],
+    "common/values/shell_words.py:split_words": _words,
+    "common/specs/constraint.py:parse_constraint": constraint.parse_constraint.__wrapped__,
+    "common/specs/constraint.py:parse_preference": constraint.parse_preference,
+    "common/values/cron.py:check_schedule": lambda text: cron.check_schedule(_schedule(text)),
+    "common/specs/device_text.py:is_cdi_name": device_text.is_cdi_name,
+    "common/specs/device_text.py:are_permissions": device_text.are_permissions,
+    "common/specs/device_text.py:parse_device": device_text.parse_device,
+    "common/specs/device_text.py:parse_devices": lambda text: device_text.parse_devices(text.split("\n")),
+    "common/specs/device_text.py:parse_rule": device_text.parse_rule,
+    "common/specs/device_text.py:parse_gpus": device_text.parse_gpus,
+    "common/specs/device_text.py:parse_count": device_text.parse_count,
+    "common/specs/mount_text.py:parse_volume": mount_text.parse_volume,
+    "common/specs/mount_text.py:parse_tmpfs": lambda text: mount_text.parse_tmpfs(f"/t:{text}"),
+    "common/specs/security_options.py:parse_security_options": lambda text: security_options.parse_security_options(
+        text.split("\n")
+    ),
+    "common/validation/confinement.py:numbers_in": confinement.numbers_in,
+    "common/values/env_file.py:parse_env_file": lambda text: env_file.parse_env_file("web.env", text),
+    "common/specs/generic_resources.py:parse_reservation": generic_resources.parse_reservation,
+    "common/specs/generic_resources.py:parse_inventory": lambda t: generic_resources.parse_inventory(t.split("\n")),
+    "common/values/image_reference.py:parse_reference": image_reference.parse_reference,
+    "common/values/image_reference.py:pinned": lambda text: image_reference.pinned(text, f"sha256:{'0' * 64}"),
+    "common/values/image_reference.py:is_pinned_from": lambda text: image_reference.is_pinned_from(text, text),
+    "common/values/image_reference.py:without_digest": image_reference.without_digest,
+    "common/values/log_address.py:parse_address": lambda text: log_address.parse_address(
+        text, of="a log", kinds=("udp", "unix"), port=1
+    ),
+    "common/specs/log_settings.py:tag_of": lambda text: log_settings.tag_of(
+        text, container_id="1", name="a", image_id="2", image="b"
+    ),
+    "common/values/object_name.py:is_object_name": object_name.is_object_name,
+    "common/template/payload_template.py:render_payload": _payload,
+    "common/template/payload_template.py:template_problems": lambda t: [
+        *payload_template.template_problems(t.encode())
+    ],
+    "common/template/placeholders.py:placeholder_problems": lambda t: [*placeholders.placeholder_problems("tag", t)],
+    "common/template/placeholders.py:placeholder_names": lambda text: [*placeholders.placeholder_names(text)],
+    "common/template/placeholders.py:has_placeholder": placeholders.has_placeholder,
+    "common/template/placeholders.py:expand_placeholders": lambda text: placeholders.expand_placeholders(
+        text, {".Task.ID": "x"}
+    ),
+    "common/node_config/parse.py:read_text": lambda t: node_settings.read_text(t.encode()),
+    "common/values/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
+    "common/values/ports.py:without_address": ports.without_address,
+    "common/docker_api/container_body/create.py:parse_create_request": _creation,
+    "common/docker_api/image_progress.py:platform_in": platform_in,
+    "common/docker_api/registry_auth.py:login_of": login_of,
+    "common/values/ports.py:port_range": lambda text: ports.port_range(text, text),
+    "common/values/ports.py:parse_short_port": ports.parse_short_port,
+    "common/values/ports.py:check_protocol": ports.check_protocol,
+    "common/validation/problems.py:caught": lambda text: [*problems.caught(units.parse_bytes, text)],
+    "common/values/signals.py:is_signal": signals.is_signal,
+    "common/compose/comments.py:without_comments": lambda t: comments.without_comments(t, t.split("\n")),
+    "common/compose/document.py:parse_document": lambda text: document.parse_document(text, "web.yaml"),
+    "common/compose/dot_env.py:parse_dot_env": lambda text: compose.parse_dot_env(".env", text, {}),
+    "common/compose/parse.py:parse_stack": _stack,
+    "common/compose/parse.py:merged_text": lambda text: compose.merged_text([("a", text)], environment={}),
+    "common/compose/parse.py:check_stack_name": compose.parse.check_stack_name,
+    "common/values/subnets.py:parse_subnet": subnet_text.parse_subnet,
+    "common/values/subnets.py:parse_usable_subnet": subnet_text.parse_usable_subnet,
+    "common/values/subnets.py:parse_address": subnet_text.parse_address,
+    "common/template/engine.py:render": lambda text: engine.render(text, {"A": "x"}),
+    "common/template/engine.py:compile_template": engine.compile_template,
+    "common/template/engine.py:unescape": engine.unescape,
+    "common/template/engine.py:heading": lambda text: engine.heading(text, str.upper),
+    "common/template/actions.py:actions_in": lambda text: [*actions.actions_in(text)],
+    "common/template/expression.py:expression": expression.expression,
+    "common/values/units.py:whole_number": lambda text: units.whole_number(text, most=9),
+    "common/values/units.py:parse_duration": units.parse_duration,
+    "common/values/units.py:parse_bytes": units.parse_bytes,
+    "common/values/units.py:parse_nano_cpus": units.parse_nano_cpus,
+    "common/validation/specs.py:validate_service_spec": _service,
+    "common/validation/specs.py:validate_node_spec": lambda text: specs.validate_node_spec(NodeSpec(name=text)),
+    "common/validation/specs.py:validate_cluster_spec": lambda text: specs.validate_cluster_spec(
+        ClusterSpec(node_cert_expiry_seconds=float(len(text)))
+    ),
+    "common/validation/network.py:validate_network": _network,
+    "common/validation/secrets_configs.py:validate_payload": lambda text: secrets_configs.validate_payload(
+        ConfigSpec(name=text, data=text.encode(), template_driver="golang")
+    ),
+    "common/validation/host_settings.py:parse_host": host_settings.parse_host,
+    "common/validation/host_settings.py:parse_ulimit": host_settings.parse_ulimit,
+    "common/validation/host_settings.py:parse_sysctls": lambda t: host_settings.parse_sysctls(t.split("\n")),
+    "common/values/volume_name.py:check_volume_name": volume_name.check_volume_name,
+}
+
+_FRAGMENTS: Final = (
+    *("a", "1", " ", "-", ".", ":", "/", ",", "=", "$", "#", "|", "(", "[", "{", '"', "'", "`", "\\", "\n", "é"),
+    *(
+        "{{",
+        "{{.A}}",
+        "{{if .A}}",
+        "${A:-",
+        "$A",
+        "a.",
+        "1h",
+        "a ",
+        "a=b,",
+        "A=$A\n",
+        "a: b\n",
+        "- ",
+        "&a ",
+        "1,",
+        "a|",
+    ),
+)
+"""The fragments that are repeated to make adversarial texts."""
+
+_SERVICE = "services:\n  a:\n    image: b\n"
+
+
+def _each(head: str, line: str) -> Callable[[int], str]:
+    """Return what makes a text of a head and as many lines as fit, each with its own number."""
+    return lambda size: head + "".join(line.format(n) for n in range(size // len(line)))
+
+
+DOCUMENTS: Final[Mapping[str, Callable[[int], str]]] = {
+    "many services": _each("services:\n", "  a{0}:\n    image: b\n"),
+    "many ports": _each(f"{_SERVICE}    ports:\n", "    - {0}:{0}\n"),
+    "many mounts": _each(f"{_SERVICE}    volumes:\n", "    - /a:/a{0}\n"),
+    "many variables": _each(f"{_SERVICE}    environment:\n", "      A{0}: $A{0}\n"),
+    "many constraints": _each(
+        f"{_SERVICE}    deploy:\n      placement:\n        constraints:\n", "        - node.id==a{0}\n"
+    ),
+    "many configs": _each("configs:\n", "  a{0}: {{content: b}}\n"),
+    "many networks": _each(f"{_SERVICE}networks:\n", "  a{0}: {{internal: true}}\n"),
+    "many links": _each(f"{_SERVICE}    links:\n", "    - a:b{0}\n"),
+    "many labels filled in": _each(f"{_SERVICE}    environment:\n", "    - A{0}={{{{.Service.Labels.a{0}}}}}\n"),
+    "many unknown keys": _each(_SERVICE, "    imagine{0}: b\n"),
+    "many aliases": _each(f"x-a: &a {{b: c}}\n{_SERVICE}", "x-{0}: *a\n"),
+    "many merges": _each("x-a: &a {image: b}\nservices:\n", "  a{0}:\n    <<: *a\n"),
+    "a long command": _each(f"{_SERVICE}    command: >\n", "      a{0} 'b'\n"),
+    "a deep list": lambda size: _SERVICE + "    x-a: " + "[" * size,
+}
+"""Stack files that are right, mostly, and long."""
+
+
+def adversarial_texts(parser: str, size: int) -> Iterator[tuple[str, str]]:
+    """Yield (what it is, text) of about `size` characters."""
+    for fragment in _FRAGMENTS:
+        yield f"{fragment!r} repeated", fragment * (size // len(fragment))
+    for fragment in ("a", "1", "-", "a.", "a-", "a/", "a=b,", " "):
+        yield f"a wrong end after {fragment!r}", f"a{fragment * (size // len(fragment))}\0"
+    yield "an expression that nests", f"{{{{{'(' * (size // 2)}.A{')' * (size // 2)}}}}}"
+    if parser.endswith(":parse_dockerfile"):
+        for name, line in dockerfile_shapes.LINES.items():
+            yield name, _each("FROM a\n", line)(size)
+    if parser.startswith("common/compose/"):
+        for name, made in DOCUMENTS.items():
+            yield name, made(size)
+
+
+def parsed(parser: Parser, text: str) -> str:
+    """Return what the parser complains of; nothing if it does not. Any other exception is a fault."""
+    try:
+        parser(text)
+    except SwarmError as error:
+        return str(error)
+    return ""
+
+
+def growth_of(name: str, sizes: Sequence[int] = SIZES) -> dict[str, float]:
+    """Return by text the exponent with which the parser's steps grow."""
+    texts: dict[str, dict[int, str]] = {}
+    for size in sizes:
+        for what, text in adversarial_texts(name, size):
+            texts.setdefault(what, {})[size] = text
+
+    def work(by_size: Mapping[int, str], size: int) -> Callable[[], Any]:
+        return partial(parsed, PARSERS[name], by_size[size])
+
+    return {what: growth(partial(work, by_size), sizes) for what, by_size in texts.items()}

@@ -1,0 +1,1 @@
+"""Clients and harnesses for tests of the Docker Engine API and of the BuildKit protocol it serves."""

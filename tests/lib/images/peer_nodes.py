@@ -1,0 +1,95 @@
+"""Lightweight nodes for peer-to-peer image transfer: the real image store, servicer and fetcher, without daemons or
+managers.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from lib.images.oci_images import MadeImage, oci_layout
+from lib.pki.certificates import CertificateMaker
+
+from pyswarm.agent_runtime.image.exchange_service import ExchangeService
+from pyswarm.agent_runtime.image.registry.transport import HttpTransport
+from pyswarm.agent_runtime.image.store import ImageStore
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.node_config.parse import read_text
+from pyswarm.common.pki.image_tickets import make_ticket
+from pyswarm.proto.model.states import Role
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.rpc.client import open_unix_channel
+from pyswarm.proto.rpc.server import serve_unix
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
+from pyswarm.worker.image_peers.distribution import ImageDistribution
+from pyswarm.worker.image_peers.pull_status import PullStatus
+
+CLUSTER = "cluster-1"
+
+
+@dataclass
+class LayerNode:
+    name: str
+    paths: NodePaths
+    store: ImageStore
+    part: ImageDistribution
+    as_source: pb.ImageSource
+
+    async def load(self, name: str, image: MadeImage) -> None:
+        async def chunks() -> AsyncIterator[bytes]:
+            yield oci_layout((name, image))
+
+        await self.store.load(chunks())
+        self.part.assigned.take({image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True)})
+
+    async def fetch(self, assignment: pb.AssignedImage, status: PullStatus | None = None) -> str:
+        """Do as for a task; return the remark."""
+        self.part.assigned.take({assignment.id: assignment})
+        pull = partial(self.store.pull, assignment.reference, lambda _: None)
+        return await self.part.ensure_image(assignment.reference, pull, status or PullStatus(assignment.reference))
+
+
+def assigned(
+    maker: CertificateMaker,
+    node_id: str,
+    reference: str,
+    sources: Sequence[pb.ImageSource],
+    *,
+    of_cluster: bool = False,
+) -> pb.AssignedImage:
+    """Return the leader's assignment for a node that has yet to fetch an image."""
+    digest = reference.partition("@")[2]
+    ticket = make_ticket(maker.key, digest, node_id, now=SYSTEM_CLOCK.now())
+    return pb.AssignedImage(
+        id=digest, reference=reference, may_be_asked_for=True, ticket=ticket, sources=sources, is_of_cluster=of_cluster
+    )
+
+
+@asynccontextmanager
+async def layer_node(
+    root: Path, host: str, port: int, *, settings: str = "", insecure: Sequence[str] = ()
+) -> AsyncIterator[LayerNode]:
+    """Run the node named after `root`. Its certificates must exist already."""
+    paths = NodePaths(root)
+    paths.worker.mkdir(parents=True, exist_ok=True)
+    store = ImageStore(paths.runtime, web=HttpTransport(insecure=insecure, environment={}))
+    service = ExchangeService(lambda: store.exchange, serves=True)
+    server = await serve_unix(root / "s", [partial(add_LayerExchangeServicer_to_server, service)])
+    record = NodeRecord(node_id=root.name, cluster_id=CLUSTER, role=Role.WORKER, listen_addr=host)
+    try:
+        async with open_unix_channel(root / "s") as channel:
+            part = ImageDistribution(paths, record, read_text(settings.encode()).settings, runtime=channel, port=port)
+            running = asyncio.create_task(part.run(lambda _: asyncio.sleep(0)))
+            source = pb.ImageSource(node_id=root.name, name=root.name, host=host, port=port, is_new=True)
+            try:
+                yield LayerNode(root.name, paths, store, part, source)
+            finally:
+                running.cancel()
+                await asyncio.wait([running])
+    finally:
+        await server.stop(None)
+        (root / "s").unlink(missing_ok=True)

@@ -1,0 +1,75 @@
+"""A real image registry for a test: Debian's docker-registry as a process of its own, on loopback."""
+
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from lib.ports import free_port
+from lib.timeouts import TIMEOUT_SECONDS
+
+_CONFIG = """\
+version: 0.1
+log: {{level: warn}}
+storage:
+  filesystem: {{rootdirectory: {storage}}}
+  delete: {{enabled: true}}
+http:
+  addr: 127.0.0.1:{port}
+"""
+
+
+_HTPASSWD = "auth: {{htpasswd: {{realm: tests, path: {passwords}}}}}\n"
+LOGIN = "bWU6c2VjcmV0"
+"""`me:secret` in base64, which a registry with passwords takes."""
+_PASSWORDS = "me:$2y$05$pLh0SabVEGcmOR6GNEqQnOmeGPbGWy9TMzP.wO0ueDz9GBrJ3qivG\n"
+
+
+@dataclass(frozen=True)
+class LocalRegistry:
+    """`host` is what references begin with, `url` what tools push to, `storage` where its files lie."""
+
+    host: str
+    url: str
+    storage: Path
+
+
+@contextmanager
+def docker_registry(*, wants_login: bool = False) -> Iterator[LocalRegistry]:
+    """Run a registry on a free port until the block ends, then remove all it kept. `wants_login`: it takes `LOGIN`."""
+    binary = shutil.which("docker-registry")
+    assert binary is not None, "`apt-get install docker-registry` brings the registry these tests need"
+    with tempfile.TemporaryDirectory(prefix="pyswarm-registry-") as folder:
+        storage, config = Path(folder) / "storage", Path(folder) / "config.yml"
+        port = free_port()
+        settings = _CONFIG.format(storage=storage, port=port)
+        if wants_login:
+            passwords = Path(folder) / "htpasswd"
+            passwords.write_text(_PASSWORDS)
+            settings += _HTPASSWD.format(passwords=passwords)
+        config.write_text(settings)
+        with (Path(folder) / "log").open("wb") as log:
+            process = subprocess.Popen([binary, "serve", str(config)], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        try:
+            _wait_until_it_answers(process, port, Path(folder) / "log")
+            yield LocalRegistry(f"127.0.0.1:{port}", f"http://127.0.0.1:{port}", storage)
+        finally:
+            process.kill()
+            process.wait()
+
+
+def _wait_until_it_answers(process: subprocess.Popen[bytes], port: int, log: Path) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            socket.create_connection(("127.0.0.1", port), 1).close()
+            return
+        except OSError:
+            assert process.poll() is None, f"the registry ended:\n{log.read_text()}"
+            assert time.monotonic() < deadline, f"the registry does not answer:\n{log.read_text()}"
+            time.sleep(0.02)

@@ -1,0 +1,1 @@
+"""Helpers for installation tests: built packages and throw-away machines to install them on."""

@@ -1,0 +1,1 @@
+"""Jepsen-style fault injection against real managers, with recorded histories and a linearizability check."""

@@ -1,0 +1,167 @@
+"""Nodes that each run a complete `Networks` in a namespace of their own, without daemons, managers or containers.
+
+Node N has 10.9.0.N and fd09::N on a switch. The periodic loops run only inside `NetworkCluster.running`, at short
+intervals, so a test can break something first and look at the damage.
+"""
+
+import asyncio
+import socket
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+import pytest
+from lib.network.overlay_nodes import PORT, Box, Switch
+
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
+from pyswarm.proto.model.network_views import MeshNews, NetworkNews, OwnPlace, Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.dns import controller
+from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.network import host_network
+from pyswarm.worker.network.container_links import NetworkRequest
+from pyswarm.worker.network.datapath import guard, prober
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.networks import Networks
+from pyswarm.worker.network.overlay import overlay, router
+from pyswarm.worker.network.views import NetworkUpdate
+
+T = TypeVar("T")
+
+TIMEOUT_SECONDS = 30.0
+_INTERVAL_SECONDS = 0.05
+_INTERVALS = (
+    (host_network, "LOOK_SECONDS"),
+    (overlay, "LOOK_SECONDS"),
+    (overlay, "DETAILS_SECONDS"),
+    (router, "COMPARE_SECONDS"),
+    (guard, "LOOK_SECONDS"),
+    (prober, "LOOK_SECONDS"),
+    (controller, "REPAIR_SECONDS"),
+)
+
+
+class ClusterNode:
+    def __init__(self, cluster: "NetworkCluster", number: int) -> None:
+        self.peer = Peer(number, f"n{number}", f"10.9.0.{number}", 1500)
+        self.paths = NodePaths(cluster.directory / f"n{number}")
+        self.host = cluster.host(number)
+        self.overlay = Box(self.paths.overlay_namespace, cluster.stack)
+        self._stack = cluster.stack
+        self._loop = self.host.run(asyncio.new_event_loop)
+        thread = self._stack.enter_context(ThreadPoolExecutor(1))
+        thread.submit(self.host.run, self._loop.run_forever)
+        self._stack.callback(self._stop_loop, thread)
+        self.networks = self.call(self._start())
+        self._stack.callback(lambda: self.call(self.networks.close()))
+        self._stack.callback(lambda: self.call(self.networks.remove_everything()))
+
+    def call(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine in the node's event loop."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(TIMEOUT_SECONDS)
+
+    def join(self, request: NetworkRequest) -> Box:
+        """Return the namespace of a new task."""
+        return Box(Path(self.call(self.networks.join(request)).namespace), self._stack)
+
+    async def take(self, update: NetworkUpdate) -> None:
+        self.networks.take(update)
+        await self.networks.in_force()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        async def start() -> asyncio.Task[None]:
+            return asyncio.create_task(self.networks.run())
+
+        async def stop(task: asyncio.Task[None]) -> None:
+            if task.done():
+                task.result()
+            task.cancel()
+            await asyncio.wait([task])
+            # This passes through the parts' threads, and so waits for the repairs that were already running.
+            await self.networks.leave("none")
+
+        task = self.call(start())
+        try:
+            yield
+        finally:
+            self.call(stop(task))
+
+    async def _start(self) -> Networks:
+        networks = Networks(self.paths, DEFAULT_SETTINGS, DataPath(self.peer.address, self.peer.mtu))
+        await networks.start({})
+        return networks
+
+    def _stop_loop(self, thread: ThreadPoolExecutor) -> None:
+        self.call(self._loop.shutdown_default_executor())
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        thread.submit(self._loop.close).result()
+
+
+class NetworkCluster:
+    """`outside` is a machine on the same switch that is not a node."""
+
+    def __init__(self, directory: Path, size: int) -> None:
+        self.directory = directory
+        with ExitStack() as self.stack:
+            patch = self.stack.enter_context(pytest.MonkeyPatch.context())
+            for method in ("make", "withdraw"):
+                patch.setattr(ServerActivation, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
+            for module, name in _INTERVALS:
+                patch.setattr(module, name, _INTERVAL_SECONDS)
+            self._switch = Switch(self._namespace("switch").path)
+            self.outside = self.host(200)
+            self.nodes = [ClusterNode(self, number) for number in range(1, size + 1)]
+            self._cleanup = self.stack.pop_all()
+        self.peers = tuple(node.peer for node in self.nodes)
+
+    def host(self, number: int) -> Box:
+        host = self._namespace(f"host{number}")
+        self._switch.join(host.path, "uplink", number, {f"10.9.0.{number}": 24, f"fd09::{number}": 64})
+        return host
+
+    def announce(self, network: NetworkNews, mesh: MeshNews) -> None:
+        """Send every node the same network and routing mesh, as the managers would. The nodes must be running."""
+        for node in self.nodes:
+            place = OwnPlace(node.peer.number, PORT, is_entry=True)
+            node.call(node.take(NetworkUpdate(place=place, networks=(network,), mesh=(mesh,))))
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            for node in self.nodes:
+                stack.enter_context(node.running())
+            yield
+
+    def close(self) -> None:
+        with self._cleanup:
+            self.stack.close()
+
+    def _namespace(self, name: str) -> Box:
+        box = Box(self.directory / name, self.stack)
+        self.stack.callback(namespaces.remove, box.path)
+        box.run(lambda: None)
+        box.ip("link", "set", "lo", "up")
+        return box
+
+
+def wait_until(condition: Callable[[], object]) -> bool:
+    """Return whether the condition became true before the timeout."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(_INTERVAL_SECONDS / 2)
+    return True
+
+
+def listen_on_all_addresses(box: Box, port: int) -> socket.socket:
+    listener = box.open("::")
+    listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    listener.bind(("::", port))
+    listener.listen(4096)
+    return listener

@@ -1,0 +1,48 @@
+"""A network namespace that stands for a machine, for tests of a node's networking on a real kernel."""
+
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from pyswarm.worker.network.kernel import namespaces
+
+T = TypeVar("T")
+
+
+class Machine:
+    """A network namespace that stands for a whole node."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def run(self, do: Callable[[], T]) -> T:
+        """Return `do()`, run by a thread in the machine's namespace."""
+        return namespaces.create_and_run(self.path, do)
+
+    def ip(self, *arguments: str, namespace: Path | None = None) -> str:
+        """Return the output of `ip` in a namespace: the machine's unless another is given."""
+        return self._output_of("ip", *arguments, namespace=namespace or self.path)
+
+    def iptables(self, *arguments: str) -> str:
+        return self._output_of("iptables", *arguments, namespace=self.path)
+
+    def nft(self, *arguments: str) -> str:
+        return self._output_of("nft", *arguments, namespace=self.path)
+
+    def _output_of(self, *command: str, namespace: Path) -> str:
+        entered = ["nsenter", f"--net={namespace}", *command]
+        return subprocess.run(entered, capture_output=True, text=True, check=True).stdout
+
+    def uplink_to(self, outside: Path, *, mtu: int = 1500) -> None:
+        """Join the machine, as 10.9.0.1, to another one at 10.9.0.2 whose namespace is `outside`; packets pass."""
+        namespaces.create_and_run(outside, lambda: None)
+        self.ip("link", "add", "uplink", "mtu", str(mtu), "type", "veth", "peer", "name", "uplink2")
+        self.ip("link", "set", "uplink2", "netns", str(outside))
+        ends = (("uplink", "10.9.0.1/24", None), ("uplink2", "10.9.0.2/24", outside))
+        for name, address, namespace in ends:
+            self.ip("address", "add", address, "dev", name, namespace=namespace)
+            self.ip("link", "set", name, "up", namespace=namespace)
+        for name, _, namespace in ends:
+            while "state UP" not in self.ip("link", "show", name, namespace=namespace):
+                pass  # the kernel activates a link asynchronously, and drops packets until then

@@ -1,0 +1,1 @@
+"""Helpers for Raft tests: real and scripted members, a faulty disk and the consensus conformance suite."""

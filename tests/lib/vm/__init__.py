@@ -1,0 +1,1 @@
+"""Virtual machines for tests that need their own kernel or systemd: user-mode Linux and QEMU."""

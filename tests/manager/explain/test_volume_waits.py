@@ -1,0 +1,61 @@
+"""What `pyswarm why` reports for tasks that wait for the node that has their volumes."""
+
+from lib.builders import a_service_spec
+from lib.world import World
+
+from pyswarm.manager.api.explain import explain
+from pyswarm.manager.explain.explanation import Explanation
+from pyswarm.manager.operations.nodes import remove_node
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+from pyswarm.proto.model.states import Availability, MountType
+
+WITHOUT = (
+    "If it can do without the data that is there, it starts elsewhere with empty volumes: "
+    "`pyswarm service update --volume-policy empty db`."
+)
+
+
+def a_world() -> tuple[World, str]:
+    """Return a world in which `db` runs, and its node."""
+    world = World(nodes=3)
+    container = ContainerSpec("db:1", mounts=(Mount(MountType.VOLUME, source="data", target="/data"),))
+    world.create(a_service_spec("db", container=container))
+    world.settle()
+    (task,) = world.running("db")
+    return world, task.node_id
+
+
+def why(world: World, name: str) -> Explanation:
+    return explain(world.snapshot, name, [])
+
+
+def test_the_node_is_named_with_remedies_with_and_without_the_data():
+    world, data_node = a_world()
+    world.kill(data_node)
+    world.settle()
+    explanation = why(world, "db")
+    assert explanation.facts[-1].startswith(f"1 waiting: waits for node {data_node}, which has its volumes and is down")
+    assert [group.nodes for group in explanation.groups] == [(data_node,)]
+    assert explanation.remedies == (f"Bring node {data_node} back, or replace it.", WITHOUT)
+    (waiting,) = [task for task in world.tasks("db") if task.is_live]
+    assert why(world, waiting.id).remedies == explanation.remedies
+
+
+def test_a_drained_node_can_be_had_back():
+    world, data_node = a_world()
+    world.drain(data_node, Availability.DRAIN)
+    world.settle()
+    assert why(world, "db").remedies == (
+        f"Let node {data_node} take tasks: `pyswarm node update --availability active {data_node}`.",
+        WITHOUT,
+    )
+
+
+def test_a_removed_node_gets_the_remedy_to_reattach_its_volumes():
+    world, data_node = a_world()
+    world.kill(data_node)
+    world.apply(remove_node(world.snapshot, data_node, force=True, now=world.clock.now()).changes)
+    world.settle()
+    first, last = why(world, "db").remedies
+    assert "`pyswarm node update --label-add pyswarm.volumes-of.n1=true NODE`" in first
+    assert last == WITHOUT

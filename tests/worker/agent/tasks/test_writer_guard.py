@@ -1,0 +1,122 @@
+"""The node itself keeps a task from starting beside another writer, whatever the managers have assigned."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from lib.fakes import agent_on_fakes
+from lib.fakes.agent_on_fakes import Node, running_agent
+from lib.fakes.runtime import FakeRuntime
+from lib.timeouts import eventually
+from lib.volume_world import BIND, LOCAL, exclusive, read_only
+from msgspec.structs import replace
+
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.agent.tasks.journal import Accepted
+
+
+class SlowRuntime(FakeRuntime):
+    """Containers stop only when the test lets them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.may_stop = asyncio.Event()
+
+    async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container:
+        await self.may_stop.wait()
+        return await super().stop(container_id, grace_seconds=grace_seconds)
+
+
+def assigned(task_id: str, desired: TaskState = TaskState.RUNNING, *, mounts: tuple[Mount, ...]) -> Accepted:
+    return replace(agent_on_fakes.assigned(task_id, desired, mounts=mounts), service_name="web")
+
+
+async def wait_reason(node: Node, task_id: str) -> str:
+    await eventually(lambda: task_id in (statuses := node.agent.statuses()) and bool(statuses[task_id].err))
+    assert node.runtime.kept[task_id].state == pb.CREATED
+    return node.agent.statuses()[task_id].err
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [(exclusive(LOCAL), LOCAL), (LOCAL, exclusive(LOCAL)), (exclusive(BIND), exclusive(BIND))]
+)
+async def test_of_two_tasks_assigned_together_one_waits_until_the_other_ends(
+    tmp_path: Path, first: Mount, second: Mount
+):
+    async with running_agent(tmp_path) as node:
+        node.agent.assign_all([assigned("t1", mounts=(first,)), assigned("t2", mounts=(second,))])
+        await eventually(lambda: any(status.state is TaskState.RUNNING for status in node.agent.statuses().values()))
+        running, waiting = sorted(("t1", "t2"), key=lambda id: node.agent.statuses()[id].state, reverse=True)
+        assert (await wait_reason(node, waiting)).endswith(f"task {running} of service web has it mounted for writing")
+        node.runtime.change(running, pb.STOPPED, exit_code=1)
+        await node.until(waiting, TaskState.RUNNING)
+        assert node.agent.statuses()[waiting].err == ""
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (LOCAL, LOCAL),
+        (exclusive(LOCAL), read_only(LOCAL)),
+        (exclusive(LOCAL), exclusive(replace(LOCAL, source="other"))),
+    ],
+    ids=["not exclusive", "a reader", "another volume"],
+)
+async def test_other_tasks_run_side_by_side(tmp_path: Path, first: Mount, second: Mount):
+    async with running_agent(tmp_path) as node:
+        for task_id, mount in (("t1", first), ("t2", second)):
+            node.agent.assign(assigned(task_id, mounts=(mount,)))
+            await node.until(task_id, TaskState.RUNNING)
+
+
+async def test_a_task_waits_for_one_that_the_managers_have_forgotten(tmp_path: Path):
+    runtime = SlowRuntime()
+    async with running_agent(tmp_path, runtime) as node:
+        node.agent.assign(assigned("old", mounts=(LOCAL,)))
+        await node.until("old", TaskState.RUNNING)
+        node.agent.assign_all([assigned("new", mounts=(LOCAL,))])
+        assert (await wait_reason(node, "new")).endswith("is still stopping")
+        runtime.may_stop.set()
+        await node.until("new", TaskState.RUNNING)
+
+
+async def test_a_restarted_agent_still_knows_who_writes(tmp_path: Path):
+    async with running_agent(tmp_path) as node:
+        node.agent.assign(assigned("t1", mounts=(exclusive(LOCAL),)))
+        await node.until("t1", TaskState.RUNNING)
+    async with running_agent(tmp_path, node.runtime) as restarted:
+        restarted.agent.assign(assigned("t2", mounts=(LOCAL,)))
+        assert (await wait_reason(restarted, "t2")).startswith("waits for exclusive volume pg: task t1")
+
+
+async def test_an_exclusive_mount_waits_for_a_standalone_container(tmp_path: Path):
+    runtime = FakeRuntime()
+    await runtime.create("c" * 64, pb.ContainerConfig(mounts=[to_message(LOCAL, types_pb2.Mount)]))
+    await runtime.start("c" * 64)
+    async with running_agent(tmp_path, runtime) as node:
+        node.agent.assign(assigned("t1", mounts=(exclusive(LOCAL),)))
+        assert f"container {'c' * 12} has it mounted" in await wait_reason(node, "t1")
+        runtime.change("c" * 64, pb.STOPPED)
+        await node.until("t1", TaskState.RUNNING)
+
+
+async def test_a_task_that_fails_to_start_or_is_cancelled_holds_nothing(tmp_path: Path):
+    async with running_agent(tmp_path) as node:
+        mounts = (exclusive(LOCAL),)
+        node.runtime.failures["start"] = FailedPrecondition("no such program")
+        node.agent.assign(assigned("failed", mounts=mounts))
+        await node.until("failed", TaskState.FAILED)
+        node.agent.assign(assigned("t2", mounts=mounts))
+        await node.until("t2", TaskState.RUNNING)
+        node.agent.assign(assigned("cancelled", mounts=mounts))
+        await wait_reason(node, "cancelled")
+        node.agent.assign(assigned("cancelled", TaskState.SHUTDOWN, mounts=mounts))
+        await node.until("cancelled", TaskState.SHUTDOWN)
+        node.runtime.change("t2", pb.STOPPED)
+        node.agent.assign(assigned("t4", mounts=mounts))
+        await node.until("t4", TaskState.RUNNING)

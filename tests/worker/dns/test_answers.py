@@ -1,0 +1,147 @@
+"""How a container's DNS queries for the names of its networks are answered."""
+
+from collections.abc import Callable
+from ipaddress import ip_address
+
+import dns.message
+import dns.name
+import dns.reversename
+import pytest
+from lib.complexity.growth import GROWTH_MAX, growth
+
+from pyswarm.worker.dns import answers, wire
+from pyswarm.worker.dns.records import Admitted, Endpoint, Gone, Network, Record, Service
+from pyswarm.worker.dns.zone import Zone
+
+SHOP, BLOG, STRANGER = "10.1.0.2", "10.1.0.3", "10.1.0.4"
+RECORDS: list[Record] = [
+    Network("shared", "A.Shared", "10.1.0.0/24"),
+    Network("shop", "shop_default", "10.2.0.0/24", "fd00:2::/64"),
+    Network("apart", "apart", "10.3.0.0/24"),
+    Service("shared", "sw", "shop_web", "shop", ["web"], "10.1.0.250"),
+    Service("shared", "bw", "blog_web", "blog", ["web"], "10.1.0.251"),
+    Service("shared", "bd", "blog_db", "blog", ["db"], "10.1.0.252"),
+    Service("shop", "sw", "shop_web", "shop", ["web"], "10.2.0.250"),
+    Service("shop", "sd", "shop_db", "shop", ["db", "MySQL"], "10.2.0.251"),
+    Service("shop", "sq", "shop_queue", "shop", ["queue"]),
+    Service("shop", "si", "shop_idle", "shop", ["idle"], "10.2.0.252"),
+    Service("apart", "x", "secret", "", [], "10.3.0.250"),
+    Endpoint("shared", SHOP, "shopweb", "shop_web.1.t", [], "sw", True),
+    Endpoint("shop", "10.2.0.2", "shopweb", "shop_web.1.t", [], "sw", True),
+    Endpoint("shared", BLOG, "blogweb", "blog_web.1.t", [], "bw", True),
+    Endpoint("shared", STRANGER, "byhand", "tool", ["helper"]),
+    Endpoint("shop", "10.2.0.3", "0123456789abcdefghijklmno", "shop_db.1.t", ["primary"], "sd", True),
+    Endpoint("shop", "10.2.0.4", "d2", "shop_db.2.t", [], "sd", False),
+    Endpoint("shop", "10.2.0.5", "q1", "shop_queue.1.t", [], "sq", True),
+    Endpoint("shop", "10.2.0.6", "q2", "x" * 64, [], "sq", True),
+    Admitted("shopweb", SHOP),
+]
+
+
+def zone_of(*more: Record) -> Zone:
+    zone = Zone()
+    for record in (*RECORDS, *more):
+        zone.take(record)
+    return zone
+
+
+def resolved(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = None) -> list[str] | int | None:
+    """Return the values, a code other than NOERROR, or None for a query that is forwarded."""
+    question = wire.read_question(dns.message.make_query(name, kind).to_wire())
+    asker = (zone or zone_of()).client(to)
+    assert asker is not None
+    decided = answers.decide(asker, question.name, question.kind)
+    if decided is None or decided.code:
+        return decided and decided.code
+    if decided.kind == wire.PTR:
+        return [str(dns.name.from_wire(value, 0)[0]) for value in decided.values]
+    return sorted(str(ip_address(value)) for value in decided.values)
+
+
+@pytest.mark.parametrize("behind", ["", ".shop_default"])
+@pytest.mark.parametrize(
+    ("name", "addresses"),
+    [
+        pytest.param("shop_db", ["10.2.0.251"], id="a service"),
+        pytest.param("mysql", ["10.2.0.251"], id="an alias"),
+        pytest.param("idle", ["10.2.0.252"], id="a service without a task"),
+        pytest.param("tasks.shop_db", ["10.2.0.3"], id="the tasks that serve"),
+        pytest.param("tasks.db", ["10.2.0.3"], id="the tasks of an alias"),
+        pytest.param("tasks.idle", [], id="no tasks"),
+        pytest.param("queue", ["10.2.0.5", "10.2.0.6"], id="dnsrr"),
+        pytest.param("shop_db.2.t", ["10.2.0.4"], id="a container that does not serve"),
+        pytest.param("0123456789ab", ["10.2.0.3"], id="a short id"),
+        pytest.param("primary", ["10.2.0.3"], id="a container's alias"),
+    ],
+)
+def test_names_mean_what_they_mean_with_docker(name: str, addresses: list[str], behind: str) -> None:
+    assert resolved(name + behind) == addresses
+    assert resolved(name + behind, "AAAA") == [f"fd00:2::{int(each.rpartition('.')[2]):x}" for each in addresses]
+
+
+def test_names_do_not_differ_by_case() -> None:
+    assert resolved("mySql.SHOP_default") == ["10.2.0.251"]
+    assert resolved("TOOL.a.shared") == [STRANGER]
+
+
+def test_a_client_gets_its_own_stacks_service_first() -> None:
+    assert resolved("db") == ["10.2.0.251"]
+    assert resolved("db", to=BLOG) == resolved("db.a.shared") == ["10.1.0.252"]
+    assert (resolved("web"), resolved("web", to=BLOG)) == (["10.1.0.250"], ["10.1.0.251"])
+    assert resolved("web", to=STRANGER) == ["10.1.0.250", "10.1.0.251"]
+
+
+def test_a_service_of_the_clients_stack_without_tasks_is_not_replaced_by_another_stacks() -> None:
+    zone = zone_of(Service("shop", "sd", "shop_db", "shop", ["db"]), Gone("shop", address="10.2.0.3"))
+    assert resolved("db", zone=zone) == []
+
+
+@pytest.mark.parametrize(("name", "kind"), [("tool", "AAAA"), ("db", "MX"), ("db", "HTTPS"), ("_sql._tcp.db", "SRV")])
+def test_a_name_that_exists_has_an_empty_answer_for_what_it_lacks(name: str, kind: str) -> None:
+    assert resolved(name, kind) == []
+
+
+@pytest.mark.parametrize("name", ["secret", "secret.apart", "db.apart", "tasks.tool", "tasks\\.db", "example.com", "."])
+def test_what_is_not_on_the_askers_networks_is_not_ours(name: str) -> None:
+    assert resolved(name) is None
+
+
+@pytest.mark.parametrize(
+    ("address", "answer"),
+    [
+        ("10.2.0.3", ["shop_db.1.t.shop_default."]),
+        ("fd00:2::3", ["shop_db.1.t.shop_default."]),
+        ("10.2.0.251", ["shop_db.shop_default."]),
+        ("10.2.0.6", ["q2.shop_default."]),
+        ("10.2.0.99", wire.NXDOMAIN),
+        ("10.3.0.250", None),
+        ("fd00:3::3", None),
+    ],
+)
+def test_an_address_leads_back_to_its_name(address: str, answer: list[str] | int | None) -> None:
+    assert resolved(str(dns.reversename.from_address(address)), "PTR") == answer
+
+
+def test_a_network_that_is_connected_later_counts_at_once_and_until_it_is_left() -> None:
+    zone = zone_of()
+    assert resolved("secret", zone=zone) is None
+    zone.take(Endpoint("apart", "10.3.0.2", "shopweb", "shop_web.1.t"))
+    assert resolved("secret", zone=zone) == ["10.3.0.250"]
+    zone.take(Gone("apart"))
+    assert resolved("secret", zone=zone) is None
+
+
+def test_a_container_that_the_managers_have_given_up_keeps_the_network_that_it_asks_from() -> None:
+    zone = zone_of(Gone("shared", address=BLOG))
+    assert resolved("db", to=BLOG, zone=zone) == ["10.1.0.252"]
+    assert zone.client("192.0.2.1") is None
+
+
+def test_tasks_with_one_host_name_come_and_go_at_a_cost_of_their_own() -> None:
+    def work(size: int) -> Callable[[], object]:
+        addresses = [str(ip_address("10.4.0.2") + n) for n in range(size)]
+        come = [Endpoint("big", each, each, each, ["same"], "s", True) for each in addresses]
+        go = [Gone("big", address=each) for each in reversed(addresses)]
+        return lambda: zone_of(Network("big", "big", "10.4.0.0/16"), *come, *go)
+
+    assert growth(work, (100, 1_000)) <= GROWTH_MAX

@@ -1,0 +1,33 @@
+"""When a source is too slow."""
+
+import pytest
+
+from pyswarm.worker.image_peers.speed import Speed, Speedometer, chunk_bytes
+
+
+@pytest.mark.parametrize(
+    ("count", "is_waiting", "found"),
+    [(500_000, False, Speed.FINE), (499_999, False, Speed.SLOW), (10, True, Speed.STARVED)],
+)
+def test_a_source_is_evaluated_every_five_seconds(count: int, is_waiting: bool, found: Speed) -> None:
+    meter = Speedometer()
+    assert [meter.after(1.0, count, is_waiting=is_waiting) for _ in range(10)] == [*[Speed.FINE] * 4, found] * 2
+
+
+def test_one_that_only_waits_is_given_up_after_half_a_minute() -> None:
+    meter = Speedometer()
+    assert [meter.after(1.0, 0, is_waiting=True) for _ in range(30)].index(Speed.STALLED) == 29
+
+
+@pytest.mark.parametrize(
+    ("own", "to_all", "found"),
+    [(250_000, 500_000, Speed.FINE), (250_000, 400_000, Speed.SLOW), (100_000, 10**8, Speed.SLOW)],
+)
+def test_what_a_source_sends_to_others_counts_unless_little_is_left(own: int, to_all: int, found: Speed) -> None:
+    meter = Speedometer()
+    verdicts = [meter.after(1.0, own, is_waiting=False, sent_to_all=10**12 + n * to_all) for n in range(10)]
+    assert verdicts[-1] is found
+
+
+def test_chunks_are_small_on_a_slow_link_and_large_on_a_fast_one() -> None:
+    assert [chunk_bytes(0, 0), chunk_bytes(10**6, 10), chunk_bytes(10**7, 1)] == [1 << 16, 1 << 16, 2_500_000]

@@ -1,0 +1,97 @@
+"""The data path description that a node reports."""
+
+import base64
+import errno
+from collections.abc import Iterator
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+from lib.network.peer_nodes import Node, nodes_on_a_switch
+
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.datapath import describe, keys
+from pyswarm.worker.network.datapath.describe import data_path_of
+from pyswarm.worker.network.kernel.routes import ROUTED_MAX, Route, foreign_networks
+
+
+@pytest.fixture(scope="module")
+def paths(tmp_path_factory: pytest.TempPathFactory) -> NodePaths:
+    return NodePaths(tmp_path_factory.mktemp("describe"))
+
+
+@pytest.fixture(scope="module")
+def node(paths: NodePaths) -> Iterator[Node]:
+    with nodes_on_a_switch(paths.root, 1) as (_, made):
+        made.batch(
+            "link set uplink mtu 1400",
+            "route add 10.0.16.0/20 via 10.9.0.2",
+            "link add pyswarm0 up type bridge",
+            "address add 172.30.0.1/16 dev pyswarm0",
+        )
+        yield made
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize(
+    ("address", "towards", "found", "mtu"),
+    [
+        pytest.param("", "10.9.0.2:2377", "10.9.0.1", 1400, id="the source towards a manager"),
+        pytest.param("", "[fd09::2]:2377", "fd09::1", 1400, id="the same over IPv6"),
+        pytest.param("fd09:0::1", "10.9.0.2:2377", "fd09::1", 1400, id="the one that was named"),
+        pytest.param("10.9.0.1:2377", "", "10.9.0.1", 1400, id="without its port"),
+        pytest.param("127.0.0.1", "", "127.0.0.1", 1500, id="the loopback says nothing of links"),
+        pytest.param("", "10.10.0.1:2377", "", 1500, id="none without a route"),
+        pytest.param("", "", "", 1500, id="none without a manager"),
+    ],
+)
+def test_a_nodes_address_and_mtu(node: Node, paths: NodePaths, address: str, towards: str, found: str, mtu: int):
+    described = node.run(lambda: data_path_of(paths, address=address, towards=towards))
+    assert (described.address, described.mtu) == (found, mtu)
+
+
+@pytest.mark.kernel
+def test_a_node_reports_which_networks_it_has_routes_to_so_that_no_subnet_hides_them(node: Node, paths: NodePaths):
+    assert node.run(lambda: data_path_of(paths, address="", towards="")).routed == ("10.0.16.0/20", "10.9.0.0/24")
+
+
+def test_of_too_many_routes_the_widest_are_reported():
+    found = [Route("eth0", IPv4Network(f"10.1.{2 * n}.0/24")) for n in range(100)]
+    described = foreign_networks([*found, Route("vpn", IPv4Network("10.200.0.0/16"))])
+    assert len(described) == ROUTED_MAX
+    assert described[-1] == IPv4Network("10.200.0.0/16")
+
+
+@pytest.mark.kernel
+def test_trying_the_kernel_leaves_nothing(node: Node, tmp_path: Path):
+    before = node.ip("link"), node.nft("list ruleset")
+    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="", towards=""))
+    assert (described.has_overlay, described.lacks) == (True, "")
+    assert (node.ip("link"), node.nft("list ruleset")) == before
+    assert list(NodePaths(tmp_path).run.iterdir()) == []
+
+
+@pytest.mark.kernel
+def test_a_kernel_without_vxlan_is_described_as_such(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    def refuse() -> None:
+        raise OSError(errno.EOPNOTSUPP, "Unknown device type")
+
+    monkeypatch.setattr(describe, "_make_tunnel", refuse)
+    described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="10.9.0.1", towards=""))
+    assert (described.has_overlay, described.has_mesh, described.public_key) == (False, False, "")
+    assert described.lacks == "the kernel has no VXLAN"
+
+
+def test_the_key_is_made_once_and_for_root_alone(tmp_path: Path):
+    paths = NodePaths(tmp_path)
+    key = keys.private_key(paths)
+    assert keys.private_key(paths) == key != keys.private_key(NodePaths(tmp_path / "other"))
+    assert [(file.name, file.stat().st_mode & 0o777) for file in paths.worker.iterdir()] == [("wireguard.key", 0o600)]
+    assert len(base64.b64decode(keys.public_key(key))) == keys.KEY_BYTES
+
+
+def test_a_damaged_key_is_replaced(tmp_path: Path):
+    paths = NodePaths(tmp_path)
+    keys.private_key(paths)
+    keys.key_file(paths).write_bytes(b"torn")
+    assert len(keys.private_key(paths)) == keys.KEY_BYTES

@@ -1,0 +1,149 @@
+"""Two nodes probe each other through real tunnels, over a switch that drops what a test selects."""
+
+import struct
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from lib.builders import FakeClock
+from lib.network.peer_nodes import PORT, Node, nodes_on_a_switch, peer, views_of
+
+from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Share
+from pyswarm.proto.model.networks import MTU_OPTION, DataPath
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.datapath import probes
+from pyswarm.worker.network.datapath.prober import DataPathProber
+from pyswarm.worker.network.datapath.probes import Kind, Probe
+from pyswarm.worker.network.datapath.taps import tap
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.rtnetlink import RtnetlinkSocket
+from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd
+from pyswarm.worker.network.tunnel_addressing import MESH_VNI, OVERLAY_VNI
+from pyswarm.worker.network.views import NetworkUpdate, Views, apply_updates
+
+pytestmark = pytest.mark.kernel
+
+PEERS = (peer(1), peer(2))
+
+
+class Pair:
+    """The probers of nodes 1 and 2, on their own clock."""
+
+    def __init__(self, nodes: list[Node], paths: list[NodePaths]) -> None:
+        self.nodes, self.paths, self.clock = nodes, paths, FakeClock()
+        self.probers = [
+            DataPathProber(at, DataPath(own.address, 1500), clock=self.clock)
+            for at, own in zip(paths, PEERS, strict=True)
+        ]
+
+    def set_views(self, views: Callable[[int], Views]) -> None:
+        for number, (node, prober) in enumerate(zip(self.nodes, self.probers, strict=True), start=1):
+            node.do(prober.converge(views(number)))
+
+    def problems_after(self, seconds: int) -> list[list[str]]:
+        for _ in range(seconds):
+            self.clock.advance(1)
+            for node, prober in zip(self.nodes, self.probers, strict=True):
+                node.do(prober.tick())
+        return [[problem.what for problem in prober.problems()] for prober in self.probers]
+
+    def lose(self, match: str) -> None:
+        """Have node 2 lose such packets as they arrive."""
+        chain = f"type filter hook prerouting priority raw; udp dport {PORT} {match} drop;"
+        self.nodes[1].nft(f"add table ip loss; add chain ip loss in {{ {chain} }}")
+
+    def offloads(self) -> bool:
+        found = namespaces.within(self.paths[0].overlay_namespace, lambda: tap(OVERLAY_VNI))
+        assert found is not None
+        found.close()
+        return found.offloads
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+    with nodes_on_a_switch(tmp_path_factory.mktemp("lookout"), 2) as made:
+        yield made[1:]
+
+
+@pytest.fixture
+def pair(nodes: list[Node], tmp_path: Path) -> Iterator[Pair]:
+    made = Pair(nodes, [NodePaths(tmp_path / own.hostname) for own in PEERS])
+    tunnels = [_tunnels(made, index) for index in (0, 1)]
+    made.set_views(lambda number: views_of(number, *PEERS))
+    yield made
+    nodes[1].nft("flush ruleset")
+    for node, prober, paths, (sockets, devices) in zip(nodes, made.probers, made.paths, tunnels, strict=True):
+        node.do(prober.close())
+        for device in devices:
+            device.remove()
+        for rtnl in sockets:
+            rtnl.close()
+        namespaces.remove(paths.overlay_namespace)
+
+
+def _tunnels(pair: Pair, index: int) -> tuple[list[RtnetlinkSocket], list[Tunnel]]:
+    namespace = pair.paths[index].overlay_namespace
+    machine, overlay = pair.nodes[index].run(RtnetlinkSocket), namespaces.create_and_run(namespace, RtnetlinkSocket)
+    devices = [Tunnel("vx0", OVERLAY_VNI, overlay, made_at=(machine, namespace)), Tunnel("pswmesh", MESH_VNI, machine)]
+    for device in devices:
+        device.converge(TunnelEnd(index + 1, PEERS[index].address, PORT, 1450), PEERS)
+    return [machine, overlay], devices
+
+
+def test_an_open_path_is_no_problem_and_takes_no_port(pair: Pair):
+    assert pair.problems_after(40) == [[], []]
+    assert pair.nodes[0].run(Path("/proc/thread-self/net/udp").read_text).count("\n") == 2, "a heading, the tunnels"
+
+
+def test_a_blocked_port_is_named_with_who_does_not_hear_whom(pair: Pair):
+    pair.lose("")
+    assert pair.problems_after(15) == [[], []]
+    assert pair.problems_after(15) == [["n2 does not hear n1 on udp 4789"]] * 2
+    assert "--data-path-port" in pair.probers[0].problems()[0].remedy
+    pair.nodes[1].nft("flush ruleset")
+    assert pair.problems_after(4) == [[], []]
+
+
+def test_a_path_for_small_packets_only_is_reported_until_the_network_has_a_lower_mtu(pair: Pair):
+    pair.lose("ip length > 1400")
+    lost = "only small packets pass from n1 to n2 on udp 4789: those of 1450 bytes are lost"
+    assert pair.problems_after(25) == [[lost], []]
+    assert MTU_OPTION in pair.probers[0].problems()[0].remedy
+    pair.set_views(lambda number: views_of(number, *PEERS, mtu=1350))
+    assert pair.problems_after(25) == [[], []]
+
+
+def test_offload_is_switched_off_where_the_card_corrupts_checksums_and_that_is_reported(pair: Pair):
+    """Such a card leaves in the packet what the kernel has put there for it to begin with."""
+    (unfinished,) = struct.unpack_from("!H", probes.encode(Probe(Kind.OFFLOADED, 1, 2)), 10 + 40)
+    pair.lose(f"@th,{(16 + 40) * 8},16 {unfinished}")
+    (message,), of_other = pair.problems_after(30)
+    assert message.startswith("n1 computes the checksums of packets in tunnels itself (vx0)")
+    assert of_other == []
+    assert not pair.offloads()
+
+
+def test_offload_is_switched_on_again_where_that_does_not_help(pair: Pair):
+    pair.lose(f"@th,{(16 + 42 + 13) * 8},16 {Kind.OFFLOADED << 8}")
+    spoilt = "packets from n1 to n2 on udp 4789 arrive with wrong checksums, or not at all"
+    assert pair.problems_after(70) == [[spoilt], []]
+    assert pair.offloads()
+
+
+def test_nodes_probe_each_other_through_the_mesh_but_not_one_that_is_down(pair: Pair):
+    mesh = MeshNews(True, (Share("tcp", 80, 2, tasks=1),), (*PEERS, peer(3, is_down=True)))
+    pair.set_views(
+        lambda number: apply_updates(Views(), [NetworkUpdate(True, OwnPlace(number, PORT, True), mesh=(mesh,))])[0]
+    )
+    assert pair.problems_after(30) == [[], []]
+    pair.lose("")
+    assert pair.problems_after(35) == [["n2 does not hear n1 on udp 4789"]] * 2
+
+
+def test_a_recreated_tunnel_is_probed_again(pair: Pair):
+    pair.problems_after(3)
+    pair.nodes[0].ip("link", "del", "vx0", namespace=pair.paths[0].overlay_namespace)
+    assert pair.problems_after(60) == [[], ["n2 does not hear n1 on udp 4789"]]
+    for rtnl in _tunnels(pair, 0)[0]:
+        rtnl.close()
+    assert pair.problems_after(5) == [[], []]

@@ -1,0 +1,109 @@
+"""Which subnets, addresses and ports standalone containers get, and which specs are rejected."""
+
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, PermissionDenied, ResourceExhausted, SwarmError
+from pyswarm.proto.model.networks import NetworkSpec, Subnet
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec, PortBinding
+from pyswarm.worker.standalone.networks import ports, validation
+from pyswarm.worker.standalone.networks.catalogue import Catalogue
+from pyswarm.worker.standalone.networks.subnets import address_on, allocate_subnets
+
+ID = "ab" * 32
+
+
+def test_a_chosen_subnet_passes_over_other_networks_and_the_machines_routes() -> None:
+    taken, routed = {IPv4Network("172.18.4.0/24"): "other"}, [IPv4Network("172.19.0.0/16")]
+    assert allocate_subnets(NetworkSpec("n", ipv6=True), ID, taken=dict(taken), routed=routed) == (
+        Subnet("172.20.0.0/16", gateway="172.20.0.1"),
+        Subnet("fdab:abab:abab::/64", gateway="fdab:abab:abab::1"),
+    )
+    with pytest.raises(ResourceExhausted, match="fully subnetted"):
+        allocate_subnets(
+            NetworkSpec("n"), ID, taken={}, routed=[IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16")]
+        )
+
+
+def test_a_named_subnet_may_lie_within_a_route_and_never_hides_one() -> None:
+    spec = NetworkSpec("n", subnets=(Subnet("10.5.0.0/16"),))
+    assert allocate_subnets(spec, ID, taken={}, routed=[IPv4Network("10.0.0.0/8")])[0].gateway == "10.5.0.1"
+    with pytest.raises(PermissionDenied, match="Pool overlaps"):
+        allocate_subnets(spec, ID, taken={}, routed=[IPv4Network("10.5.1.0/24")])
+
+
+def test_addresses_come_from_the_range_and_named_ones_from_all_of_the_subnet() -> None:
+    first = Subnet("10.0.0.0/24", "10.0.0.0/30", "10.0.0.1", {"printer": "10.0.0.2"})
+    network = Network(ID, spec=NetworkSpec("n"), subnets=(first, Subnet("fd00::/64")))
+    assert address_on(network, OwnEndpoint(), ()) == "10.0.0.3"
+    assert address_on(network, OwnEndpoint(address6="fd00::10"), ()) == "10.0.0.16"
+    refused = (
+        (OwnEndpoint(), "no available IPv4 addresses"),
+        (OwnEndpoint(address="10.0.0.2"), "Address already in use"),
+        (OwnEndpoint(address="10.0.0.255"), "does not belong"),
+        (OwnEndpoint(address="10.0.0.10", address6="fd00::10"), "is not supported"),
+    )
+    for endpoint, words in refused:
+        with pytest.raises(SwarmError, match=words):
+            address_on(network, endpoint, {"10.0.0.3"})
+
+
+def chosen(*wished: PortBinding, taken: tuple[tuple[str, str, int], ...] = (), has_ipv6: bool = False) -> list[str]:
+    chooser = ports.PortChooser(taken, lambda *_: "", next_free=ports.FREE_PORTS[-1])
+    found = chooser.choose(ports.requested_ports(OwnSpec(ports=wished), ()), default_address="", has_ipv6=has_ipv6)
+    return [f"{port.host_address} {port.host_port}>{port.target_port}" for port in found]
+
+
+def test_free_ports_are_given_in_turn_and_leave_named_ones_alone() -> None:
+    wished = PortBinding("", 1), PortBinding("", 2), PortBinding("", 3, "", 32768)
+    assert chosen(*wished) == ["0.0.0.0 32768>3", "0.0.0.0 60999>1", "0.0.0.0 32769>2"]
+
+
+def test_a_port_has_one_holder_for_each_address_and_protocol() -> None:
+    taken = (("tcp", "127.0.0.1", 80), ("udp", "0.0.0.0", 80))
+    assert chosen(PortBinding("tcp", 1, "127.0.0.2", 80), taken=taken) == ["127.0.0.2 80>1"]
+    with pytest.raises(AlreadyExists, match=r"Bind for 0\.0\.0\.0:80 failed: port is already allocated"):
+        chosen(PortBinding("tcp", 1, "", 80), taken=taken)
+
+
+def test_ports_are_open_for_ipv6_where_the_container_has_it() -> None:
+    assert chosen(PortBinding("", 1, "", 80), has_ipv6=True) == ["0.0.0.0 80>1", ":: 80>1"]
+    assert chosen(PortBinding("", 1, "0.0.0.0", 80), PortBinding("", 1, "::", 80)) == ["0.0.0.0 80>1"]
+    with pytest.raises(InvalidArgument, match="has no IPv6"):
+        chosen(PortBinding("", 1, "::", 80))
+
+
+@pytest.mark.parametrize(
+    ("asked", "words"),
+    [
+        ({"ports": (PortBinding("tcp; flush ruleset", 80),)}, "invalid port"),
+        ({"ports": (PortBinding("tcp", 80, "", 9, 8),)}, "invalid port"),
+        ({"ports": (PortBinding("tcp", 80, "fd00::1%a }"),)}, "invalid IP address"),
+        ({"exposed_ports": ("70000/tcp",), "publish_all": True}, "invalid port"),
+        ({"endpoints": (OwnEndpoint("n", address="fd00::1"),)}, "invalid IPv4"),
+        ({"endpoints": (OwnEndpoint("n", hardware_address="01:00:00:00:00:01"),)}, "invalid MAC"),
+        ({"endpoints": (OwnEndpoint("n", links=("a:b\nc",)),)}, "no name"),
+        ({"endpoints": (OwnEndpoint("container:a"),), "publish_all": True}, "conflicting options"),
+    ],
+)
+def test_what_cannot_be_is_refused_at_create(asked: dict[str, Any], words: str) -> None:
+    spec = OwnSpec(**asked)
+    with pytest.raises(InvalidArgument, match=words):
+        _ = validation.endpoints_of(spec), ports.requested_ports(spec, ())
+
+
+async def test_networks_outlast_their_worker_and_avoid_the_clusters(tmp_path: Path) -> None:
+    first = Catalogue(tmp_path / "networks", "")
+    of_cluster = [Network("c", spec=NetworkSpec("wide"), subnets=(Subnet("172.16.0.0/12"),))]
+    (kept, _), (gone, _) = [await first.create(NetworkSpec(name), of_cluster) for name in ("kept", "gone")]
+    assert kept.subnets[0].subnet.startswith("192.168.")
+    await first.remove(gone)
+    with pytest.raises(AlreadyExists):
+        await first.create(NetworkSpec("wide"), of_cluster)
+    second = Catalogue(tmp_path / "networks", "")
+    assert [each.spec.name for each in second.all()] == ["bridge", "host", "kept", "none"]
+    assert second.find(kept.id[:12]) == kept

@@ -1,0 +1,74 @@
+"""Valid names and specs of standalone containers, and the runtime configuration built from them."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from lib.standalone_containers import a_spec
+
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec
+from pyswarm.proto.model.spec import HealthConfig, SecretReference
+from pyswarm.worker.standalone.config import hostname_of, hosts_of, runtime_config
+from pyswarm.worker.standalone.names import checked_name, generate_name
+from pyswarm.worker.standalone.validation import validate
+
+
+@pytest.mark.parametrize("name", ["a", "-ab", "a b", "a/b", "//ab", "ab\n", "äb", "a" * 256])
+def test_a_name_against_dockers_rule_is_refused(name: str):
+    with pytest.raises(InvalidArgument, match=r"^Invalid container name"):
+        checked_name(name)
+
+
+@given(st.binary(min_size=32, max_size=32))
+def test_a_generated_name_is_valid_and_free(id: bytes):
+    first = generate_name(id.hex(), ())
+    second = generate_name(id.hex(), {first})
+    assert checked_name(first) == first != second == checked_name(second)
+
+
+@pytest.mark.parametrize(
+    ("spec", "words"),
+    [
+        (a_spec(restart="sometimes"), "invalid restart policy 'sometimes'"),
+        (a_spec(restart="always:3"), "maximum retry count cannot be used with restart policy 'always'"),
+        (a_spec(restart="on-failure:-1"), "maximum retry count cannot be negative"),
+        (a_spec(restart="always", auto_remove=True), "can't create 'AutoRemove' container with restart policy"),
+        (a_spec(volumes_from=("web:rx",)), "invalid mode: rx"),
+        (a_spec(container={"secrets": (SecretReference(secret_name="s"),)}), "secrets are for services alone"),
+        (a_spec(container={"hostname": "{{.Task.ID}}"}), "is no hostname"),
+        (a_spec(container={"env": ("=x",)}), "has no name"),
+    ],
+)
+def test_what_cannot_be_had_is_refused_by_name(spec: OwnSpec, words: str):
+    with pytest.raises(InvalidArgument, match=words):
+        validate(spec)
+
+
+def test_what_docker_lets_a_container_have_and_no_task_is_taken():
+    off = HealthConfig(test=("NONE",), retries=3)
+    spec = a_spec(container={"env": ("F={{.Json}}", "UNSET"), "stop_grace_period_seconds": -1, "healthcheck": off})
+    validate(spec)
+    assert runtime_config(spec, "h").env == ["F={{.Json}}", "UNSET"]
+
+
+def test_no_label_makes_it_a_tasks_container():
+    assert runtime_config(a_spec(container={"labels": {"pyswarm.task": "t", "a": "b"}}), "h").labels == {"a": "b"}
+
+
+@pytest.mark.parametrize(
+    ("spec", "of_owner", "hostname"),
+    [
+        (a_spec(), "", "0123456789ab"),
+        (a_spec(endpoints=(OwnEndpoint("host"),)), "", "node"),
+        (a_spec(endpoints=(OwnEndpoint("container:x"),)), "owner", "owner"),
+        (a_spec(container={"hostname": "mine"}), "", "mine"),
+    ],
+)
+def test_its_hostname_is_that_of_whose_network_it_has(spec: OwnSpec, of_owner: str, hostname: str):
+    assert hostname_of("0123456789abcdef", spec, of_node="node", of_owner=of_owner) == hostname
+
+
+def test_its_hostname_and_the_nodes_name_resolve_to_the_addresses_of_this_run():
+    spec = a_spec(container={"extra_hosts": ("node:host-gateway", "six:::1")})
+    assert hosts_of(spec, "h", address="10.0.0.2", gateway="10.0.0.1") == ["node:10.0.0.1", "six:::1", "h:10.0.0.2"]
+    assert hosts_of(spec, "h", address="", gateway="") == ["six:::1"]

@@ -1,0 +1,43 @@
+"""The advertise address must lead to this machine."""
+
+import socket
+
+import pytest
+from lib.ports import free_port
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.worker.supervisor import advertise_check
+from pyswarm.worker.supervisor.advertise_check import check_reachable
+
+
+async def test_an_address_of_this_machine_is_not_looked_into(monkeypatch: pytest.MonkeyPatch):
+    async def heard_at(address: str, port: int) -> bytes:
+        raise AssertionError("it was asked")
+
+    monkeypatch.setattr(advertise_check, "_read_from", heard_at)
+    for address in ("127.0.0.1", "127.0.0.7", "::1", ""):
+        await check_reachable(address)
+
+
+async def test_a_translated_address_is_one_at_which_this_machine_hears_itself(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(advertise_check, "_is_local", lambda address: False)
+    await check_reachable("127.0.0.1", port=free_port())
+
+
+async def test_an_address_with_another_listener_or_none_is_refused(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(advertise_check, "_is_local", lambda address: False)
+    for heard in (b"", b"somebody else"):
+
+        async def heard_at(address: str, port: int, heard: bytes = heard) -> bytes:
+            return heard
+
+        monkeypatch.setattr(advertise_check, "_read_from", heard_at)
+        with pytest.raises(FailedPrecondition, match=r"no address 127\.0\.0\.1") as refused:
+            await check_reachable("127.0.0.1", port=free_port())
+        assert "ip address" in refused.value.remedy
+
+
+async def test_a_port_in_use_is_left_for_the_manager_to_report(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(advertise_check, "_is_local", lambda address: False)
+    with socket.create_server(("0.0.0.0", 0)) as taken:
+        await check_reachable("127.0.0.1", port=taken.getsockname()[1])

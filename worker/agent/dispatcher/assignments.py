@@ -1,0 +1,138 @@
+"""Parse assignment messages: this node's tasks and their dependencies.
+
+During a cluster upgrade, managers may request something that this node does not know yet, such as a new mount type.
+Only that task is rejected; all others run.
+
+Older managers have no `Assignment` message: they list tasks, secrets and configs in separate fields.
+"""
+
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from msgspec import Struct
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.codec.messages import check_understood, from_message
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.network_views import MeshNews, NetworkNews, OwnPlace
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.spec import PortConfig, TaskSpec
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.network.views import NetworkUpdate
+from pyswarm.worker.secrets.files import Template
+
+log = get_logger(__name__)
+
+SPEC_CACHE_SIZE = 256
+"""How many task specs are cached for further tasks of the same service."""
+
+KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_by_name["what"].fields)
+"""The assignment kinds that this node supports; it announces them when it opens a session."""
+
+
+def _content(payload: pb.Payload) -> bytes:
+    return Template(payload.data) if payload.is_template else payload.data
+
+
+DEPENDENCY_PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
+    "payload": _content,
+    "volume": lambda kept: kept.service,
+    "image": lambda told: told,
+}
+"""The parser of each kind that is stored by id. `Agent` passes the result to that kind's store."""
+
+_NETWORK_KINDS: Final = ("place", "network", "mesh")
+"""The kinds that update the node's network; each depends on those before it."""
+
+
+class AssignmentUpdate(Struct, frozen=True):
+    """The content of one assignments message. `unread` maps the id of each unparsable task to the reason."""
+
+    is_complete: bool
+    """Whatever is not in this update must be removed."""
+    tasks: tuple[Accepted, ...] = ()
+    unread: Mapping[str, str] = {}
+    needs: Mapping[str, Mapping[str, object]] = {}
+    """By kind and id."""
+    withdrawn: tuple[tuple[str, str], ...] = ()
+    """Kind and id, in removal order: dependencies come after their tasks."""
+    networks: NetworkUpdate = NetworkUpdate()
+
+
+def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
+    tasks: list[Accepted] = []
+    unread: dict[str, str] = {}
+    needs: dict[str, dict[str, object]] = {kind: {} for kind in DEPENDENCY_PARSERS}
+    network_updates: dict[str, list[Any]] = {kind: [] for kind in _NETWORK_KINDS}
+    for kind, item in _assigned(message):
+        if kind == "task":
+            try:
+                tasks.append(_accepted(item))
+            except InvalidArgument as error:
+                unread[item.task.id] = f"{error.message}: this node runs an older version than the managers"
+        elif kind in network_updates:
+            network_updates[kind].append(item)
+        else:
+            needs[kind][item.id] = DEPENDENCY_PARSERS[kind](item)
+    is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn(message))
+    return AssignmentUpdate(
+        is_complete=is_complete,
+        tasks=tuple(tasks),
+        unread=unread,
+        needs=needs,
+        withdrawn=withdrawn,
+        networks=NetworkUpdate(
+            is_complete=is_complete,
+            place=from_message(network_updates["place"][-1], OwnPlace) if network_updates["place"] else None,
+            networks=tuple(from_message(each, NetworkNews) for each in network_updates["network"]),
+            mesh=tuple(from_message(each, MeshNews) for each in network_updates["mesh"]),
+            gone_networks=tuple(id for kind, id in withdrawn if kind == "network"),
+            is_mesh_gone=any(kind == "mesh" for kind, _ in withdrawn),
+        ),
+    )
+
+
+def _assigned(message: pb.AssignmentsMessage) -> Iterator[tuple[str, Any]]:
+    """Yield everything that is assigned with its kind."""
+    yield from (("payload", payload) for payload in message.payloads)
+    yield from (("task", task) for task in message.update)
+    for assignment in map(_unpacked, message.assigned):
+        kind = assignment.WhichOneof("what")
+        if kind is None:
+            # Managers send only kinds that this node announced. Tasks that need it are rejected for their spec.
+            log.error("ignoring an assignment of a kind that this version does not support")
+        else:
+            yield kind, getattr(assignment, kind)
+
+
+def _unpacked(assignment: pb.Assignment) -> pb.Assignment:
+    return pb.Assignment.FromString(zlib.decompress(assignment.packed)) if assignment.packed else assignment
+
+
+def _withdrawn(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]]:
+    yield from (("task", id) for id in message.remove_task_ids)
+    yield from (("payload", id) for id in message.remove_payload_ids)
+    yield from ((gone.kind, gone.id) for gone in message.withdrawn)
+
+
+def _accepted(update: pb.TaskAssignment) -> Accepted:
+    task = from_message(update.task, Task)
+    return Accepted(
+        task=task,
+        spec=_spec(update.spec.SerializeToString()),
+        ports=tuple(from_message(port, PortConfig) for port in update.ports),
+        service_name=update.service_name,
+        status=task.status,
+    )
+
+
+@lru_cache(maxsize=SPEC_CACHE_SIZE)
+def _spec(encoded: bytes) -> TaskSpec:
+    """Parse a spec, once for all tasks of a service."""
+    spec = types_pb2.TaskSpec.FromString(encoded)
+    check_understood(spec)
+    return from_message(spec, TaskSpec)

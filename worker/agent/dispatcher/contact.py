@@ -1,0 +1,67 @@
+"""Track whether this node is connected to its managers, and why not.
+
+Users would miss a reason that is only in this daemon's log, so a lasting one is sent to pyswarmd for `pyswarm info`.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+
+log = get_logger(__name__)
+
+LASTING_SECONDS = 3.0
+"""A short outage or a leader change is not reported."""
+
+REPEAT_SECONDS = 60.0
+"""How often an ongoing problem is reported again: a restarted pyswarmd does not know it."""
+
+ReportProblem = Callable[[SwarmError | None], Awaitable[object]]
+"""Report why this node cannot reach its managers, or None once it can."""
+
+
+class Contact:
+    def __init__(self) -> None:
+        self.is_made = asyncio.Event()
+        """Set while there is a session."""
+        self.is_duplicate = False
+        """Whether the managers refuse this machine because another one is this node."""
+        self._problem: SwarmError | None = None
+        self._failed = asyncio.Event()
+
+    def made(self) -> None:
+        self._problem = None
+        self.is_made.set()
+
+    def failed(self, reason: SwarmError, **where: object) -> None:
+        """Record that there is no session. The reason is logged if it has changed."""
+        self.is_made.clear()
+        if self._problem is None or self._problem.message != reason.message:
+            log.warning("no contact with the managers", reason=reason.message, **where)
+        self._problem = reason
+        self._failed.set()
+
+    async def run(self, report: ReportProblem) -> None:
+        """Report lasting problems until cancelled."""
+        while True:
+            await self._failed.wait()
+            if await self._is_made_within(LASTING_SECONDS):
+                self._failed.clear()
+                continue
+            last_message, repeat_at, now = "", 0.0, asyncio.get_running_loop().time
+            while (problem := self._problem) is not None:
+                if problem.message != last_message or now() >= repeat_at:
+                    last_message, repeat_at = problem.message, now() + REPEAT_SECONDS
+                    await report(problem)
+                if await self._is_made_within(LASTING_SECONDS):
+                    break
+            self._failed.clear()
+            await report(None)
+
+    async def _is_made_within(self, seconds: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.is_made.wait()
+        return self.is_made.is_set()

@@ -1,0 +1,56 @@
+"""Report network state within one session: receipts for applied updates, and connectivity problems.
+
+Neither is sent unless the managers request it, which older ones never do. Neither blocks tasks or heartbeats.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.agent.dispatcher.stream import SessionStream
+
+POLL_SECONDS = 1.0
+"""How often the node's network problems are checked for changes."""
+
+GetProblems = Callable[[], tuple[NetworkTrouble, ...]]
+
+
+class NetworkReporter:
+    def __init__(
+        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], troubles: GetProblems | None
+    ) -> None:
+        """`in_force` returns once all updates that the agent has received are applied."""
+        self._stream = stream
+        self._in_force = in_force
+        self._problems = troubles
+        self._pending_receipt = 0
+        """The sequence number of the latest assignments that still need a receipt."""
+
+    def on_assignments(self, group: asyncio.TaskGroup, *, has_place: bool, receipt: int) -> None:
+        """The agent has taken assignments; `receipt` is their number if one is wanted. `group` is the session's."""
+        if receipt:
+            if not self._pending_receipt:
+                group.create_task(self._send_receipts(), name="receipts")
+            self._pending_receipt = receipt
+        if has_place and self._problems is not None:
+            troubles, self._problems = self._problems, None
+            group.create_task(self._report_problems(troubles), name="troubles")
+
+    async def _send_receipts(self) -> None:
+        while sequence := self._pending_receipt:
+            await self._in_force()
+            self._stream.send_one_way(pb.SessionRequest(receipt=pb.Receipt(sequence=sequence)))
+            if self._pending_receipt == sequence:
+                self._pending_receipt = 0
+
+    async def _report_problems(self, problems: GetProblems) -> None:
+        reported = None
+        while True:
+            if (current := problems()) != reported:
+                reported = current
+                message = pb.NetworkTroubles(troubles=[to_message(each, types_pb2.NetworkTrouble) for each in current])
+                self._stream.send_one_way(pb.SessionRequest(troubles=message))
+            await asyncio.sleep(POLL_SECONDS)

@@ -1,0 +1,433 @@
+"""The agent's dispatcher session: one at a time, reopened whenever it ends.
+
+A session carries heartbeats at the period that the managers set, the assignment stream, and status reports, which count
+as heartbeats. Any failure ends the session; the next one starts with all statuses and a COMPLETE set, so nothing
+depends on lost messages. The timeouts are defined in `common/heartbeat_timing.py`.
+
+The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat. A
+machine that is rejected as a clone of another node drops the tasks that it found on its disk.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import grpc.aio
+from msgspec.structs import replace
+
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock, JumpDetector
+from pyswarm.common.dedicated_task import run_in_dedicated_task
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.heartbeat_timing import (
+    ANNOUNCEMENT_SECONDS,
+    DUPLICATE_BACKOFF,
+    QUEUED_TIMEOUT_SECONDS,
+    REFUSED_BACKOFF,
+    STALL_CHECK_SECONDS,
+    STALL_SECONDS,
+    heartbeat_timeout_seconds,
+    is_prompt,
+    reconnect_backoff,
+    session_open_seconds,
+    session_reopen_seconds,
+)
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.instance import Instance
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.objects import NodeDescription, TaskStatus
+from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
+from pyswarm.worker.agent.agent import Agent
+from pyswarm.worker.agent.dispatcher.assignments import KINDS, read_assignments
+from pyswarm.worker.agent.dispatcher.contact import Contact
+from pyswarm.worker.agent.dispatcher.network_reporter import GetProblems, NetworkReporter
+from pyswarm.worker.agent.dispatcher.reporter import Reporter
+from pyswarm.worker.agent.dispatcher.stream import SessionEnded, SessionStream
+
+log = get_logger(__name__)
+
+RPC_SECONDS = 5.0
+
+REPORT_INTERVAL_SECONDS_MAX = 2.0
+"""After a report, the next waits as long as the managers took to respond, up to this limit, or as long as they request:
+when thousands of agents report at once, each sends larger batches.
+"""
+
+REPORT_SECONDS = 60.0
+"""How long the managers may take to commit reports. Their disk may be slow, and heartbeats already detect a dead
+connection. A new session would only report everything again.
+"""
+
+CONDITIONS_POLL_SECONDS = 0.5
+"""How soon a change of the node's conditions is noticed."""
+
+TIME_REPORT_INTERVAL_SECONDS = 30.0
+"""How often the leader is sent this machine's time while the clock does not jump: it may drift."""
+
+RECONNECT_SECONDS = 5.0
+"""For this long after a session, the next one is tried regardless of `may_try`. If only this machine's clock is wrong,
+the open connection still works, whereas a new one would not.
+"""
+
+T = TypeVar("T")
+
+OnMessage = Callable[[pb.SessionMessage], Awaitable[None]]
+
+
+async def _at_once() -> None:
+    """Nothing is to be waited for."""
+
+
+class Sessions:
+    """Opens sessions until cancelled, or until the node leaves."""
+
+    def __init__(
+        self,
+        *,
+        pool: ManagerPool,
+        agent: Agent,
+        reporter: Reporter,
+        entropy: Entropy,
+        describe: Callable[[], NodeDescription],
+        addr: str,
+        on_message: OnMessage,
+        contact: Contact,
+        may_try: Callable[[], Awaitable[None]] = _at_once,
+        troubles: GetProblems | None = None,
+        layers_port: int = 0,
+        conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
+        instance: Instance | None = None,
+        clock: Clock = SYSTEM_CLOCK,
+    ) -> None:
+        """`may_try` returns when it makes sense to open a session. `conditions` is called often and must not block."""
+        self._clock = clock
+        self._jumps = JumpDetector(clock)
+        self._time_sent_at = 0.0
+        self._instance = instance
+        self._previous_session = ("", 0)
+        """Its id, and how many heartbeats and reports were sent in it."""
+        self._conditions = conditions
+        self._sent_conditions: tuple[NodeCondition, ...] = ()
+        self._network_problems = troubles
+        self._pool = pool
+        self._agent = agent
+        self._reporter = reporter
+        self._entropy = entropy
+        self._describe = describe
+        self._addr = addr
+        self._layers_port = layers_port
+        self._on_message = on_message
+        self._contact = contact
+        self._may_try = may_try
+        self._session_id = ""
+        self._is_leaving = False
+        self._period_seconds = 0.0
+        self._last_response_at = 0.0
+        """When the managers last answered, on the loop's clock."""
+        self._opening_seconds = session_open_seconds(0, None)
+        self._unanswered = 0
+        """Heartbeats that were not answered since one last was in good time."""
+        self._is_heartbeat_in_flight = False
+
+    async def run(self) -> None:
+        attempt = refusals = 0
+        while not self._is_leaving:
+            self._session_id = ""
+            if (
+                not self._last_response_at
+                or asyncio.get_running_loop().time() > self._last_response_at + RECONNECT_SECONDS
+            ):
+                await self._may_try()
+            try:
+                await run_in_dedicated_task(self._session, name="session")
+            except* SwarmError as group:
+                error = _first(group)
+                self._contact.failed(error, manager=self._pool.address)
+                refusals = refusals + 1 if isinstance(error, PermissionDenied | NotFound) else 0
+                if self._should_switch_manager(error):
+                    self._opening_seconds = session_open_seconds(attempt, self._period_seconds or None)
+                    await self._pool.move_on()
+                else:
+                    self._opening_seconds = session_reopen_seconds(self._period_seconds)
+            except* grpc.aio.UsageError:
+                log.warning("the channel was closed under the session", manager=self._pool.address)
+            attempt = 0 if self._session_id else attempt + 1
+            # A removed node retries less and less often, since the rejection is permanent.
+            refused_pauses = DUPLICATE_BACKOFF if self._contact.is_duplicate else REFUSED_BACKOFF
+            delays, count = (
+                (refused_pauses, refusals) if refusals else (reconnect_backoff(self._period_seconds), attempt)
+            )
+            if refusals and self._contact.is_duplicate:
+                await self._give_up_tasks()
+            await asyncio.sleep(delays.delay_seconds(count, self._entropy.uniform(0, 1)))
+
+    async def _give_up_tasks(self) -> None:
+        """Stop and forget all tasks, with their secrets and networks: they are the original machine's."""
+        await self._agent.resumed()
+        if not self._is_leaving:
+            self._agent.take(read_assignments(pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE)))
+
+    def _should_switch_manager(self, error: SwarmError) -> bool:
+        """Whether to try another manager next.
+
+        A manager that ended an open session is still responsive: a new leader is being elected, and it will learn
+        which. If every agent switched managers on each leader change, their handshakes would overload the new leader.
+        """
+        if isinstance(error, Unreachable | PermissionDenied):
+            # A refusal may be for the certificate that this connection was opened with, or from a wrong clock.
+            return True
+        return isinstance(error, Unavailable | NotLeader) and not self._session_id
+
+    def stop_reconnecting(self) -> None:
+        """Make the current session the last, because the node is leaving. A new one would assign its tasks again."""
+        self._is_leaving = True
+
+    async def send_leave(self, *, for_good: bool) -> None:
+        """Notify the managers that this node is leaving. Raises SwarmError if they are unreachable."""
+        stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
+        await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=for_good), timeout=RPC_SECONDS)
+
+    async def withdraw(self) -> None:
+        """Return once other nodes send no new connections to this node's tasks. Raises SwarmError if the managers
+        cannot ensure that.
+        """
+        stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
+        await stub.Withdraw(pb.WithdrawRequest(session_id=self._session_id), timeout=RPC_SECONDS)
+
+    async def announce_restart(self) -> None:
+        """Notify the managers that this agent is restarting. Raises SwarmError if they are unreachable."""
+        stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
+        await stub.Pause(pb.PauseRequest(session_id=self._session_id), timeout=ANNOUNCEMENT_SECONDS)
+
+    async def _session(self) -> None:
+        """Open a session and run it; always ends by raising."""
+        stream = SessionStream(dispatcher_pb2_grpc.DispatcherStub(self._pool.channel()))
+        try:
+            await self._open(stream)
+            await self._run_session(stream)
+        finally:
+            if self._session_id:
+                self._previous_session = (self._session_id, stream.requests)
+            stream.close()
+
+    async def _open(self, stream: SessionStream) -> None:
+        description, instance = self._describe(), self._instance
+        if instance is not None:
+            description = replace(description, instance_id=instance.id)
+        self._sent_conditions = ()
+        opening = pb.OpenSessionRequest(
+            description=to_message(description, types_pb2.NodeDescription),
+            addr=self._addr,
+            kinds=KINDS,
+            layers_port=self._layers_port,
+            conditions=self._changed_conditions(),
+            previous_session_id=self._previous_session[0],
+            previous_requests=self._previous_session[1],
+            was_refused=instance is not None and instance.is_refused,
+            time=self._time_to_send(),
+        )
+        stream.send(pb.SessionRequest(open=opening))
+        try:
+            first = await self._opened(stream)
+        except TimeoutError as error:
+            raise SessionEnded("the manager did not open a session") from error
+        if self._is_leaving:
+            raise SessionEnded("the node leaves")
+        self._session_id = first.session_id
+        self._record_response(first.heartbeat_period_seconds)
+        self._set_duplicate(False)
+        self._contact.made()
+        log.info("session open", session=first.session_id, manager=self._pool.address)
+        await self._on_message(first)
+
+    async def _opened(self, stream: SessionStream) -> pb.SessionMessage:
+        """Return the first message of the open session; until then, a busy manager reports that the node is queued."""
+        timeout = self._opening_seconds
+        while True:
+            async with asyncio.timeout(timeout):
+                message = await stream.opening()
+            if message.session_id:
+                return message
+            if message.is_duplicate:
+                self._set_duplicate(True)
+            timeout = QUEUED_TIMEOUT_SECONDS
+
+    def _set_duplicate(self, is_duplicate: bool) -> None:
+        self._contact.is_duplicate = is_duplicate
+        if self._instance is None:
+            return
+        if is_duplicate:
+            self._instance.mark_refused()
+        else:
+            self._instance.mark_accepted()
+
+    async def _run_session(self, stream: SessionStream) -> None:
+        network_reporter = NetworkReporter(
+            stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._network_problems
+        )
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._heartbeats(stream), name="heartbeats")
+            group.create_task(self._assignments(stream, network_reporter, group), name="assignments")
+            group.create_task(self._report_all_statuses(), name="all-statuses")
+            group.create_task(self._reports(stream), name="reports")
+            group.create_task(self._session_messages(stream), name="news")
+            try:
+                await stream.listen()
+            except Unreachable:
+                self._unanswered += self._is_heartbeat_in_flight
+                raise
+
+    async def _session_messages(self, stream: SessionStream) -> None:
+        while True:
+            await self._on_message(await stream.news.get())
+
+    async def _heartbeats(self, stream: SessionStream) -> None:
+        """Send a heartbeat when the managers have heard nothing of this node for a period, or its conditions change."""
+        now = asyncio.get_running_loop().time
+        while True:
+            wait = self._last_response_at + self._period_seconds - now()
+            conditions = self._changed_conditions()
+            if wait > 0 and conditions is None:
+                await asyncio.sleep(wait if self._conditions is None else min(wait, CONDITIONS_POLL_SECONDS))
+                continue  # a report may have been answered meanwhile
+            stream.send(
+                pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions, time=self._time_if_due()))
+            )
+            self._record_response(await self._heartbeat_response(stream))
+
+    def _changed_conditions(self) -> pb.NodeConditions | None:
+        """Return the node's conditions if they differ from those last sent in this session. The caller sends them."""
+        if self._conditions is None or (conditions := self._conditions()) == self._sent_conditions:
+            return None
+        self._sent_conditions = conditions
+        return pb.NodeConditions(conditions=[to_message(each, types_pb2.NodeCondition) for each in conditions])
+
+    def _time_if_due(self) -> float:
+        """Return the wall time if the leader should get it again, else 0. The caller sends it."""
+        if not self._jumps.has_jumped() and self._clock.monotonic() < self._time_sent_at + TIME_REPORT_INTERVAL_SECONDS:
+            return 0.0
+        return self._time_to_send()
+
+    def _time_to_send(self) -> float:
+        self._time_sent_at = self._clock.monotonic()
+        return self._clock.now()
+
+    def _record_response(self, period_seconds: float) -> None:
+        self._last_response_at = asyncio.get_running_loop().time()
+        self._period_seconds = period_seconds or self._period_seconds
+        self._pool.period = self._period_seconds or None
+
+    async def _heartbeat_response(self, stream: SessionStream) -> float:
+        """Return the period that the managers answer a heartbeat with. Raises Unreachable when they do not."""
+        deadline = heartbeat_timeout_seconds(self._period_seconds, self._unanswered)
+        began = asyncio.get_running_loop().time()
+        self._is_heartbeat_in_flight = True
+        try:
+            response = await _within(deadline, stream.heartbeats.get(), lambda: stream.last_received_at)
+        except TimeoutError as error:
+            self._unanswered += 1
+            raise Unreachable(f"{self._pool.address} did not answer a heartbeat within {deadline:g} s") from error
+        finally:
+            self._is_heartbeat_in_flight = False
+        if is_prompt(asyncio.get_running_loop().time() - began, self._period_seconds):
+            self._unanswered = 0
+        return response.period_seconds
+
+    async def _assignments(
+        self, stream: SessionStream, network_reporter: NetworkReporter, group: asyncio.TaskGroup
+    ) -> None:
+        sequence = 0
+        while True:
+            message = await stream.assignments.get()
+            # After a boot, managers may be there before the runtime is. Heartbeats go on: the node's tasks may run.
+            await self._agent.resumed()
+            if message.type == pb.AssignmentsMessage.INCREMENTAL and message.applies_to != sequence:
+                raise SessionEnded(f"assignments have a gap: {message.applies_to} follows {sequence}")
+            update = read_assignments(message)
+            self._agent.take(update)
+            sequence = message.results_in
+            receipt = sequence if message.wants_receipt else 0
+            network_reporter.on_assignments(group, has_place=update.networks.place is not None, receipt=receipt)
+
+    async def _report_all_statuses(self) -> None:
+        await self._agent.resumed()
+        self._reporter.requeue(self._agent.statuses())
+
+    async def _reports(self, stream: SessionStream) -> None:
+        """Send reports, also before the agent has resumed: tasks may end while the runtime cannot start."""
+        while True:
+            taken = await self._reporter.take()
+            try:
+                message = _reports_message(taken, self._changed_conditions(), self._time_if_due())
+                began = asyncio.get_running_loop().time()
+                stream.send(message)
+                response = await self._written(stream)
+            except BaseException:
+                self._reporter.requeue(taken)
+                raise
+            self._record_response(response.period_seconds)
+            took = self._last_response_at - began
+            await asyncio.sleep(max(response.apart_seconds, min(took, REPORT_INTERVAL_SECONDS_MAX)))
+
+    async def _written(self, stream: SessionStream) -> pb.UpdateTaskStatusResponse:
+        """Return the managers' response once the reports are committed. Raises Unreachable on timeout."""
+        try:
+            async with asyncio.timeout(REPORT_SECONDS):
+                return await stream.reports.get()
+        except TimeoutError as error:
+            raise Unreachable(f"{self._pool.address} wrote no reports within {REPORT_SECONDS:g} s") from error
+
+
+async def _within(seconds: float, answer: Awaitable[T], last_received_at: Callable[[], float]) -> T:
+    """Await `response`; raise TimeoutError after this process has run for `seconds` without it.
+
+    `last_received_at` returns when any other message last arrived on the stream; while messages arrive, the connection
+    is not the problem.
+    """
+    loop = asyncio.get_running_loop()
+    checks_max = max(1, round(seconds / STALL_CHECK_SECONDS))
+    checks, since = 0, loop.time()
+    timer: asyncio.TimerHandle
+
+    def schedule_check() -> asyncio.TimerHandle:
+        due = loop.time() + seconds / checks_max
+        return loop.call_at(due, check, due)
+
+    def check(due: float) -> None:
+        nonlocal timer, checks, since
+        checks += 1
+        if last_received_at() > since:
+            checks, since = 0, loop.time()
+        if checks >= checks_max and loop.time() < due + STALL_SECONDS:
+            limit.reschedule(due)
+        else:
+            timer = schedule_check()
+
+    async with asyncio.timeout(None) as limit:
+        timer = schedule_check()
+        try:
+            return await answer
+        finally:
+            timer.cancel()
+
+
+def _reports_message(
+    taken: dict[str, TaskStatus], conditions: pb.NodeConditions | None, time: float
+) -> pb.SessionRequest:
+    reports = [
+        pb.TaskStatusReport(task_id=task_id, status=to_message(status, types_pb2.TaskStatus))
+        for task_id, status in sorted(taken.items())
+    ]
+    return pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports, conditions=conditions, time=time))
+
+
+def _first(group: BaseExceptionGroup[SwarmError]) -> SwarmError:
+    """Return one plain error of a group, however deep."""
+    error: BaseException = group
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    assert isinstance(error, SwarmError)
+    return error

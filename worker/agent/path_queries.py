@@ -1,0 +1,54 @@
+"""Answer the managers' queries about which paths are missing on this node. Existing paths are not read or described."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Sequence
+from functools import partial
+
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
+
+log = get_logger(__name__)
+
+ANSWER_SECONDS = 3.0
+"""No manager waits longer."""
+CONCURRENT_CHECKS_MAX = 8
+"""A stat on a file system whose server is down blocks its thread until the server is back."""
+
+
+class PathQueryHandler:
+    """A node that cannot answer in time sends nothing, and the managers treat the result as unknown."""
+
+    def __init__(self) -> None:
+        self._threads = threading.Semaphore(CONCURRENT_CHECKS_MAX)
+
+    async def answer(self, question: needs_pb2.PathQuestion, stub: "logs_pb2_grpc.LogBrokerAsyncStub") -> None:
+        if not self._threads.acquire(blocking=False):
+            log.warning("ignoring a path query: earlier checks are still blocked")
+            return
+        try:
+            async with asyncio.timeout(ANSWER_SECONDS):
+                missing = await run_in_dedicated_thread(
+                    partial(self._missing, list(question.paths)), name="look at paths"
+                )
+                await stub.AnswerPaths(needs_pb2.PathAnswer(question_id=question.id, missing=missing))
+        except (SwarmError, TimeoutError) as error:
+            log.warning("failed to answer a path query", reason=str(error) or "it took too long")
+
+    def _missing(self, paths: Sequence[str]) -> list[str]:
+        try:
+            return [path for path in paths if _is_missing(path)]
+        finally:
+            self._threads.release()
+
+
+def _is_missing(path: str) -> bool:
+    """Symlinks are followed, as in a mount. A path that cannot be checked may still exist."""
+    try:
+        os.stat(path)
+    except (OSError, ValueError) as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False

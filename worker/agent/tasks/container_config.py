@@ -1,0 +1,160 @@
+"""Build the runtime's container configuration from a task (pure)."""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.gpu_reservations import with_gpus_named
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.objects import NodeDescription
+from pyswarm.proto.model.resources import GenericResource
+from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.network.networks import Joined
+
+
+def container_config(
+    accepted: Accepted,
+    *,
+    node_id: str,
+    node: NodeDescription,
+    joined: Joined,
+    files: Sequence[Mount] = (),
+) -> pb.ContainerConfig:
+    """Return the runtime's configuration for a task that has `joined` its networks.
+
+    `files` are mounted besides what the spec asks for: its secrets and configs.
+    """
+    spec, task = with_values(accepted, values_of(accepted, node_id, node)), accepted.task
+    hostname = spec.hostname or (node.hostname if joined.namespace == HOST else task.id[:12])
+    limits = accepted.spec.resources.limits
+    confinement = spec.confinement and with_gpus_named(spec.confinement, task.assigned_generic)
+    labels = {
+        **spec.labels,
+        "pyswarm.task": task.id,
+        "pyswarm.task.name": task_name(accepted),
+        "pyswarm.service": task.service_id,
+        "pyswarm.service.name": accepted.service_name,
+        "pyswarm.node": node_id,
+        **_docker_labels(accepted, node_id),
+    }
+    return pb.ContainerConfig(
+        image=spec.image,
+        entrypoint=spec.command,
+        args=spec.args,
+        env=(*spec.env, *_resource_variables(task.assigned_generic)),
+        dir=spec.dir,
+        user=spec.user,
+        hostname=hostname,
+        labels=labels,
+        # The agent enforces `exclusive`; a runtime of an older version would refuse the field.
+        mounts=[to_message(replace(mount, exclusive=False), types_pb2.Mount) for mount in (*spec.mounts, *files)],
+        capability_add=spec.capability_add,
+        capability_drop=spec.capability_drop,
+        read_only=spec.read_only,
+        init=spec.init,
+        limits=to_message(limits, types_pb2.Resources),
+        network_namespace=joined.namespace,
+        stop_signal=spec.stop_signal,
+        stop_grace_period_seconds=spec.stop_grace_period_seconds,
+        # The node's DNS server forwards unknown names to the service's own DNS servers.
+        dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_names else spec.dns_servers,
+        dns_search=spec.dns_search,
+        dns_options=spec.dns_options,
+        machines_resolver=joined.gateway,
+        extra_hosts=_extra_hosts(spec, hostname, joined),
+        sysctls=spec.sysctls,
+        ulimits=[to_message(limit, types_pb2.Ulimit) for limit in spec.ulimits],
+        tty=spec.tty,
+        open_stdin=spec.open_stdin,
+        groups=spec.groups,
+        oom_score_adj=spec.oom_score_adj,
+        new_privileges=spec.new_privileges,
+        domainname=spec.domainname,
+        confinement=None if confinement is None else to_message(confinement, types_pb2.Confinement),
+        tuning=None if spec.tuning is None else to_message(spec.tuning, types_pb2.Tuning),
+        log_driver=to_message(accepted.spec.log_driver, types_pb2.LogDriver),
+    )
+
+
+def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
+    """Return the labels by which scripts, log collectors and monitoring find the containers of a service."""
+    task = accepted.task
+    return {
+        "com.docker.swarm.node.id": node_id,
+        "com.docker.swarm.service.id": task.service_id,
+        "com.docker.swarm.service.name": accepted.service_name,
+        "com.docker.swarm.task": "",
+        "com.docker.swarm.task.id": task.id,
+        "com.docker.swarm.task.name": task_name(accepted),
+    }
+
+
+def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str]:
+    """A container that cannot reach its node has no name for it."""
+    named = (host.partition(":") for host in spec.extra_hosts)
+    hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in named]
+    # Clustered programs advertise to each other the address that their hostname resolves to.
+    return [f"{name}:{address}" for name, address in (*hosts, (hostname, joined.address)) if address]
+
+
+def _resource_variables(resources: Sequence[GenericResource]) -> tuple[str, ...]:
+    """Return the task's generic resources in Docker's format: DOCKER_RESOURCE_GPU=GPU-7a1c,GPU-99e0."""
+    by_kind: dict[str, list[str]] = {}
+    for resource in resources:
+        by_kind.setdefault(resource.kind, []).append(resource.name or str(resource.count))
+    return tuple(f"DOCKER_RESOURCE_{kind.upper()}={','.join(names)}" for kind, names in sorted(by_kind.items()))
+
+
+def values_of(accepted: Accepted, node_id: str, node: NodeDescription) -> dict[str, str]:
+    """Return the values of a task's template placeholders."""
+    task = accepted.task
+    return {
+        ".Service.ID": task.service_id,
+        ".Service.Name": accepted.service_name,
+        ".Node.ID": node_id,
+        ".Node.Hostname": node.hostname,
+        ".Node.Platform.OS": node.platform.os,
+        ".Node.Platform.Architecture": node.platform.architecture,
+        ".Task.ID": task.id,
+        ".Task.Name": task_name(accepted),
+        ".Task.Slot": str(task.slot),
+    }
+
+
+def with_values(accepted: Accepted, values: Mapping[str, str]) -> ContainerSpec:
+    """Return the task's container spec with its placeholders filled in."""
+    spec = accepted.spec.container_spec
+    return replace(
+        spec,
+        env=tuple(expand_placeholders(variable, values) for variable in spec.env),
+        hostname=expand_placeholders(spec.hostname, values),
+        mounts=tuple(_mount_with_values(mount, values) for mount in spec.mounts),
+    )
+
+
+def _mount_with_values(mount: Mount, values: Mapping[str, str]) -> Mount:
+    volume = mount.volume
+    if volume is not None:
+        options, labels = (
+            {name: expand_placeholders(text, values) for name, text in texts.items()}
+            for texts in (volume.options, volume.labels)
+        )
+        volume = replace(volume, options=options, labels=labels)
+    return replace(
+        mount,
+        source=expand_placeholders(mount.source, values),
+        target=expand_placeholders(mount.target, values),
+        volume=volume,
+    )
+
+
+def task_name(accepted: Accepted) -> str:
+    """Return `service.slot.task`, or with the node instead of the slot for a global service (SwarmKit api/naming)."""
+    task = accepted.task
+    return f"{accepted.service_name}.{task.slot or task.node_id}.{task.id}"

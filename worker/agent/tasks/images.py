@@ -1,0 +1,164 @@
+"""Pull the images of this node's tasks; concurrent requests for an image share one pull."""
+
+import asyncio
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.image_reference import parse_reference, without_digest
+from pyswarm.proto.errors import Internal, InvalidReference, SwarmError
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.coalescing import Coalescer
+from pyswarm.worker.image_peers.distribution import ImageDistribution, OutOfReach
+from pyswarm.worker.image_peers.pull_status import PullStatus
+from pyswarm.worker.runtime.port import RuntimePort
+
+log = get_logger(__name__)
+
+LOCAL_FALLBACK_SECONDS = 10.0
+PROGRESS_BYTES_MIN = 100_000
+"""A task starts from the image that the node has when its pull gains fewer bytes than these in that time."""
+
+
+class Fetched(Struct, frozen=True):
+    """`remark` describes a problem during the pull. `stands_in`: it has the requested tag but another digest."""
+
+    image: pb.Image
+    remark: str = ""
+    stands_in: bool = False
+
+
+class Images:
+    """Every pull resolves the tag at the registry; fifty replicas that start together cause one or two requests.
+
+    An image with a digest is requested from peer nodes first, if the managers have named any.
+    """
+
+    def __init__(self, runtime: RuntimePort, layers: ImageDistribution | None = None) -> None:
+        self._runtime = runtime
+        self._layers = layers
+        self._pulls: WeakValueDictionary[str, Coalescer[Fetched]] = WeakValueDictionary()
+        self._statuses: WeakValueDictionary[str, PullStatus] = WeakValueDictionary()
+
+    def status(self, reference: str) -> PullStatus:
+        """Return the progress of an image's pull. It stays current for as long as the caller keeps it."""
+        return self._statuses.setdefault(reference, PullStatus(reference))
+
+    async def pull(self, reference: str) -> pb.Image:
+        """Pull an image and return it: the registry's current one, else the local copy.
+
+        Raises SwarmError if the pull fails and there is no local copy.
+        """
+        return (await self.have(reference)).image
+
+    async def have(self, reference: str) -> Fetched:
+        """Like `pull`, but also returns the remarks about it."""
+        pulls = self._pulls.get(reference)
+        if pulls is None:
+            pulls = self._pulls[reference] = Coalescer(lambda: self._fetched(reference))
+        return await pulls.outcome()
+
+    async def for_task(self, reference: str) -> Fetched:
+        """Like `have`. If a firewall blocks a cluster image, fall back to one that was loaded locally under its tag."""
+        try:
+            return await self._have_unless_stalled(reference)
+        except OutOfReach as error:
+            tag = str(parse_reference(without_digest(reference)))
+            for image in await self._runtime.images():
+                if tag in image.references:
+                    return Fetched(image, f"{error.message}; it runs this node's own {tag}", stands_in=True)
+            raise
+
+    async def _have_unless_stalled(self, reference: str) -> Fetched:
+        """As `have`, but cancel a pull that makes no progress if the node has the image."""
+
+        async def outcome() -> Fetched | SwarmError | OSError:
+            try:
+                return await self.have(reference)
+            except (SwarmError, OSError) as error:
+                return error  # raised outside: the group would wrap it
+
+        status = self.status(reference)
+        async with asyncio.TaskGroup() as group:
+            pull = group.create_task(outcome(), name=f"pull-{reference}")
+            while not pull.done():
+                bytes_before, was_unpacking = status.current_bytes, status.is_unpacking
+                await asyncio.wait([pull], timeout=LOCAL_FALLBACK_SECONDS)
+                has_advanced = status.current_bytes - bytes_before >= PROGRESS_BYTES_MIN
+                is_stalled = not (pull.done() or has_advanced or was_unpacking or status.is_unpacking)
+                if is_stalled and (fallback := await self._fallback(reference, status)) is not None:
+                    pull.cancel()
+                    return fallback
+        if isinstance(result := pull.result(), Exception):
+            raise result
+        return result
+
+    async def _fallback(self, reference: str, status: PullStatus) -> Fetched | None:
+        try:
+            local = await self._local(reference)
+        except SwarmError as error:
+            log.warning("cannot look for a local copy of an image", image=reference, reason=error.message)
+            return None
+        if local is None:
+            return None
+        reason = f"no progress for {LOCAL_FALLBACK_SECONDS:g} s ({status.reason()})"
+        log.warning("using the image that is here", image=reference, reason=reason)
+        return Fetched(local, f"{reason}; it runs this node's own copy", stands_in=_lacks_name(local, reference))
+
+    async def keep(self, reference: str) -> None:
+        """Ensure that an image exists under this name. An existing one causes no pull, and so no pull event."""
+        name = str(parse_reference(reference))
+        if not any(name in image.references for image in await self._runtime.images()):
+            await self.have(reference)
+
+    async def with_id(self, image_id: str) -> pb.Image | None:
+        """Return a local image by its id."""
+        return next((image for image in await self._runtime.images() if image.id == image_id), None)
+
+    async def _fetched(self, reference: str) -> Fetched:
+        pulled: list[pb.Image] = []
+
+        status = self.status(reference)
+
+        async def pull() -> None:
+            pulled.append(await self._pulled(reference, status))
+
+        remark = await self._layers.ensure_image(reference, pull, status) if self._layers is not None else ""
+        image = pulled[0] if pulled else await self._pulled(reference, status)
+        return Fetched(image, remark, stands_in=_lacks_name(image, reference))
+
+    async def _pulled(self, reference: str, status: PullStatus) -> pb.Image:
+        status.restart("waiting for the runtime")
+        try:
+            async for progress in self._runtime.pull(reference):
+                if progress.HasField("image"):
+                    return progress.image
+                status.update(progress)
+            raise Internal(f"the runtime ended the pull of {reference} without an image")
+        except SwarmError as error:
+            if (image := await self._local(reference)) is None:
+                raise
+            log.warning("using the image that is here", image=reference, reason=error.message)
+            return image
+
+    async def _local(self, reference: str) -> pb.Image | None:
+        """Return the image that this node has by that name, preferably one that has the tag itself."""
+        images = await self._runtime.images()
+        matches = [each for each in images if any(_names(name, reference) for name in (*each.references, each.id))]
+        return min(matches, key=lambda image: _lacks_name(image, reference), default=None)
+
+
+def _lacks_name(image: pb.Image, reference: str) -> bool:
+    """Whether an image is stored only as `TAG@DIGEST`, so that the runtime may not find it by its tag."""
+    names = [name for name in image.references if _names(name, reference)]
+    return "@" not in reference and bool(names) and all("@" in name for name in names)
+
+
+def _names(name: str, reference: str) -> bool:
+    """Whether an image's name is what `reference` means; the runtime stores normalised ones."""
+    spellings = {reference}
+    with suppress(InvalidReference):  # an image id
+        spellings.add(str(parse_reference(reference)))
+    return name in spellings or name.partition("@")[0] in spellings

@@ -1,0 +1,190 @@
+"""The agent's task journal: accepted tasks, their specs and their statuses, persisted across restarts.
+
+An append-only file with one line per change, so that tasks continue after a restart even with no manager reachable. A
+line survives a process crash once it is written, and a power failure once it is synced; tasks that start together share
+one fsync (`synced`). When the file is mostly garbage, it is compacted into a temporary file and renamed.
+
+Each line is a JSON object: `accepted` adds a task or changes its assignment, `status` updates the status of task `id`,
+and an `id` alone deletes it. The lines of a deleted task are overwritten at once, because its environment may hold a
+password.
+"""
+
+import asyncio
+import os
+from collections.abc import Iterable
+from itertools import accumulate
+from pathlib import Path
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.certificate_files import sync_directory
+from pyswarm.proto.model.objects import Task, TaskStatus
+from pyswarm.proto.model.spec import PortConfig, TaskSpec
+from pyswarm.worker.agent.coalescing import Coalescer
+
+log = get_logger(__name__)
+
+GARBAGE_BYTES_MAX = 4 * 1024 * 1024
+"""The file size above which it is compacted; the limit is higher when there is more live data."""
+
+
+class Accepted(Struct, frozen=True, omit_defaults=True):
+    """A task as it was assigned, and the status that was reached here (which may not have been reported yet)."""
+
+    task: Task
+    spec: TaskSpec
+    ports: tuple[PortConfig, ...] = ()
+    service_name: str = ""
+    status: TaskStatus = TaskStatus()
+    is_shut: bool = False
+    """It runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
+
+
+class _Line(Struct, frozen=True, omit_defaults=True):
+    id: str
+    accepted: Accepted | None = None
+    status: TaskStatus | None = None
+
+
+class Journal:
+    """The file `tasks.log` in `directory`."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self._path = directory / "tasks.log"
+        self._live = _read(self._path)
+        self._size = self._compacted_size = 0
+        self._extents: dict[str, list[tuple[int, int]]] = {}
+        """The offset and length of each task's `accepted` lines."""
+        try:
+            self._file = self._compact()
+        except OSError as error:
+            log.warning("failed to compact the task journal; appending to it", file=self._path, reason=error)
+            self._file = self._opened()
+        self._syncs = Coalescer(self._sync)
+
+    def load(self) -> list[Accepted]:
+        """Return every accepted task, sorted by id."""
+        return [self._live[task_id] for task_id in sorted(self._live)]
+
+    def write(self, accepted: Accepted) -> None:
+        """Persist a task. Raises OSError if the write fails; the journal then keeps the previous version."""
+        known = self._live.get(accepted.task.id)
+        if known is not None and replace(known, status=accepted.status) == accepted:
+            self._append(_Line(accepted.task.id, status=accepted.status))
+        else:
+            begin = self._size
+            self._append(_Line(accepted.task.id, accepted=accepted))
+            self._extents.setdefault(accepted.task.id, []).append((begin, self._size - begin))
+        self._live[accepted.task.id] = accepted
+
+    def remove(self, task_id: str) -> None:
+        """Delete a task. If the write fails, the next agent finds that it is gone, and the managers confirm that."""
+        if self._live.pop(task_id, None) is not None:
+            try:
+                self._append(_Line(task_id))
+                self._overwrite(self._extents.pop(task_id, ()), _Line(task_id))
+            except OSError as error:
+                log.warning("failed to record a task's removal in the journal", task=task_id, reason=error)
+
+    async def synced(self) -> None:
+        """Wait until everything written so far is on the disk. Raises OSError when it refuses."""
+        await self._syncs.outcome()
+
+    def close(self) -> None:
+        os.close(self._file)
+
+    def _append(self, line: _Line) -> None:
+        try:
+            self._size += _write(self._file, json.encode(line) + b"\n")
+        except OSError:
+            # Half a line would spoil the next one.
+            os.ftruncate(self._file, self._size)
+            raise
+
+    def _overwrite(self, extents: Iterable[tuple[int, int]], line: _Line) -> None:
+        """Overwrite earlier lines with a shorter one. A line torn by a power failure counts as damaged."""
+        # Not through the journal's descriptor, which is O_APPEND.
+        file = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
+        try:
+            for begin, length in extents:
+                os.pwrite(file, json.encode(line).ljust(length - 1) + b"\n", begin)
+        finally:
+            os.close(file)
+
+    async def _sync(self) -> None:
+        # No other sync is in progress, so the file is not replaced meanwhile.
+        await asyncio.to_thread(os.fdatasync, self._file)
+        if self._size > max(GARBAGE_BYTES_MAX, 2 * self._compacted_size):
+            try:
+                old, self._file = self._file, self._compact()
+            except OSError as error:
+                log.warning("failed to compact the task journal; it keeps growing", file=self._path, reason=error)
+                self._compacted_size = self._size
+            else:
+                os.close(old)
+
+    def _compact(self) -> int:
+        """Write the live tasks to a temporary file, rename it into place, and return its descriptor."""
+        temporary = self._path.with_suffix(".new")
+        file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        try:
+            lines = {a.task.id: json.encode(_Line(a.task.id, accepted=a)) + b"\n" for a in self.load()}
+            size = _write(file, b"".join(lines.values()))
+            os.fsync(file)
+        except OSError:
+            os.close(file)
+            temporary.unlink()
+            raise
+        temporary.rename(self._path)
+        sync_directory(self._path.parent)
+        ends = accumulate(map(len, lines.values()))
+        self._extents = {
+            id: [(end - len(line), len(line))] for (id, line), end in zip(lines.items(), ends, strict=True)
+        }
+        self._size = self._compacted_size = size
+        return file
+
+    def _opened(self) -> int:
+        """Open the existing file for appending, and terminate an incomplete last line."""
+        file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        self._size = os.fstat(file).st_size
+        if self._size and os.pread(file, 1, self._size - 1) != b"\n":
+            self._size += _write(file, b"\n")
+        self._compacted_size = self._size
+        return file
+
+
+def _read(path: Path) -> dict[str, Accepted]:
+    """Return the tasks in a journal. Unreadable lines are logged.
+
+    After a power failure the last lines may be torn or missing; everything that was done based on them is safe to
+    repeat.
+    """
+    live: dict[str, Accepted] = {}
+    if not path.exists():
+        return live
+    decoder = json.Decoder(_Line)
+    for number, text in enumerate(path.read_bytes().splitlines(), start=1):
+        try:
+            line = decoder.decode(text)
+        except ValueError as error:
+            log.error("a line of the journal is damaged", file=path, line=number, error=error)
+            continue
+        if line.accepted is not None:
+            live[line.id] = line.accepted
+        elif line.status is None:
+            live.pop(line.id, None)
+        elif line.id in live:
+            live[line.id] = replace(live[line.id], status=line.status)
+    return live
+
+
+def _write(file: int, data: bytes) -> int:
+    """Write all of `data`; return its length."""
+    left = memoryview(data)
+    while left:
+        left = left[os.write(file, left) :]
+    return len(data)

@@ -1,0 +1,131 @@
+"""The local record of one task: its assignment and its observed status.
+
+Every change is journaled and reported to the managers. Both the observed and the desired state only move forward.
+"""
+
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.model.objects import ContainerStatus, TaskStatus
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.journal import Accepted
+
+log = get_logger(__name__)
+
+
+class TaskRecord:
+    def __init__(self, accepted: Accepted, at: TaskContext) -> None:
+        self.accepted = accepted
+        self._journal = at.journal
+        self._report = at.report
+        self._clock = at.clock
+
+    @property
+    def task_id(self) -> str:
+        return self.accepted.task.id
+
+    @property
+    def status(self) -> TaskStatus:
+        return self.accepted.status
+
+    @property
+    def state(self) -> TaskState:
+        return self.accepted.status.state
+
+    @property
+    def desired(self) -> TaskState:
+        return self.accepted.task.desired_state
+
+    def take(self, fresh: Accepted) -> None:
+        """Take a new version of the assignment; a desired state never goes back (swarm mistake 1).
+
+        What a task runs never changes either, but for files that are replaced in place.
+        """
+        before = self.accepted
+        if fresh.task.desired_state > before.task.desired_state:
+            self.accepted = replace(self.accepted, task=fresh.task)
+        if replaced := _with_files(before.spec, fresh.spec):
+            self.accepted = replace(self.accepted, spec=replaced)
+        if self.accepted != before:
+            self._persist()
+
+    def set_desired_state(self, desired: TaskState) -> None:
+        """Set a desired state locally, without the managers. It is journaled with the next state change."""
+        self.accepted = replace(self.accepted, task=replace(self.accepted.task, desired_state=desired))
+
+    def note(
+        self, state: TaskState, message: str, err: str = "", *, container: pb.Container | None, node_condition: str = ""
+    ) -> None:
+        """Record a state, then report it.
+
+        Raises OSError if a state that the container's start depends on cannot be journaled; the container is then not
+        started.
+        """
+        assert state >= self.state, f"task {self.task_id} cannot go from {self.state} back to {state}"
+        status = TaskStatus(
+            state=state,
+            timestamp=self._clock.now(),
+            message=message,
+            err=err,
+            container_status=_container_status(container),
+            is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
+            node_condition=node_condition,
+        )
+        if state <= TaskState.STARTING:
+            self._journal.write(replace(self.accepted, status=status))
+            self.accepted = replace(self.accepted, status=status)
+        else:
+            self.accepted = replace(self.accepted, status=status)
+            self._persist()
+        self._report(self.task_id, status)
+        # The managers show intermediate states; logging each one took as long as journaling it.
+        log_at_level = log.info if state >= TaskState.RUNNING else log.debug
+        log_at_level("task moved", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
+
+    def note_wait(self, message: str) -> None:
+        """Report what the task is waiting for in its current state. Not journaled: the next agent finds out itself."""
+        status = replace(self.status, message=message, err="")
+        self.accepted = replace(self.accepted, status=status)
+        self._report(self.task_id, status)
+
+    def note_shut(self, message: str, *, is_shut: bool, container: pb.Container | None) -> None:
+        """Record whether a task that runs gets connections."""
+        self.accepted = replace(self.accepted, is_shut=is_shut)
+        self.note(TaskState.RUNNING, message, container=container)
+
+    def forget(self) -> None:
+        self._journal.remove(self.task_id)
+
+    def _persist(self) -> None:
+        """Journal the task, best effort: the next agent can also recover this from the container and the managers."""
+        try:
+            self._journal.write(self.accepted)
+        except OSError as error:
+            log.warning("failed to write a task to the journal", task=self.task_id, reason=error)
+
+
+def lets_connections_in(accepted: Accepted) -> bool:
+    """Whether a task's ports were published when it was last journaled."""
+    return accepted.status.state is TaskState.RUNNING and not accepted.is_shut
+
+
+def _container_status(container: pb.Container | None) -> ContainerStatus | None:
+    if container is None:
+        return None
+    return ContainerStatus(
+        container_id=container.id,
+        pid=container.pid,
+        exit_code=container.exit_code,
+        oom_killed=container.oom_killed,
+    )
+
+
+def _with_files(current: TaskSpec, received: TaskSpec) -> TaskSpec | None:
+    """Return the spec with the files that the managers sent; None if they are unchanged."""
+    before, after = current.container_spec, received.container_spec
+    if (before.secrets, before.configs) == (after.secrets, after.configs):
+        return None
+    return replace(current, container_spec=replace(before, secrets=after.secrets, configs=after.configs))

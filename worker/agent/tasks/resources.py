@@ -1,0 +1,227 @@
+"""A task's resources on its node: image, network, files and container.
+
+They are prepared in this order, each using the results of those before it, and released in reverse. Both operations are
+idempotent, so an agent that restarted or failed halfway need not know how far it got.
+
+What changes while a container runs, such as its published ports and health checks, is in `controller.py`.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.tasks.container_config import container_config, values_of, with_values
+from pyswarm.worker.agent.tasks.context import TaskContext
+from pyswarm.worker.agent.tasks.images import Fetched
+from pyswarm.worker.agent.tasks.journal import Accepted
+from pyswarm.worker.agent.tasks.network_request import network_request_of
+from pyswarm.worker.agent.tasks.wait_reporter import WaitReason
+from pyswarm.worker.network.networks import Joined
+
+log = get_logger(__name__)
+
+
+class Prepared(Struct, frozen=True):
+    """What has been prepared so far."""
+
+    image: Fetched | None = None
+    joined: Joined | None = None
+    files: tuple[Mount, ...] = ()
+    container: pb.Container | None = None
+    report_wait: Callable[[WaitReason], None] = lambda _: None
+    """Call it before a step that can block. If the step lasts, `service ps`, `why` and deploys show the reason."""
+
+
+class TaskResource(Protocol):
+    """One kind of resource that tasks hold on their node. It keeps no per-task state."""
+
+    may_take_long: bool
+    """Preparing depends on a remote party, such as a registry, and is cancelled when the task should no longer run."""
+
+    outlives_its_task: bool
+    """It is retained after the task has ended, until the managers delete the task."""
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
+
+    async def release(self, task_id: str) -> None:
+        """Release whatever exists of it."""
+
+
+class ImageResource:
+    """An image outlives its tasks: others may need it, and `pyswarm image prune` removes unused ones."""
+
+    may_take_long = True
+    outlives_its_task = True
+
+    def __init__(self, at: TaskContext) -> None:
+        self._images = at.images
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        reference = task.spec.container_spec.image
+        prepared.report_wait(self._images.status(reference).reason)
+        return replace(prepared, image=await self._images.for_task(reference))
+
+    async def release(self, task_id: str) -> None:
+        """An image belongs to no single task."""
+
+
+class NodePolicyCheck:
+    """Enforces the node policy on a task's privileges; no manager can override it."""
+
+    may_take_long = False
+    outlives_its_task = False
+
+    def __init__(self, at: TaskContext) -> None:
+        self._node = at.node
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        privileges, node = privileges_of(task.spec.container_spec), self._node
+        if refusal := denial_reason(privileges, node):
+            raise FailedPrecondition(
+                f"{refusal} on {node.hostname}", remedy=remedy_for(privileges, node, node.hostname)
+            )
+        return prepared
+
+    async def release(self, task_id: str) -> None:
+        """There is nothing to release."""
+
+
+class NetworkResource:
+    may_take_long = False
+    outlives_its_task = False
+
+    def __init__(self, at: TaskContext) -> None:
+        self._network = at.network
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        prepared.report_wait("setting up its networks")
+        return replace(prepared, joined=await self._network.join(network_request_of(task)))
+
+    async def release(self, task_id: str) -> None:
+        await self._network.leave(task_id)
+
+
+class FilesResource:
+    """Secrets and configs."""
+
+    may_take_long = False
+    outlives_its_task = False
+
+    def __init__(self, at: TaskContext) -> None:
+        self._context = at
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        spec = task.spec.container_spec
+        if not spec.secrets and not spec.configs:
+            return prepared
+        prepared.report_wait("writing its secrets and configs")
+        values = values_of(task, self._context.node_id, self._context.node)
+        files = await self._context.secrets.write(task.task.id, with_values(task, values), values)
+        return replace(prepared, files=files)
+
+    async def release(self, task_id: str) -> None:
+        self._context.secrets.remove(task_id)
+
+
+class ContainerResource:
+    """The logs of an exited container stay readable until its task is deleted."""
+
+    may_take_long = False
+    outlives_its_task = True
+
+    def __init__(self, at: TaskContext) -> None:
+        self._context = at
+
+    async def prepare(self, task: Accepted, prepared: Prepared) -> Prepared:
+        assert prepared.joined is not None, "a container joins its task's network"
+        at = self._context
+        config = container_config(task, node_id=at.node_id, node=at.node, joined=prepared.joined, files=prepared.files)
+        if prepared.image is not None and prepared.image.stands_in:
+            config.image = prepared.image.image.id
+        prepared.report_wait(runtime_wait_reason(task, "create"))
+        return replace(prepared, container=await self._context.runtime.create(task.task.id, config))
+
+    async def release(self, task_id: str) -> None:
+        try:
+            await self._context.runtime.remove(task_id, force=True)
+        except NotFound:
+            log.debug("the container was gone already", task=task_id)
+
+
+def runtime_wait_reason(task: Accepted, verb: str) -> str:
+    """Return what a call to the runtime waits for. Volumes of plugins and file servers are the likely cause."""
+    mounts = task.spec.container_spec.mounts
+    volumes = [
+        f"{mount.source or mount.target} ({mount.volume.driver or mount.volume.options.get('type', 'local')})"
+        for mount in mounts
+        if mount.type is MountType.VOLUME and mount.volume and (mount.volume.driver or mount.volume.options)
+    ]
+    reason = f"waiting for the runtime to {verb} its container"
+    return f"{reason} with volume {', '.join(volumes)}" if volumes else reason
+
+
+def resource_kinds(at: TaskContext) -> tuple[TaskResource, ...]:
+    """Return the kinds of resources that a task holds, in the order in which they are prepared."""
+    return NodePolicyCheck(at), ImageResource(at), NetworkResource(at), FilesResource(at), ContainerResource(at)
+
+
+class TaskResources:
+    """The resources of one task. `may_hold`: a previous agent may have prepared any of them."""
+
+    def __init__(self, task_id: str, kinds: Sequence[TaskResource], *, may_hold: bool) -> None:
+        self._task_id = task_id
+        self._all = kinds
+        self._held = len(kinds) if may_hold else 0
+        """How many of them may exist, counted from the first."""
+        self.needs_release = may_hold
+        """Whether any of these must be released when the task ends."""
+        self._waiting: asyncio.Timeout | None = None
+
+    async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Prepared | None:
+        """Prepare all resources; return None if that was cancelled."""
+        prepared = Prepared(report_wait=report_wait)
+        for number, resource in enumerate(self._all, start=1):
+            self._held = max(self._held, number)
+            self.needs_release |= not resource.outlives_its_task
+            if not resource.may_take_long:
+                prepared = await resource.prepare(task, prepared)
+                continue
+            try:
+                async with asyncio.timeout(None) as waiting:
+                    self._waiting = waiting
+                    prepared = await resource.prepare(task, prepared)
+            except TimeoutError:
+                if waiting.expired():
+                    return None
+                raise
+            finally:
+                self._waiting = None
+        return prepared
+
+    def cancel_wait(self) -> None:
+        """Cancel a slow preparation, because the task should no longer run."""
+        if self._waiting is not None:
+            waiting, self._waiting = self._waiting, None
+            waiting.reschedule(asyncio.get_running_loop().time())
+
+    async def release_after_exit(self) -> None:
+        """Release what an ended task no longer needs."""
+        for resource in reversed(self._all[: self._held]):
+            if not resource.outlives_its_task:
+                await resource.release(self._task_id)
+        self.needs_release = False
+
+    async def release(self) -> None:
+        """Release everything, including what the journal lost in a power failure."""
+        for resource in reversed(self._all):
+            await resource.release(self._task_id)

@@ -1,0 +1,94 @@
+"""The task state machine (pure): choose the next step for one task on its node.
+
+The inputs are the desired state, the observed state and the container's state. `controller.py` executes the step,
+records the new state and calls again, until the result is WAIT.
+"""
+
+from enum import Enum
+
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.healthcheck.state import HealthState
+
+
+class Step(Enum):
+    ACCEPT = "accept"
+    PREPARE = "prepare"
+    START = "start"
+    RUN = "note that it runs, and let connections in"
+    OPEN = "let connections in again"
+    SHUT = "let no connections in until it is ready again"
+    UNHEALTHY = "stop it because it is not well"
+    WATCH_END = "note that the container ended"
+    LOST = "note that the container is gone"
+    STOP = "stop"
+    CANCEL = "end without ever having run"
+    RELEASE = "release what goes with the task's end"
+    WAIT = "wait"
+
+
+def next_step(
+    desired: TaskState,
+    state: TaskState,
+    container: pb.Container | None,
+    *,
+    must_release: bool,
+    health: HealthState = HealthState.PASSING,
+    is_ready: bool = True,
+    is_open: bool = True,
+) -> Step:
+    """Return the next step.
+
+    `state` is the task's observed state, `container` its container if there is one, `must_release` whether it holds
+    resources that are released when it ends, `health` and `is_ready` the probe results, and `is_open` whether it gets
+    connections.
+    """
+    if state.is_terminal:
+        return Step.RELEASE if must_release else Step.WAIT
+    runs = container is not None and container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
+    has_ended = container is not None and container.state == pb.STOPPED
+    if desired > TaskState.COMPLETE:
+        # A container that exited before it could be stopped is reported with its real exit status.
+        if has_ended and state is TaskState.RUNNING:
+            return Step.WATCH_END
+        return Step.STOP if runs else Step.CANCEL
+    if state < TaskState.ACCEPTED:
+        return Step.ACCEPT
+    if state < TaskState.READY or (state is TaskState.READY and container is None):
+        # Also after a restart in the middle: preparing is idempotent.
+        return Step.PREPARE
+    if state in (TaskState.READY, TaskState.STARTING):
+        if has_ended:
+            return Step.WATCH_END
+        if desired < TaskState.RUNNING:
+            return Step.WAIT
+        return _next_of_starting(health, is_ready=is_ready) if runs and state is TaskState.STARTING else Step.START
+    if container is None:
+        return Step.LOST
+    if has_ended:
+        return Step.WATCH_END
+    if health is HealthState.FAILING:
+        return Step.UNHEALTHY
+    if is_ready == is_open:
+        return Step.WAIT
+    return Step.OPEN if is_ready else Step.SHUT
+
+
+def _next_of_starting(health: HealthState, *, is_ready: bool) -> Step:
+    """A container that runs is a RUNNING task only once its probes pass (swarm mistake 57)."""
+    if health is HealthState.FAILING:
+        return Step.UNHEALTHY
+    return Step.RUN if health is HealthState.PASSING and is_ready else Step.WAIT
+
+
+def final_status(container: pb.Container, *, was_asked: bool) -> tuple[TaskState, str, str]:
+    """Return (state, message, err) of a task whose container has stopped."""
+    if was_asked:
+        return TaskState.SHUTDOWN, "shutdown", ""
+    if container.exit_code == 0 and not container.error:
+        return TaskState.COMPLETE, "finished", ""
+    if container.oom_killed:
+        return TaskState.FAILED, "failed", f"out of memory: task: non-zero exit ({container.exit_code})"
+    if container.error:
+        return TaskState.FAILED, "failed", container.error
+    return TaskState.FAILED, "failed", f"task: non-zero exit ({container.exit_code})"

@@ -1,0 +1,78 @@
+"""Report what a task is waiting for, at a limited rate. The texts and their readers are in `rules/task_waits.py`.
+
+Every report is a Raft write, and thousands of nodes may pull at once. So a short wait is never reported, a long one
+ever less often, and all reports of a node become rarer the more of its tasks are waiting.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from pyswarm.common.rules.task_waits import PHASES, pulled_bytes, report_interval_seconds
+from pyswarm.proto.model.objects import TaskStatus
+
+FIRST_REPORT_SECONDS: Final = 1.0
+TASKS_AT_FULL_RATE: Final = 8
+INTERVAL_SECONDS_MAX: Final = 60.0
+
+WaitReason = str | Callable[[], str]
+"""A function is called for each report: for a reason that changes, such as the bytes of a pull."""
+
+
+class WaitReporter:
+    """One per task. `waiting` is shared by all tasks of the node; `report` replaces the task's status message."""
+
+    def __init__(
+        self, waiting: set["WaitReporter"], status: Callable[[], TaskStatus], report: Callable[[str], None]
+    ) -> None:
+        self._waiting = waiting
+        self._status = status
+        self._report = report
+        self._reason: WaitReason = ""
+        self._timer: asyncio.TimerHandle | None = None
+        self._started_at = 0.0
+        self._most_bytes = 0
+
+    def begin(self, reason: WaitReason) -> None:
+        """Note what the task is waiting for from now on. Repeating the current reason changes nothing."""
+        if reason == self._reason:
+            return
+        self.end()
+        self._reason = reason
+        self._started_at = asyncio.get_running_loop().time()
+        self._waiting.add(self)
+        self._schedule(self._started_at, FIRST_REPORT_SECONDS)
+
+    def end(self) -> None:
+        self._reason = ""
+        self._waiting.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _schedule(self, since: float, interval_seconds: float) -> None:
+        due_at = self._due_at(since, interval_seconds)
+        self._timer = asyncio.get_running_loop().call_at(due_at, self._on_timer, since, interval_seconds, due_at)
+
+    def _due_at(self, since: float, interval_seconds: float) -> float:
+        return since + min(INTERVAL_SECONDS_MAX, interval_seconds * max(1.0, len(self._waiting) / TASKS_AT_FULL_RATE))
+
+    def _on_timer(self, since: float, interval_seconds: float, due_at: float) -> None:
+        if self._due_at(since, interval_seconds) > due_at:
+            self._schedule(since, interval_seconds)  # more tasks are waiting by now
+            return
+        status = self._status()
+        if status.state in PHASES:
+            message = f"{PHASES[status.state]}: {self._reason() if callable(self._reason) else self._reason}"
+            if _is_worth_reporting(message, status, self._most_bytes):
+                self._report(message)
+            self._most_bytes = max(self._most_bytes, pulled_bytes(message))
+        now = asyncio.get_running_loop().time()
+        self._schedule(now, report_interval_seconds(now - self._started_at))
+
+
+def _is_worth_reporting(message: str, status: TaskStatus, most_bytes: int) -> bool:
+    """An error stays until a retry gets further than any attempt before it: retrying alone is not progress."""
+    if not status.err:
+        return message != status.message
+    return pulled_bytes(message) > most_bytes

@@ -1,0 +1,129 @@
+"""Resolve a DNS query against the client container's networks (pure).
+
+A name resolves to the first of these that exists: a service of the client's own stack; any other service; a container;
+one of those with a network's name as suffix. If several networks have it, the first counts. The server forwards any
+other name upstream.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyswarm.worker.dns import wire
+from pyswarm.worker.dns.zone import Client, Network, Service, normalize_name
+
+_TASKS = b"tasks."
+_REVERSE4, _REVERSE6 = b".in-addr.arpa", b".ip6.arpa"
+_SERVICE_PROTOCOLS = (b"_tcp", b"_udp", b"_sctp")
+
+
+class Answer(NamedTuple):
+    """The values of the records, all of one kind and length, in no order."""
+
+    code: int = wire.NOERROR
+    kind: int = wire.A
+    values: Sequence[bytes] = ()
+
+
+EMPTY = Answer()
+"""The name exists but has no record of that type. NXDOMAIN would stop some resolvers from querying other types."""
+
+
+class _Match(NamedTuple):
+    network: Network
+    addresses: list[bytes]
+
+
+def decide(client: Client, name: bytes, kind: int) -> Answer | None:
+    """Return the answer, None when the name is not ours."""
+    match = _look_up(client, name)
+    if match is None:
+        if name.endswith((_REVERSE4, _REVERSE6)):
+            return _reverse_lookup(client, name, kind)
+        return EMPTY if name.startswith(b"_") and _is_port_of_ours(client, name) else None
+    if kind in (wire.A, wire.ANY):
+        return Answer(wire.NOERROR, wire.A, match.addresses)
+    if kind == wire.AAAA and (step := match.network.to_twin) is not None:
+        return Answer(wire.NOERROR, kind, [(int.from_bytes(each) + step).to_bytes(16) for each in match.addresses])
+    return EMPTY
+
+
+def searched_for(client: Client, name: bytes, domains: Sequence[bytes]) -> bytes:
+    """Return our name that a resolver expanded to `name` with one of its search domains, or nothing."""
+    stems = (name[: -len(domain) - 1] for domain in domains if name.endswith(b"." + domain))
+    return next((stem for stem in stems if _look_up(client, stem) is not None), b"")
+
+
+def _look_up(client: Client, name: bytes) -> _Match | None:
+    for alias, linked in client.admitted.links:
+        if normalize_name(alias) == name and (match := _on(client.networks, normalize_name(linked), client.stack)):
+            return match
+    if match := _on(client.networks, name, client.stack):
+        return match
+    for network in client.networks:
+        if name.endswith(network.suffix) and (match := _on((network,), name[: -len(network.suffix)], client.stack)):
+            return match
+    return None
+
+
+def _on(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
+    if named := _services(networks, name, stack):
+        network, services = named
+        addresses = [service.virtual_address for service in services if service.virtual_address]
+        return _Match(network, addresses + _tasks(network, [each for each in services if not each.virtual_address]))
+    if name.startswith(_TASKS) and (named := _services(networks, name[len(_TASKS) :], stack)):
+        return _Match(named[0], _tasks(*named))
+    others = None
+    for network in networks:
+        if endpoints := network.containers_named(name):
+            if own := [each.address for each in endpoints if network.stack_of(each) == stack]:
+                return _Match(network, own)
+            others = others or _Match(network, [each.address for each in endpoints])
+    return others
+
+
+def _services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
+    others = None
+    for network in networks:
+        if services := network.services_named.get(name):
+            if own := [service for service in services if service.stack == stack]:
+                return network, own
+            others = others or (network, services)
+    return others
+
+
+def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
+    addresses: list[bytes] = []
+    for service in services:
+        addresses += network.serving.get(service.id, ())
+    return addresses
+
+
+def _is_port_of_ours(client: Client, name: bytes) -> bool:
+    """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and it need not be forwarded."""
+    labels = name.split(b".", 2)
+    return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _look_up(client, labels[2]) is not None
+
+
+def _reverse_lookup(client: Client, name: bytes, kind: int) -> Answer | None:
+    """Answer a reverse lookup in the client's networks with a container, or the service of a virtual IP."""
+    queried = _address_in(name)
+    for network in client.networks if queried else ():
+        if address := network.within(queried):
+            owner = network.endpoints.get(address) or network.service_at.get(address)
+            if owner is None:
+                return Answer(wire.NXDOMAIN)
+            # A name may be too long for a message.
+            fitting = filter(None, (wire.encoded_name(each + network.suffix) for each in owner.names))
+            first = next(fitting, b"") if kind in (wire.PTR, wire.ANY) else b""
+            return Answer(wire.NOERROR, wire.PTR, [first]) if first else EMPTY
+    return None
+
+
+def _address_in(name: bytes) -> bytes:
+    """Return the address that a name under `in-addr.arpa` or `ip6.arpa` is of, or nothing."""
+    labels = name.split(b".")[-3::-1]
+    if name.endswith(_REVERSE4):
+        is_address = len(labels) == 4 and all(label.isdigit() and int(label) < 256 for label in labels)
+        return bytes(map(int, labels)) if is_address else b""
+    is_address = len(labels) == 32 and all(len(label) == 1 and label in b"0123456789abcdef" for label in labels)
+    return bytes.fromhex(b"".join(labels).decode()) if is_address else b""

@@ -1,0 +1,223 @@
+"""The worker's side of DNS: give `pyswarm-names` the node's records, and the containers that may query it.
+
+It answers no queries itself. pyswarmd runs the server from when the first container is admitted until the node has had
+no network for a while. The overlay provides the route to it and the namespace that it listens in.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from ipaddress import IPv4Address, ip_address
+from pathlib import Path
+from typing import TypeVar
+
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS, is_on_loopback
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.dns import entries, rules
+from pyswarm.worker.dns.activation import ServerActivation
+from pyswarm.worker.dns.names_file import Writer, admitted_in
+from pyswarm.worker.dns.records import Admitted, Dismissed, Record
+from pyswarm.worker.network.health import RepairFailures
+from pyswarm.worker.network.kernel import dumps, namespaces
+from pyswarm.worker.network.kernel.nft import run_once
+from pyswarm.worker.network.kernel.scripts import Table
+from pyswarm.worker.network.periodic_repair import log_restored, run_periodically
+from pyswarm.worker.network.views import Changes, Views
+
+T = TypeVar("T")
+
+IDLE_CHECK_SECONDS = 30.0
+"""The server stops at the second check that finds no network. Starting it takes as long as starting ten containers, and
+each of a series of jobs would otherwise wait for that.
+"""
+
+REPAIR_SECONDS = 4.0
+
+_RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
+
+
+class DnsController:
+    """A `views.Follower`. Once a method has returned, the next query sees its effect."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self.failures = RepairFailures()
+        self._paths = paths
+        self._activation = ServerActivation(paths)
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
+        # The rest belongs to the thread.
+        self._views: Views | None = None
+        self._admitted = admitted_in(paths.names_file)
+        self._file = Writer(paths.names_file, self._everything)
+        self._limited = 0
+        """The overlay namespace in which floods are limited, by its inode."""
+        self._rate_limit_rules = dumps.RuleCounts()
+        self._idle_checks_left = 0
+        """For this many more checks, the file and the server stay although there is no network."""
+
+    async def converge(self, views: Views) -> None:
+        had_file = self._paths.names_file.exists()
+        await self._in_thread(lambda: self._begin(views))
+        if had_file and not views.networks:
+            await self._activation.withdraw()
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        if not changes.networks:
+            return
+        await self._in_thread(lambda: self._follow(views, changes))
+
+    async def run(self) -> None:
+        """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(
+                run_periodically(self.stop_if_idle, seconds=IDLE_CHECK_SECONDS, at="the DNS server's idle state"),
+                name="end-dns",
+            )
+            repairing = run_periodically(
+                self.repair, seconds=REPAIR_SECONDS, at="the DNS rate limit", failures=self.failures
+            )
+            group.create_task(repairing, name="repair-dns")
+
+    async def repair(self) -> None:
+        """Restore the table in the overlay namespace that limits each container's rate of queries."""
+        if self._admitted:
+            await self._in_thread(self._restore_rate_limit)
+
+    async def stop_if_idle(self) -> None:
+        if await self._in_thread(self._ends_unused):
+            await self._activation.withdraw()
+
+    async def admit(
+        self,
+        container_id: str,
+        namespace: Path,
+        *,
+        address: str,
+        dns_servers: Sequence[str],
+        dns_search: Sequence[str] = (),
+        redirects: Sequence[str] | None = None,
+        links: Sequence[tuple[str, str]] = (),
+    ) -> None:
+        """Serve a container's queries; may be repeated, also with another address.
+
+        They come from `address`, which is on the link that leads to the server. `dns_servers` and `dns_search` override
+        the host's. `redirects` are the servers in the resolv.conf of a container that started without a network; None
+        leaves them unchanged. `links` are (alias, name), for this container only.
+
+        Raises InvalidArgument, FailedPrecondition, OSError, and Unavailable when pyswarmd does not start the server.
+        """
+        # A query forwarded to that address would loop back here.
+        servers = tuple(each for each in map(_checked, dns_servers) if each != EMBEDDED_DNS_ADDRESS)
+        admitted = Admitted(
+            container_id, _checked(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
+        )
+        redirected = redirects and [each for each in map(_checked, redirects) if _can_be_redirected(each)]
+        await self._in_thread(lambda: self._admit(admitted, redirected))
+        await self._activation.make()
+
+    async def dismiss(self, container_id: str) -> None:
+        """Forget a container. One that started without a network queries its own servers again."""
+        await self._in_thread(lambda: self._dismiss(container_id))
+
+    async def close(self) -> None:
+        """The server keeps running."""
+        await self._in_thread(self._file.close)
+        self._thread.shutdown()
+
+    async def remove_everything(self) -> None:
+        had_file = self._paths.names_file.exists()
+        await self._in_thread(self._admitted.clear)
+        await self._in_thread(lambda: self._begin(Views()))
+        if had_file:
+            await self._activation.withdraw()
+
+    async def _in_thread(self, do: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+    # -- in the thread
+
+    def _begin(self, views: Views) -> None:
+        self._views, self._idle_checks_left = views, 0
+        self._admitted = {id: each for id, each in self._admitted.items() if Path(each.namespace).exists()}
+        self._file.close()
+        self._write(())
+
+    def _follow(self, views: Views, changes: Changes) -> None:
+        self._views, self._idle_checks_left = views, 0 if views.networks else 2
+        self._write(entries.of_changes(changes))
+
+    def _ends_unused(self) -> bool:
+        is_last, self._idle_checks_left = self._idle_checks_left == 1, max(0, self._idle_checks_left - 1)
+        if is_last:
+            self._file.remove()
+        return is_last
+
+    def _admit(self, admitted: Admitted, redirects: Sequence[str] | None) -> None:
+        if self._views is None or not self._views.networks:
+            raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
+        before = self._admitted.get(admitted.container_id)
+        kept = before.redirects if before is not None else ()
+        admitted = admitted._replace(redirects=kept if redirects is None else redirects)
+        if servers := [IPv4Address(each) for each in admitted.redirects]:
+            _run_in(Path(admitted.namespace), rules.redirecting(IPv4Address(admitted.address), servers))
+        elif kept:
+            _run_in(Path(admitted.namespace), rules.REMOVAL)
+        self._admitted[admitted.container_id] = admitted
+        self._write([admitted])
+        self._limit_floods()
+
+    def _limit_floods(self) -> None:
+        overlay = self._paths.overlay_namespace
+        if (inode := overlay.stat().st_ino) != self._limited:
+            _run_in(overlay, rules.limiting())
+            self._rate_limit_rules = namespaces.visit(overlay, lambda: dumps.RuleCounts([_RATE_LIMIT_TABLE]))
+            self._limited = inode
+
+    def _restore_rate_limit(self) -> None:
+        overlay = self._paths.overlay_namespace
+        if not namespaces.is_pinned(overlay):
+            return  # the overlay pins it again
+        is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.is_intact)
+        if is_damaged:
+            self._limited = 0
+        self._limit_floods()
+        log_restored([f"nftables table {_RATE_LIMIT_TABLE}"] if is_damaged else [], namespace="overlay")
+
+    def _dismiss(self, container_id: str) -> None:
+        if (admitted := self._admitted.get(container_id)) is None:
+            return
+        if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
+            _run_in(Path(admitted.namespace), rules.REMOVAL)
+        del self._admitted[container_id]
+        self._write([Dismissed(container_id)])
+
+    def _write(self, changes: Iterable[Record]) -> None:
+        if self._views is None:
+            return  # the server knows more than this worker does yet; `converge` writes all
+        if self._views.networks or self._idle_checks_left:
+            self._file.append(changes)
+        else:
+            self._file.remove()
+
+    def _everything(self) -> Iterator[Record]:
+        assert self._views is not None, "nothing is written before `converge`"
+        yield from entries.of_views(self._views)
+        yield from self._admitted.values()
+
+
+def _run_in(namespace: Path, script: str) -> None:
+    namespaces.within(namespace, lambda: run_once(script))
+
+
+def _checked(address: str) -> str:
+    try:
+        return str(ip_address(address))
+    except ValueError as error:
+        raise InvalidArgument(
+            f"{address!r} is no IP address", remedy="Give a DNS server by its address, as in --dns 192.0.2.53."
+        ) from error
+
+
+def _can_be_redirected(server: str) -> bool:
+    """A server on the container's loopback is its own, and ours is reachable only over IPv4."""
+    return ":" not in server and not is_on_loopback(server)

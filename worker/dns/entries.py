@@ -1,0 +1,56 @@
+"""Convert the node's network views and their changes into records for `pyswarm-names` (pure)."""
+
+from collections.abc import Iterator
+
+from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings
+from pyswarm.worker.dns import records
+from pyswarm.worker.network.views import Changes, Views
+
+
+def of_views(views: Views) -> Iterator[records.Record]:
+    for id, view in views.networks.items():
+        yield _network(id, view.settings)
+        yield from (_service(id, service) for service in view.services.values())
+        yield from (_endpoint(id, endpoint) for endpoint in view.endpoints.values())
+
+
+def of_changes(changes: Changes) -> Iterator[records.Record]:
+    for change in changes.networks:
+        id, (before, settings) = change.id, change.settings
+        if settings is None:
+            yield records.Gone(id)
+            continue
+        if settings != before:
+            yield _network(id, settings)
+        for was, service in change.services:
+            if service is not None:
+                yield _service(id, service)
+            elif was is not None:
+                yield records.Gone(id, service_id=was.id)
+        for old, endpoint in change.endpoints:
+            if endpoint is not None:
+                yield _endpoint(id, endpoint)
+            elif old is not None:
+                yield records.Gone(id, address=old.address)
+
+
+def _network(id: str, settings: NetworkSettings) -> records.Network:
+    return records.Network(id, settings.name, settings.subnet, settings.subnet6, settings.is_internal)
+
+
+def _service(network_id: str, service: NetworkService) -> records.Service:
+    return records.Service(
+        network_id, service.id, service.name, service.stack, service.aliases, service.virtual_address
+    )
+
+
+def _endpoint(network_id: str, endpoint: Endpoint) -> records.Endpoint:
+    return records.Endpoint(
+        network_id,
+        endpoint.address,
+        endpoint.container_id,
+        endpoint.name,
+        endpoint.aliases,
+        endpoint.service_id,
+        endpoint.is_serving,
+    )

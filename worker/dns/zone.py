@@ -1,0 +1,224 @@
+"""The in-memory zone of `pyswarm-names`, indexed so that a query's cost does not depend on its size (pure).
+
+Records are applied incrementally; answers.py resolves queries. Addresses are four bytes, and names are in lower case.
+"""
+
+from collections.abc import Collection, Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
+from sys import intern
+from typing import NamedTuple, TypeVar
+
+from pyswarm.common.values.network_address import derive_ipv6
+from pyswarm.worker.dns import records
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+SHORT_ID_LENGTH = 12
+CLIENT_CACHE_SIZE = 4_096
+
+
+class Service(NamedTuple):
+    id: str
+    stack: str
+    names: tuple[bytes, ...]
+    """Its own first."""
+    virtual_address: bytes
+
+
+class Endpoint(NamedTuple):
+    address: bytes
+    container_id: str
+    service_id: str
+    names: tuple[bytes, ...]
+    """The container's own first."""
+
+
+class Network:
+    def __init__(self, record: records.Network) -> None:
+        self.services: dict[str, Service] = {}
+        self.endpoints: dict[bytes, Endpoint] = {}
+        self.services_named: dict[bytes, list[Service]] = {}
+        self.endpoints_named: dict[bytes, Endpoint | dict[bytes, Endpoint]] = {}
+        """Nearly every name has one endpoint, which is stored directly: a dict for each would outweigh all the rest."""
+        self.service_at: dict[bytes, Service] = {}
+        self.serving: dict[str, set[bytes]] = {}
+        """Addresses by service id."""
+        self.settle(record)
+
+    def settle(self, record: records.Network) -> None:
+        subnet = IPv4Network(record.subnet)
+        self.suffix = b"." + normalize_name(record.name)
+        self.is_internal = record.is_internal
+        self.span = range(int(subnet.network_address), int(subnet.broadcast_address) + 1)
+        self.to_twin: int | None = None
+        """What is added to an IPv4 address to get its IPv6 address."""
+        if record.subnet6:
+            first = derive_ipv6(str(subnet.network_address), subnet=record.subnet, subnet6=record.subnet6)
+            self.to_twin = int(IPv6Address(first)) - self.span.start
+
+    def within(self, address: bytes) -> bytes:
+        """Return the IPv4 address of the network that an address of either family means, nothing if it is not its."""
+        number = int.from_bytes(address)
+        if len(address) != 4:
+            number = -1 if self.to_twin is None else number - self.to_twin
+        return number.to_bytes(4) if number in self.span else b""
+
+    def containers_named(self, name: bytes) -> Collection[Endpoint]:
+        named = self.endpoints_named.get(name)
+        return () if named is None else named.values() if isinstance(named, dict) else (named,)
+
+    def stack_of(self, endpoint: Endpoint) -> str:
+        service = self.services.get(endpoint.service_id)
+        return service.stack if service is not None else ""
+
+
+class Client(NamedTuple):
+    """A querying container: its networks in the order of their names, and its admission record."""
+
+    networks: tuple[Network, ...]
+    stack: str
+    admitted: records.Admitted
+
+    def has_within(self, address: str) -> bool:
+        """Whether only the container itself reaches an address: one of its networks, or of its loopback."""
+        parsed = ip_address(address)
+        return parsed.is_loopback or parsed.is_unspecified or any(n.within(parsed.packed) for n in self.networks)
+
+
+class Zone:
+    def __init__(self) -> None:
+        self._networks: dict[str, Network] = {}
+        self._endpoints: dict[str, list[tuple[Network, Endpoint]]] = {}
+        """By container id."""
+        self._admitted: dict[str, records.Admitted] = {}
+        self._admitted_at: dict[str, records.Admitted] = {}
+        self._clients: dict[str, Client] = {}
+
+    def take(self, record: records.Record) -> None:
+        """Raises ValueError or KeyError when the record makes no sense."""
+        self._clients.clear()
+        match record:
+            case records.Endpoint():
+                self._put_endpoint(self._networks[record.network_id], record)
+            case records.Service():
+                self._put_service(self._networks[record.network_id], record)
+            case records.Network() if record.id in self._networks:
+                self._networks[record.id].settle(record)
+            case records.Network():
+                self._networks[record.id] = Network(record)
+            case records.Gone():
+                self._drop(record)
+            case records.Admitted():
+                self._dismiss(record.container_id)
+                self._admitted[record.container_id] = self._admitted_at[record.address] = record
+            case records.Dismissed():
+                self._dismiss(record.container_id)
+
+    def client(self, source: str) -> Client | None:
+        """Return the client at an address, None if that is on no network of this node."""
+        client = self._clients.get(source)
+        if client is None and (client := self._find(source)) is not None:
+            if len(self._clients) >= CLIENT_CACHE_SIZE:
+                self._clients.clear()
+            self._clients[source] = client
+        return client
+
+    def _find(self, source: str) -> Client | None:
+        address = IPv4Address(source).packed
+        admitted = self._admitted_at.get(source)
+        endpoints = self._endpoints.get(admitted.container_id, []) if admitted is not None else []
+        networks = {network for network, _ in endpoints}
+        if not any(endpoint.address == address for _, endpoint in endpoints):
+            # It was not admitted with this address, or the managers have given it up while it still runs.
+            source_network = next((network for network in self._networks.values() if network.within(address)), None)
+            if source_network is None:
+                return None
+            if admitted is None and (endpoint := source_network.endpoints.get(address)) is not None:
+                admitted, endpoints = self._admitted.get(endpoint.container_id), self._endpoints[endpoint.container_id]
+            networks = {source_network, *(network for network, _ in endpoints)}
+        return Client(
+            tuple(sorted(networks, key=lambda network: network.suffix)),
+            max((network.stack_of(endpoint) for network, endpoint in endpoints), default=""),
+            admitted or records.Admitted("", source),
+        )
+
+    def _put_endpoint(self, network: Network, record: records.Endpoint) -> None:
+        address = IPv4Address(record.address).packed
+        self._drop_endpoint(network, address)
+        names = _names([record.name, record.container_id[:SHORT_ID_LENGTH], *record.aliases])
+        endpoint = Endpoint(address, record.container_id, intern(record.service_id), names)
+        network.endpoints[address] = endpoint
+        self._endpoints.setdefault(endpoint.container_id, []).append((network, endpoint))
+        for name in names:
+            others = network.endpoints_named.setdefault(name, endpoint)
+            if isinstance(others, dict):
+                others[address] = endpoint
+            elif others is not endpoint:
+                network.endpoints_named[name] = {others.address: others, address: endpoint}
+        if record.is_serving and endpoint.service_id:
+            network.serving.setdefault(endpoint.service_id, set()).add(address)
+
+    def _put_service(self, network: Network, record: records.Service) -> None:
+        address = IPv4Address(record.virtual_address).packed if record.virtual_address else b""
+        _drop_service(network, record.id)
+        service = Service(record.id, record.stack, _names([record.name, *record.aliases]), address)
+        network.services[service.id] = service
+        if address:
+            network.service_at[address] = service
+        for name in service.names:
+            network.services_named.setdefault(name, []).append(service)
+
+    def _drop(self, gone: records.Gone) -> None:
+        network = self._networks[gone.network_id]
+        if gone.address:
+            self._drop_endpoint(network, IPv4Address(gone.address).packed)
+        elif gone.service_id:
+            _drop_service(network, gone.service_id)
+        else:
+            for endpoint in self._networks.pop(gone.network_id).endpoints.values():
+                _take_out(self._endpoints, endpoint.container_id, (network, endpoint))
+
+    def _drop_endpoint(self, network: Network, address: bytes) -> None:
+        if (endpoint := network.endpoints.pop(address, None)) is None:
+            return
+        _take_out(self._endpoints, endpoint.container_id, (network, endpoint))
+        for name in endpoint.names:
+            named = network.endpoints_named[name]
+            if isinstance(named, dict) and len(named) > 1:
+                del named[address]
+            else:
+                del network.endpoints_named[name]
+        if (serving := network.serving.get(endpoint.service_id)) is not None:
+            serving.discard(address)
+            if not serving:
+                del network.serving[endpoint.service_id]
+
+    def _dismiss(self, container_id: str) -> None:
+        before = self._admitted.pop(container_id, None)
+        if before is not None and self._admitted_at.get(before.address) is before:
+            del self._admitted_at[before.address]
+
+
+def normalize_name(name: str) -> bytes:
+    """Normalize a name for comparison with queries: only ASCII letters are case-insensitive (RFC 4343)."""
+    return name.encode(errors="replace").lower().removesuffix(b".")
+
+
+def _names(names: Sequence[str]) -> tuple[bytes, ...]:
+    return tuple(dict.fromkeys(filter(None, map(normalize_name, names))))
+
+
+def _drop_service(network: Network, id: str) -> None:
+    if (service := network.services.pop(id, None)) is None:
+        return
+    if network.service_at.get(service.virtual_address) is service:
+        del network.service_at[service.virtual_address]
+    for name in service.names:
+        _take_out(network.services_named, name, service)
+
+
+def _take_out(index: dict[K, list[V]], key: K, value: V) -> None:
+    index[key].remove(value)
+    if not index[key]:
+        del index[key]

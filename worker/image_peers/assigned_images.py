@@ -1,0 +1,54 @@
+"""The images that the managers have assigned to this node. Those to retain are written to a file for image GC."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.kept_images import read_kept_images, write_kept_images
+from pyswarm.proto.v1 import layers_pb2 as pb
+
+log = get_logger(__name__)
+
+
+class AssignedImages:
+    """Keyed by digest, or by reference if it has no digest."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._written = read_kept_images(file)
+        self.images: dict[str, pb.AssignedImage] = {}
+        self.awaited: set[str] = set()
+        """Images that this node was instructed to fetch and has not finished fetching."""
+        self.changed = asyncio.Event()
+
+    def take(self, images: Mapping[str, pb.AssignedImage]) -> None:
+        if images:
+            self.awaited.update(
+                id for id, assignment in images.items() if _is_wanted(assignment) > _is_wanted(self.images.get(id))
+            )
+            self._set_images({**self.images, **images})
+
+    def keep_only(self, images: Mapping[str, pb.AssignedImage]) -> None:
+        self.take(images)
+        self._set_images(dict(images))
+
+    def forget(self, ids: Iterable[str]) -> None:
+        removed = set(ids)
+        self._set_images({id: assignment for id, assignment in self.images.items() if id not in removed})
+
+    def _set_images(self, images: dict[str, pb.AssignedImage]) -> None:
+        self.images = images
+        self.awaited.intersection_update(images)
+        self.changed.set()
+        pinned = {id: assignment.why for id, assignment in images.items() if assignment.why}
+        if pinned != self._written:
+            try:
+                write_kept_images(self._file, pinned)
+                self._written = pinned
+            except OSError as error:
+                log.warning("the list of images to keep cannot be written", file=self._file, reason=error)
+
+
+def _is_wanted(assignment: pb.AssignedImage | None) -> bool:
+    return assignment is not None and assignment.HasField("ticket")

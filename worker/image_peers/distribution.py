@@ -1,0 +1,142 @@
+"""A node's role in image distribution: serve images while peers may request them, and hold its assigned images."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.node_record import NodeRecord
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
+from pyswarm.proto.errors import SwarmError, Unavailable, Unreachable
+from pyswarm.proto.paths import LAYERS_PORT, NodePaths
+from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.worker.image_peers.assigned_images import AssignedImages
+from pyswarm.worker.image_peers.pull_status import PullStatus
+
+if TYPE_CHECKING:
+    from pyswarm.worker.image_peers.fetcher import Fetcher
+    from pyswarm.worker.image_peers.servicer import LayersServicer
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 5.0
+CHECK_INTERVAL_SECONDS = 60.0
+"""The longest that an image stays missing after a user has removed it from its holder."""
+
+
+class OutOfReach(Unavailable):
+    """A cluster image is unavailable because none of its sources can be reached."""
+
+
+class ImageDistribution:
+    """`runtime` is a channel to this node's runtime. `port` is the servicer's, or 0 if serving is disabled."""
+
+    def __init__(
+        self, paths: NodePaths, node: NodeRecord, settings: NodeSettings, *, runtime: Any, port: int = LAYERS_PORT
+    ) -> None:
+        self.assigned = AssignedImages(paths.kept_images_file)
+        self.port = port if settings.images_peers else 0
+        self._paths = paths
+        self._node = node
+        self._upload_mbit = settings.images_upload_mbit
+        self._runtime = runtime
+        self._servicer: LayersServicer | None = None
+
+    @cached_property
+    def _fetcher(self) -> "Fetcher":
+        from pyswarm.worker.image_peers.fetcher import Fetcher
+
+        return Fetcher(self._runtime, self._paths.certificates)
+
+    async def ensure_image(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
+        """Get an image onto this node, from peers or by `pull`. Return any warnings for the user about the transfer.
+
+        Progress of a transfer from peers goes to `status`. Raises SwarmError.
+        """
+        digest = reference.partition("@")[2]
+        assignment = self.assigned.images.get(digest)
+        if assignment is None or not assignment.HasField("ticket"):
+            await pull()
+            return ""
+        self.assigned.awaited.add(digest)
+        try:
+            if not assignment.sources and not assignment.is_of_cluster:
+                await pull()
+                return ""
+            return await self._fetcher.fetch(reference, lambda: self._latest(assignment), pull, status)
+        finally:
+            self.assigned.awaited.discard(digest)
+
+    def _latest(self, assignment: pb.AssignedImage) -> pb.AssignedImage:
+        latest = self.assigned.images.get(assignment.id, assignment)
+        return latest if latest.HasField("ticket") else assignment
+
+    async def run(self, hold: Callable[[pb.AssignedImage], Coroutine[Any, Any, None]]) -> None:
+        """Run until cancelled. `hold` runs for each image that this node holds, and restarts when that is confirmed."""
+        hold_tasks: dict[tuple[str, str, bool], asyncio.Task[None]] = {}
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    self.assigned.changed.clear()
+                    images = self.assigned.images.values()
+                    wanted = {(t.id, t.reference, t.is_confirmed): t for t in images if t.why == FOR_THE_CLUSTER}
+                    for key in hold_tasks.keys() - wanted.keys():
+                        hold_tasks.pop(key).cancel()
+                    for key in wanted.keys() - hold_tasks.keys():
+                        hold_tasks[key] = group.create_task(hold(wanted[key]), name=f"keep-{key[0]}")
+                    is_done = await self._set_serving(
+                        is_open=bool(self.port) and any(t.may_be_asked_for for t in images)
+                    )
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(None if is_done else RETRY_SECONDS):
+                            await self.assigned.changed.wait()
+        finally:
+            await self._set_serving(is_open=False)
+
+    async def _set_serving(self, *, is_open: bool) -> bool:
+        """Start or stop the servicer; return whether that succeeded."""
+        if is_open and self._servicer is None:
+            from pyswarm.worker.image_peers.servicer import LayersServicer
+
+            servicer = LayersServicer(
+                self._runtime, self._paths.certificates, self.assigned.awaited.__contains__, self._upload_mbit
+            )
+            try:
+                await servicer.open(self._node.listen_addr, self.port, cluster_id=self._node.cluster_id)
+            except SwarmError as error:
+                log.warning("other nodes cannot fetch images from this one", reason=error.message)
+                return False
+            self._servicer = servicer
+        elif not is_open and self._servicer is not None:
+            servicer, self._servicer = self._servicer, None
+            await servicer.close()
+        return True
+
+
+async def hold_image(
+    assignment: pb.AssignedImage, *, ensure_image: Callable[[str], Awaitable[object]], pool: ManagerPool
+) -> None:
+    """Keep an image on this node until cancelled, and correct the managers' record of whether it is here."""
+    from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub
+
+    while True:
+        try:
+            await ensure_image(assignment.reference)
+            has_it: bool | None = True
+        except SwarmError as error:
+            log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error.message)
+            has_it = None if isinstance(error, Unreachable) else False  # a runtime that restarts has lost nothing
+        is_reported = has_it in (None, assignment.is_confirmed)
+        if not is_reported:
+            request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(has_it))
+            try:
+                await ClusterImagesStub(pool.channel()).ConfirmClusterImage(request)
+            except SwarmError as error:
+                log.warning(
+                    "failed to report an image to the managers", image=assignment.reference, reason=error.message
+                )
+        await asyncio.sleep(CHECK_INTERVAL_SECONDS if has_it and is_reported else RETRY_SECONDS)

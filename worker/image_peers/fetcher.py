@@ -1,0 +1,297 @@
+"""Fetch an image from the peers that the managers named, in order, falling back to its registry.
+
+Layers are transferred one at a time, lowest first, and each is unpacked while the next arrives. Every node therefore
+requests them in the order in which its source receives them. Sources that were too slow are retried if the registry
+fails too.
+"""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import aclosing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from pyswarm.common.dedicated_task import run_in_dedicated_task
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.pull_totals import PullTotals
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    NotFound,
+    OutOfSequence,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+    Unreachable,
+    WrongDigest,
+)
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2_grpc
+from pyswarm.proto.v1.runtime_pb2 import PullProgress
+from pyswarm.worker.image_peers import speed
+from pyswarm.worker.image_peers.distribution import OutOfReach
+from pyswarm.worker.image_peers.pull_status import PullStatus
+from pyswarm.worker.image_peers.source import Shut, Source, TooSlow
+
+log = get_logger(__name__)
+
+LAYER_RESTARTS_MAX = 3
+"""How often a source may restart a layer, as it does when it switches to its next source."""
+REGISTRY_BACKOFF_SECONDS = 60.0
+"""After a registry fails for a cluster image, it is not retried for this long: it may not have that image at all."""
+CACHED_FAILURES_MAX = 1024
+
+
+class Fetcher:
+    """One per worker. `runtime` is a channel to the node's runtime."""
+
+    def __init__(self, runtime: Any, certificates: Path) -> None:
+        self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
+        self._certificates = certificates
+        self._bad_data: dict[tuple[str, str], str] = {}
+        """Descriptions of bad data that nodes have sent, by image digest and node."""
+        self._registry_failed: dict[str, tuple[float, SwarmError]] = {}
+
+    async def fetch(
+        self,
+        reference: str,
+        assignment: Callable[[], pb.AssignedImage],
+        pull: Callable[[], Awaitable[object]],
+        status: PullStatus,
+    ) -> str:
+        """Get the image onto this node, and return a description of any problems on the way. Raises SwarmError."""
+        digest, is_of_cluster = assignment().id, assignment().is_of_cluster
+
+        def asking() -> pb.AskForImage:
+            return pb.AskForImage(digest=digest, ticket=assignment().ticket)
+
+        sources = [Source(each, self._certificates, asking) for each in assignment().sources]
+        attempt = _Attempt(
+            self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest, status
+        )
+        known = {
+            source: description for source in sources if (description := self._bad_data.get((digest, source.node_id)))
+        }
+        try:
+            if not await attempt.run([source for source in sources if source not in known], accepts_slow=False):
+                try:
+                    await self._pull(digest, pull, is_of_cluster=is_of_cluster)
+                except SwarmError as error:
+                    slow = [
+                        source for source, source_error in attempt.failures.items() if isinstance(source_error, TooSlow)
+                    ]
+                    if not slow or not await attempt.run(slow, accepts_slow=True):
+                        raise _failure(error, attempt.failures, list(known.values()), is_of_cluster) from error
+            problems = [
+                _describe_failure(s, source_error)
+                for s, source_error in attempt.failures.items()
+                if not isinstance(source_error, NotFound)
+            ]
+            return "; ".join([*known.values(), *problems])
+        finally:
+            for source in sources:
+                await source.close()
+                if (source_error := attempt.failures.get(source)) is not None:
+                    log.warning(
+                        "failed to fetch an image from a node",
+                        image=reference,
+                        reason=_describe_failure(source, source_error),
+                    )
+                    if source in attempt.bad_data_sources:
+                        _remember(self._bad_data, (digest, source.node_id), _describe_failure(source, source_error))
+
+    async def _pull(self, digest: str, pull: Callable[[], Awaitable[object]], *, is_of_cluster: bool) -> None:
+        now = asyncio.get_running_loop().time
+        since, failure = self._registry_failed.pop(digest, (0.0, None))
+        if failure is None or now() > since + REGISTRY_BACKOFF_SECONDS:
+            try:
+                await pull()
+                return
+            except SwarmError as error:
+                since, failure = now(), error
+        if is_of_cluster and not isinstance(failure, Unreachable):
+            _remember(self._registry_failed, digest, (since, failure))
+        raise failure.with_traceback(None)
+
+
+class _NoSource(Exception):
+    """None of the named sources has provided a layer."""
+
+
+class _Attempt:
+    """One attempt to fetch an image from peers. Errors of the local runtime are raised, as no source would help."""
+
+    def __init__(
+        self,
+        runtime: "layers_pb2_grpc.LayerExchangeAsyncStub",
+        request: pb.BeginImageRequest,
+        digest: str,
+        status: PullStatus,
+    ) -> None:
+        self._runtime = runtime
+        self._request = request
+        self._digest = digest
+        self._status = status
+        self._totals = PullTotals(())
+        self._sources: list[Source] = []
+        self._accepts_slow = False
+        self.failures: dict[Source, SwarmError] = {}
+        self.bad_data_sources: set[Source] = set()
+
+    async def run(self, sources: list[Source], *, accepts_slow: bool) -> bool:
+        """Return whether the image is here."""
+        self._sources, self._accepts_slow = sources, accepts_slow
+        with suppress(NotFound):
+            return await self._receive(await self._runtime.GetDocuments(pb.AskForImage(digest=self._digest)))
+        for source in list(sources):
+            self._status.restart(f"waiting for node {source.name}")
+            try:
+                documents = await source.documents(seconds=speed.STALLED_SECONDS)
+            except SwarmError as error:
+                self._drop(source, error)
+                continue
+            try:
+                return await self._receive(documents)
+            except SwarmError as error:
+                if not isinstance(error, NotFound) and not self._is_wrong(source, error):
+                    raise
+                self._drop(source, error)
+        return False
+
+    async def _receive(self, documents: pb.ImageDocuments) -> bool:
+        self._request.documents.CopyFrom(documents)
+        call = self._runtime.BeginImage(self._request)
+        failure: BaseException | None = None
+        try:
+            async for step in call:
+                if step.missing:
+                    self._totals = _initial_totals(documents, step.missing)
+                try:
+                    await run_in_dedicated_task(partial(self._layers, step.missing), name="layers")
+                except* (SwarmError, _NoSource) as failures:
+                    failure = failures.exceptions[0]
+                if isinstance(failure, _NoSource):
+                    return False
+                if failure is not None:
+                    raise failure
+        finally:
+            call.cancel()
+        return True
+
+    async def _layers(self, missing: Iterable[pb.MissingLayer]) -> None:
+        async with asyncio.TaskGroup() as group:
+            for layer in missing:
+                is_received = asyncio.Event()
+                group.create_task(self._layer(layer, is_received), name=f"layer-{layer.position}")
+                await is_received.wait()
+
+    async def _layer(self, layer: pb.MissingLayer, is_received: asyncio.Event) -> None:
+        for source in list(self._sources):
+            for _ in range(LAYER_RESTARTS_MAX):
+                if source not in self._sources:
+                    break
+                failure = await self._layer_from(source, layer, is_received)
+                if failure is None:
+                    self._report(source, layer, "Pull complete")
+                    is_received.set()
+                    return
+                if isinstance(failure, NotFound | FailedPrecondition):
+                    self.failures[source] = failure  # it may have the other layers
+                    break
+                if not isinstance(failure, OutOfSequence):
+                    self._drop(source, failure)
+        raise _NoSource
+
+    async def _layer_from(
+        self, source: Source, layer: pb.MissingLayer, is_received: asyncio.Event
+    ) -> SwarmError | None:
+        """Transfer one layer; return the source's error, or None on success."""
+        failure: SwarmError | None = None
+
+        async def is_whole_elsewhere() -> bool:
+            for other in [each for each in self._sources if each is not source]:
+                with suppress(SwarmError):  # its error is reported when it is tried as a source
+                    if layer.diff_id in (await other.documents(seconds=1.0)).whole:
+                        return True
+            return False
+
+        async def pieces() -> AsyncIterator[pb.LayerPiece]:
+            nonlocal failure
+            yield pb.LayerPiece(digest=self._digest, position=layer.position)
+            stream = source.layer(layer.diff_id, accepts_slow=self._accepts_slow, is_whole_elsewhere=is_whole_elsewhere)
+            received = 0
+            self._report(source, layer, "Downloading")
+            try:
+                async with aclosing(stream):
+                    async for chunk in stream:
+                        received += len(chunk.data)
+                        self._report(source, layer, "Extracting" if chunk.is_last else "Downloading", received)
+                        if chunk.is_last:
+                            is_received.set()
+                        yield chunk
+            except SwarmError as error:
+                failure = error  # the runtime sees the layer end early, and keeps nothing
+
+        try:
+            await self._runtime.AddLayer(pieces())
+        except SwarmError as error:
+            if failure is None and not self._is_wrong(source, error):
+                raise
+            return failure or error
+        return None
+
+    def _report(self, source: Source, layer: pb.MissingLayer, status: str, received: int = 0) -> None:
+        progress = PullProgress(status=status, layer=str(layer.position), current_bytes=received)
+        self._status.update(self._totals.with_totals(layer.position, progress), peer=source.name)
+
+    def _is_wrong(self, source: Source, error: SwarmError) -> bool:
+        if isinstance(error, WrongDigest):
+            self.bad_data_sources.add(source)
+        return isinstance(error, WrongDigest)
+
+    def _drop(self, source: Source, error: SwarmError) -> None:
+        self.failures[source] = error
+        self._sources = [each for each in self._sources if each is not source]
+
+
+def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLayer]) -> PullTotals:
+    """Return the totals before a transfer. The runtime has checked the manifest by then; sizes are optional in it."""
+    sizes = [layer.get("size") for layer in json.loads(documents.manifest)["layers"]]
+    totals = PullTotals([size if isinstance(size, int) else 0 for size in sizes])
+    for position in set(range(len(sizes))) - {layer.position for layer in missing}:
+        totals.mark_received(position)
+    return totals
+
+
+def _describe_failure(source: Source, source_error: SwarmError) -> str:
+    if isinstance(source_error, Shut):
+        return source_error.message
+    return (
+        f"{source.name}: {source_error.code}: {source_error.message}"
+        if isinstance(source_error, WrongDigest)
+        else f"{source.name}: {source_error.message}"
+    )
+
+
+def _failure(
+    error: SwarmError, failures: dict[Source, SwarmError], known: list[str], is_of_cluster: bool
+) -> SwarmError:
+    """Return the registry's error with those of the nodes. An image of the cluster is waited for instead."""
+    description = "; ".join(
+        [*known, *(_describe_failure(source, source_error) for source, source_error in failures.items())]
+    )
+    if is_of_cluster and not isinstance(error, ResourceExhausted | Unreachable):
+        is_shut = bool(failures) and all(isinstance(source_error, Shut) for source_error in failures.values())
+        return (OutOfReach if is_shut else Unavailable)(
+            f"its image is kept by the cluster, and no node gives it: {description or 'all its keepers are down'}",
+            remedy="`pyswarm image ls --cluster` shows its keepers.",
+        )
+    error.message += f" (and no node gives it: {description})" if description else ""
+    return error
+
+
+def _remember(cache: dict[Any, Any], key: object, value: object) -> None:
+    if len(cache) >= CACHED_FAILURES_MAX:
+        del cache[next(iter(cache))]
+    cache[key] = value

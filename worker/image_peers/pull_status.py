@@ -1,0 +1,53 @@
+"""Progress of one image pull on this node, from a registry or from peers (no I/O)."""
+
+from pyswarm.common.rules.task_waits import pulling_reason
+from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.v1 import runtime_pb2 as pb
+
+
+class PullStatus:
+    """Written by the puller, and read by all tasks that wait for the image."""
+
+    def __init__(self, reference: str) -> None:
+        self._image = without_digest(reference)
+        self.restart("waiting for the runtime")
+
+    def restart(self, waiting_for: str) -> None:
+        """Begin another attempt. `waiting_for` is shown until a layer is on its way."""
+        self.current_bytes = 0
+        self._total_bytes = 0
+        self._waiting_for = waiting_for
+        self._peer = ""
+        self._layers: dict[str, pb.PullProgress] = {}
+
+    def update(self, progress: pb.PullProgress, *, peer: str = "") -> None:
+        """Take a progress message. `peer` is the node that sends the layer, "" for a registry."""
+        if not progress.layer:
+            is_header = progress.status.startswith("Pulling from")
+            self._waiting_for = "waiting for the registry" if is_header else progress.status.lower()
+            return
+        self._peer = peer
+        previous = self._layers.get(progress.layer, pb.PullProgress())
+        self._layers[progress.layer] = progress
+        if progress.image_total_bytes:
+            self.current_bytes, self._total_bytes = progress.image_current_bytes, progress.image_total_bytes
+        else:
+            # An older runtime reports only the layers that it has started on.
+            self.current_bytes += max(0, progress.current_bytes - previous.current_bytes)
+            self._total_bytes += max(0, progress.total_bytes - previous.total_bytes)
+
+    @property
+    def is_unpacking(self) -> bool:
+        """Whether the pull is waiting for this node's disk only."""
+        statuses = {progress.status for progress in self._layers.values()}
+        return "Extracting" in statuses and "Downloading" not in statuses
+
+    def reason(self) -> str:
+        """Return what a task that needs the image is waiting for."""
+        if self.is_unpacking:
+            done = sum(progress.status != "Extracting" for progress in self._layers.values())
+            return f"unpacking {self._image}: layer {done + 1}"
+        if not self._layers:
+            return f"pulling {self._image}: {self._waiting_for}"
+        text = pulling_reason(self._image, self.current_bytes, max(self._total_bytes, self.current_bytes))
+        return f"{text} from {self._peer}" if self._peer else text

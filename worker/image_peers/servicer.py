@@ -1,0 +1,130 @@
+"""gRPC servicer for peer image downloads. It verifies the caller's ticket and streams layers from the runtime."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc.aio
+
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.common.node.addresses import with_port
+from pyswarm.common.pki.image_tickets import check_ticket
+from pyswarm.proto.errors import NotFound, ResourceExhausted
+from pyswarm.proto.rpc.identity import current_caller
+from pyswarm.proto.rpc.server import Door, Gate, add_secure_port, build_server
+from pyswarm.proto.rpc.tls import read_certificates, server_credentials
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2_grpc
+from pyswarm.worker.image_peers.speed import chunk_bytes
+
+log = get_logger(__name__)
+
+READERS_MAX = 8
+"""Nodes that may read layers at once. Two are assigned for each image; the others use this node as a fallback."""
+STREAMS_PER_READER_MAX = 16
+WAIT_SECONDS = 1.0
+"""How long each call to the runtime waits for an image that this node is about to get."""
+PACED_SECONDS = 0.05
+"""Under a rate limit, no chunk takes longer than this, so that every reader sees frequent progress."""
+
+
+class LayersServicer(layers_pb2_grpc.LayersServicer):
+    """`is_awaited`: whether this node is about to get an image, by its digest."""
+
+    def __init__(self, runtime: Any, certificates: Path, is_awaited: Callable[[str], bool], upload_mbit: float) -> None:
+        self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
+        self._certificates = certificates
+        self._is_awaited = is_awaited
+        self._bytes_per_second = upload_mbit * 1e6 / 8
+        self._sent_until = 0.0
+        self._sent_to_all = 0
+        self._readers = Counter[str]()
+        self._server: grpc.aio.Server | None = None
+
+    async def open(self, host: str, port: int, *, cluster_id: str) -> None:
+        """Start serving. Raises FailedPrecondition if the port cannot be bound."""
+        gate = Gate(Door.MUTUAL, cluster_id=cluster_id)
+        server = build_server(gate, [partial(layers_pb2_grpc.add_LayersServicer_to_server, self)])
+        add_secure_port(server, with_port(host, port), server_credentials(self._certificates))
+        await server.start()
+        self._server = server
+
+    async def close(self) -> None:
+        if self._server is not None:
+            await self._server.stop(None)
+
+    async def GetDocuments(self, request: pb.AskForImage, context: Any) -> pb.ImageDocuments:
+        self._check(request)
+        while True:
+            runtime_request = self._for_runtime(request)
+            try:
+                return await self._runtime.GetDocuments(runtime_request)
+            except NotFound:
+                if not runtime_request.wait_seconds:
+                    raise
+
+    async def ReadLayer(self, request: pb.AskForImage, context: Any) -> AsyncIterator[pb.LayerPiece]:
+        self._check(request)
+        with self._reading(current_caller().node_id):
+            now = asyncio.get_running_loop().time
+            sent, begun = 0, now()
+            while True:
+                runtime_request = self._for_runtime(request)
+                try:
+                    async for chunk in self._runtime.ReadLayer(runtime_request):
+                        for part in self._parts(chunk, chunk_bytes(sent, now() - begun)):
+                            await self._pace(len(part.data))
+                            sent += len(part.data)
+                            self._sent_to_all += len(part.data)
+                            part.sent_to_all = self._sent_to_all
+                            yield part
+                    break
+                except NotFound:
+                    if sent or not runtime_request.wait_seconds:
+                        raise
+                # The runtime rejects a layer that is not in the image at once, so sleep to avoid a busy loop.
+                await asyncio.sleep(begun + WAIT_SECONDS - now())
+                begun = now()
+                yield pb.LayerPiece(is_waiting=True, sent_to_all=self._sent_to_all)
+        log.info("layer sent to a peer", layer=request.diff_id, to=current_caller().node_id, bytes=sent)
+
+    def _check(self, request: pb.AskForImage) -> None:
+        root = read_certificates(self._certificates).root
+        caller = current_caller().node_id
+        check_ticket(request.ticket, root, digest=request.digest, node_id=caller, now=SYSTEM_CLOCK.now())
+
+    def _for_runtime(self, request: pb.AskForImage) -> pb.AskForImage:
+        wait = WAIT_SECONDS if self._is_awaited(request.digest) else 0.0
+        return pb.AskForImage(digest=request.digest, diff_id=request.diff_id, wait_seconds=wait)
+
+    @contextmanager
+    def _reading(self, node_id: str) -> Iterator[None]:
+        is_full = node_id not in self._readers and len(self._readers) >= READERS_MAX
+        if is_full or self._readers[node_id] >= STREAMS_PER_READER_MAX:
+            raise ResourceExhausted("it is busy with other readers", remedy="Ask another node.")
+        self._readers[node_id] += 1
+        try:
+            yield
+        finally:
+            self._readers -= Counter([node_id])
+
+    def _parts(self, chunk: pb.LayerPiece, max_bytes: int) -> list[pb.LayerPiece]:
+        max_bytes, data = min(max_bytes, int(self._bytes_per_second * PACED_SECONDS) or max_bytes), chunk.data
+        if len(data) <= max_bytes:
+            return [chunk]
+        parts = [pb.LayerPiece(data=data[offset : offset + max_bytes]) for offset in range(0, len(data), max_bytes)]
+        parts[-1].is_waiting, parts[-1].is_last = chunk.is_waiting, chunk.is_last
+        return parts
+
+    async def _pace(self, count: int) -> None:
+        if self._bytes_per_second:
+            now = asyncio.get_running_loop().time()
+            # Allow catching up on recently unused bandwidth, because sleeps overshoot.
+            send_at = max(self._sent_until, now - PACED_SECONDS)
+            self._sent_until = send_at + count / self._bytes_per_second
+            await asyncio.sleep(send_at - now)

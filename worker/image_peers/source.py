@@ -1,0 +1,110 @@
+"""Client for one peer node from which an image is downloaded."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from pathlib import Path
+
+import grpc.aio
+
+from pyswarm.common.node.addresses import with_port
+from pyswarm.proto.errors import Unavailable, Unreachable
+from pyswarm.proto.rpc.client import open_node_channel
+from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.proto.v1 import layers_pb2_grpc
+from pyswarm.worker.image_peers import speed
+from pyswarm.worker.image_peers.speed import Speed, Speedometer
+
+KNOCK_SECONDS = 1.0
+OPENING_SECONDS = 3.0
+"""How long a node that has only just been assigned the image may refuse connections."""
+CONNECT_RETRY_SECONDS = 0.05
+
+
+class Shut(Unreachable):
+    """The peer does not accept connections on its port."""
+
+    remedy = "Let nodes reach each other on that TCP port."
+
+
+class TooSlow(Unavailable):
+    remedy = "Look at the network between the nodes, and at `images.upload-mbit` there."
+
+
+class Source:
+    def __init__(self, peer: pb.ImageSource, certificates: Path, make_request: Callable[[], pb.AskForImage]) -> None:
+        """`make_request` returns the image request, with the latest ticket."""
+        self.node_id = peer.node_id
+        self.name = peer.name
+        self._peer = peer
+        self._certificates = certificates
+        self._make_request = make_request
+        self._channel: grpc.aio.Channel | None = None
+        self._connecting = asyncio.Lock()
+
+    async def close(self) -> None:
+        if self._channel is not None:
+            await self._channel.close(None)
+
+    async def documents(self, *, seconds: float) -> pb.ImageDocuments:
+        """Raises SwarmError."""
+        return await (await self._stub()).GetDocuments(self._make_request(), timeout=seconds)
+
+    async def layer(
+        self, diff_id: str, *, accepts_slow: bool, is_whole_elsewhere: Callable[[], Awaitable[bool]]
+    ) -> AsyncGenerator[pb.LayerPiece]:
+        """Yield a layer's chunks. Raises SwarmError, including TooSlow unless `accepts_slow`."""
+        request, meter, now = self._make_request(), Speedometer(), asyncio.get_running_loop().time
+        request.diff_id = diff_id
+        call = (await self._stub()).ReadLayer(request)
+        chunks = aiter(call)
+        try:
+            while True:
+                since = now()
+                try:
+                    async with asyncio.timeout(speed.STALLED_SECONDS if accepts_slow else speed.WINDOW_SECONDS):
+                        chunk = await anext(chunks, None)
+                except TimeoutError as error:
+                    raise TooSlow("it has stopped sending") from error
+                if chunk is None:
+                    raise Unavailable("it has ended the layer early", remedy="Ask another node.")
+                verdict = meter.after(
+                    now() - since, len(chunk.data), is_waiting=chunk.is_waiting, sent_to_all=chunk.sent_to_all
+                )
+                if not chunk.is_last:
+                    if verdict is Speed.STALLED:
+                        raise Unavailable("it is not receiving the layer itself", remedy="Ask another node.")
+                    if verdict is Speed.SLOW and not accepts_slow:
+                        raise TooSlow("it sends less than 0.5 MB/s")
+                    if verdict is Speed.STARVED and not accepts_slow and await is_whole_elsewhere():
+                        raise TooSlow("it gets less than 0.5 MB/s itself")
+                yield chunk
+                if chunk.is_last:
+                    return
+        finally:
+            call.cancel()
+
+    async def _stub(self) -> "layers_pb2_grpc.LayersAsyncStub":
+        async with self._connecting:
+            if self._channel is None:
+                await self._probe_port()
+                address = with_port(self._peer.host, self._peer.port)
+                self._channel = open_node_channel(address, channel_credentials(self._certificates), self.node_id)
+        return layers_pb2_grpc.LayersStub(self._channel)
+
+    async def _probe_port(self) -> None:
+        """Raise Shut unless a TCP connection succeeds. A busy node's kernel responds at once, long before
+        its TLS does.
+        """
+        now = asyncio.get_running_loop().time
+        until = now() + (OPENING_SECONDS if self._peer.is_new else 0.0)
+        while True:
+            try:
+                async with asyncio.timeout(KNOCK_SECONDS):
+                    _, writer = await asyncio.open_connection(self._peer.host, self._peer.port)
+                writer.close()
+                return
+            except OSError as error:
+                if not isinstance(error, ConnectionRefusedError) or now() >= until:
+                    raise Shut(f"{self.name} cannot be reached on {self._peer.port}") from error
+            await asyncio.sleep(CONNECT_RETRY_SECONDS)

@@ -1,0 +1,155 @@
+"""Detect the node's data path for the managers: address, MTU, routes, and what its kernel supports.
+
+Kernel support is tested once per process, in a temporary network namespace: a missing module, or a rule that is too
+new, shows there and not when the first task starts.
+"""
+
+import socket
+from collections.abc import Callable
+from functools import cache
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, DataPath
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.datapath import keys
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.nft import run_once
+from pyswarm.worker.network.kernel.routes import foreign_networks, routes
+from pyswarm.worker.network.mesh import support as mesh_support
+from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, RtnetlinkSocket, Vxlan
+from pyswarm.worker.network.tunnel_addressing import OVERLAY_VNI, tunnel_hardware_address
+
+log = get_logger(__name__)
+
+_DEFAULT_MTU = 1500
+
+_RULES = """\
+table ip trial {
+  chain prerouting { type nat hook prerouting priority dstnat; dnat to numgen random mod 1 map { 0 : 240.0.0.1 }; }
+  chain forward { type filter hook forward priority filter; ct state new reject; }
+}
+table inet trial {
+  chain prerouting { type filter hook prerouting priority raw; fib daddr type local notrack; }
+}
+"""
+"""A use of each part of nftables that is a module of its own."""
+
+
+class _Kernel(NamedTuple):
+    """Each field is the reason why the kernel does not support that feature, or empty."""
+
+    overlay: str
+    mesh: str
+    wireguard: str
+
+
+def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
+    """Describe the calling thread's machine. Raises nothing for one that lacks something.
+
+    Without an `address`, it is the one that packets for `towards` would come from, and empty while there is no route.
+    Both may be names, and have a port.
+    """
+    data_address = _resolved(address) if address else _source_towards(_resolved(towards))
+    kernel = _test_kernel(paths.run / "trial")
+    return DataPath(
+        address=data_address,
+        mtu=_mtu_at(data_address),
+        routed=tuple(map(str, foreign_networks(routes()))),
+        public_key="" if kernel.overlay or kernel.wireguard else _public_key(paths),
+        has_overlay=not kernel.overlay,
+        has_mesh=not (kernel.overlay or kernel.mesh),
+        lacks=kernel.overlay,
+    )
+
+
+def _resolved(text: str) -> str:
+    """Return the address of `host`, `host:port` or `[host]:port`; "" if it has none."""
+    host = text.rpartition(":")[0] if text.count(":") == 1 or "]:" in text else text
+    if not host:
+        return ""
+    try:
+        results = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError) as error:
+        log.warning("the node's address for containers' packets cannot be found", name=host, reason=str(error))
+        return ""
+    return str(ip_address(results[0][4][0]))
+
+
+def _source_towards(address: str) -> str:
+    if not address:
+        return ""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.connect((address, DEFAULT_DATA_PATH_PORT))  # chooses a route, and sends nothing
+            return str(sock.getsockname()[0])
+    except OSError as error:
+        log.warning("the node has no address for containers' packets yet", towards=address, reason=str(error))
+        return ""
+
+
+def _mtu_at(address: str) -> int:
+    """An address on the loopback, as routed networks have them, says nothing of the links that packets leave by."""
+    with RtnetlinkSocket() as rtnl:
+        indexes = {each.link for each in rtnl.addresses() if each.address == address} - {LOOPBACK_INDEX}
+        return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)
+
+
+def _public_key(paths: NodePaths) -> str:
+    try:
+        return keys.public_key(keys.private_key(paths))
+    except OSError as error:
+        log.warning("the node cannot encrypt: its key cannot be kept", reason=str(error))
+        return ""
+
+
+@cache
+def _test_kernel(scratch: Path) -> _Kernel:
+    def inside() -> tuple[str, str]:
+        namespaces.remove(scratch)  # from here on this thread alone keeps the namespace
+        return _overlay_lacks(), _refusal("the kernel has no WireGuard", lambda: _make("wireguard"))
+
+    try:
+        namespaces.remove(scratch)
+        overlay, wireguard = namespaces.create_and_run(scratch, inside)
+    except OSError as error:
+        overlay = wireguard = f"no network namespace can be made ({error.strerror})"
+    kernel = _Kernel(overlay, overlay or mesh_support.lacks(), wireguard)
+    for what, why in zip(("overlay networks", "routing mesh", "encrypted networks"), kernel, strict=True):
+        if why:
+            log.info(f"this node can have no {what}", reason=why)
+    return kernel
+
+
+def _overlay_lacks() -> str:
+    return _refusal("the kernel has no VXLAN", _make_tunnel) or _refusal(
+        "the kernel's nftables lack NAT, numgen, fib or reject", _load_rules
+    )
+
+
+def _refusal(words: str, attempt: Callable[[], None]) -> str:
+    try:
+        attempt()
+    except (OSError, SwarmError) as error:
+        log.debug("a trial of the kernel has failed", reason=str(error))
+        return words
+    return ""
+
+
+def _make_tunnel() -> None:
+    with RtnetlinkSocket() as rtnl:
+        vxlan = Vxlan(OVERLAY_VNI, DEFAULT_DATA_PATH_PORT, "240.0.0.1")
+        rtnl.ask([rtnetlink.new_vxlan("tunnel", tunnel_hardware_address(1), vxlan)])
+
+
+def _make(kind: str) -> None:
+    with RtnetlinkSocket() as rtnl:
+        rtnl.ask([rtnetlink.new_link(kind, kind)])
+
+
+def _load_rules() -> None:
+    run_once(_RULES)

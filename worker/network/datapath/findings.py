@@ -1,0 +1,104 @@
+"""Turn probe results into problem messages with remedies (pure). Peers with the same fault share a message."""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
+from pyswarm.worker.network.datapath.rounds import PeerPath, Target, Tunnel, Verdict
+
+_NAMED_MAX = 3
+
+_PEERS_FOR_ISOLATION = 2
+"""With a single peer, probes cannot tell which of the two nodes is at fault."""
+
+
+class Fault(NamedTuple):
+    tunnel: Tunnel
+    verdict: Verdict
+    target: Target
+
+
+def problems_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[NetworkTrouble]:
+    """Return what is wrong between the node `own` and its peers; `port` is the data path port."""
+    alike: dict[tuple[int, str], list[Fault]] = {}
+    for fault in faults:
+        its_port = port + (fault.tunnel is Tunnel.ENCRYPTED)
+        is_of_other_family = (":" in fault.target.peer.address) != (":" in own.address)
+        alike.setdefault((its_port, "" if is_of_other_family else fault.verdict.name), []).append(fault)
+    return [
+        _problem(group, own, its_port) if verdict else _other_family(group, own)
+        for (its_port, verdict), group in sorted(alike.items())
+    ]
+
+
+def isolation_of(probed: Collection[PeerPath], silent: Collection[PeerPath], *, port: int) -> list[NetworkTrouble]:
+    """Return a problem for each UDP port on which this node has several peers and reaches none of them."""
+    problems = []
+    for is_encrypted in (False, True):
+        paths = [path for path in probed if (path.tunnel is Tunnel.ENCRYPTED) == is_encrypted]
+        peer_count, its_port = len({path.number for path in paths}), port + is_encrypted
+        if peer_count >= _PEERS_FOR_ISOLATION and all(path in silent for path in paths):
+            # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
+            problems.append(NetworkTrouble(f"this node reaches none of its peers on udp {its_port}", _open(its_port)))
+    return problems
+
+
+def without_offload(own: Peer, devices: Collection[str]) -> NetworkTrouble:
+    """Return the message about tunnels whose checksum offload is switched off."""
+    return NetworkTrouble(
+        f"{own.hostname} computes the checksums of packets in tunnels itself ({', '.join(sorted(devices))}), because "
+        "its network card spoils them: all packets pass, and large transfers are slower",
+        "Update the card's driver or, in a virtual machine, its host; the card is tried again after a reboot.",
+    )
+
+
+def _problem(faults: Sequence[Fault], own: Peer, port: int) -> NetworkTrouble:
+    names, is_one = _names(faults)
+    match faults[0].verdict:
+        case Verdict.UNHEARD:
+            return NetworkTrouble(f"{own.hostname} does not hear {names} on udp {port}", _open(port))
+        case Verdict.DEAF:
+            does = "does" if is_one else "do"
+            return NetworkTrouble(f"{names} {does} not hear {own.hostname} on udp {port}", _open(port))
+        case Verdict.CHECKSUMS:
+            return NetworkTrouble(
+                f"packets from {own.hostname} to {names} on udp {port} arrive with wrong checksums, or not at all",
+                f"Switch off checksum offload of the card that has {own.address}: `ethtool -K CARD tx off`.",
+            )
+        case _:
+            longest = min(fault.target.full_bytes for fault in faults)
+            lower = f"Set the MTU of the link that has {own.address} to what the network between the nodes carries"
+            is_of_mesh = any(fault.tunnel is Tunnel.MESH for fault in faults)
+            return NetworkTrouble(
+                f"only small packets pass from {own.hostname} to {names} on udp {port}: those of {longest} bytes are "
+                "lost",
+                f"{lower}, and restart pyswarmd"
+                + ("." if is_of_mesh else f"; or create the networks with a lower `--opt {MTU_OPTION}=BYTES`."),
+            )
+
+
+def _open(port: int) -> str:
+    return (
+        f"Open udp {port} between the nodes, in their firewalls and in the cloud's. Where the network keeps that port "
+        "for itself, as VMware NSX does, make the cluster with another `--data-path-port`; where nodes reach each "
+        "other by other addresses, join them with `--data-path-addr`."
+    )
+
+
+def _other_family(faults: Sequence[Fault], own: Peer) -> NetworkTrouble:
+    ours, theirs = ("IPv6", "IPv4") if ":" in own.address else ("IPv4", "IPv6")
+    return NetworkTrouble(
+        f"{own.hostname} sends containers' packets over {ours}, and {_names(faults)[0]} over {theirs}",
+        "Join all nodes with a `--data-path-addr` of one family.",
+    )
+
+
+def _names(faults: Iterable[Fault]) -> tuple[str, bool]:
+    """Return the peers as a sentence names them, and whether it is one."""
+    peers = {fault.target.peer for fault in faults}
+    names = sorted(peer.hostname or peer.address for peer in peers)
+    if len(names) > _NAMED_MAX + 1:
+        names[_NAMED_MAX:] = [f"{len(names) - _NAMED_MAX} more nodes"]
+    *first, last = names
+    return f"{', '.join(first)} and {last}" if first else last, not first

@@ -1,0 +1,147 @@
+"""Maintain the rules of `guard_rules.py`, which admit only peers to the data path port, for overlay and mesh alike.
+
+It is the first follower of the views, so a port is guarded before a tunnel listens on it. After the last peer has gone
+the port accepts nothing, and the next resync removes the table; by then the tunnels are gone.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
+
+from pyswarm.proto.errors import Internal
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.datapath import guard_rules
+from pyswarm.worker.network.datapath.guard_rules import TABLE, Address, Ports
+from pyswarm.worker.network.health import RepairFailures
+from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
+from pyswarm.worker.network.kernel.scripts import removal
+from pyswarm.worker.network.periodic_repair import log_restored, run_periodically
+from pyswarm.worker.network.views import Changes, Views
+
+RESYNC_SECONDS = 2.0
+"""How often to check whether other programs have changed the host's rules."""
+
+
+class Guard:
+    """Made in the machine's network namespace."""
+
+    def __init__(self, data_path: DataPath) -> None:
+        self.failures = RepairFailures()
+        self._data_path = data_path
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="guard")
+        self._ports: Ports | None = None
+        """What the table is to guard; None while there is to be none."""
+        self._peers: Counter[Address] = Counter()
+        """Two peers briefly share an address when a machine rejoins, or takes over another's address."""
+        self._checked_generation = 0
+        """Which generation of the machine's rules is known to hold the table."""
+
+    async def converge(self, views: Views) -> None:
+        await self._run(lambda: self._converge(views))
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        if changes.peers or changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
+            await self._run(lambda: self._follow(views, changes))
+
+    async def run(self) -> None:
+        """Restore the rules periodically until cancelled: reloading another firewall may remove them."""
+        await run_periodically(
+            self.resync, seconds=RESYNC_SECONDS, at="the rules for the data path port", failures=self.failures
+        )
+
+    async def resync(self) -> None:
+        """Restore what others have changed, and remove a table that has no peers any more."""
+        if self._ports is not None:
+            await self._run(self._resync)
+
+    async def remove_everything(self) -> None:
+        await self.converge(Views())
+
+    async def close(self) -> None:
+        """Close the kernel socket; the rules stay."""
+        await self._run(self._close_filter)
+        self._thread.shutdown()
+
+    # -- in the guard's thread
+
+    @cached_property
+    def _filter(self) -> MonitoredPacketFilter:
+        return MonitoredPacketFilter()
+
+    def _converge(self, views: Views) -> None:
+        self._peers = _addresses(views.peers.values())
+        self._ports = self._ports_of(views) if self._peers else None
+        self._compare()
+
+    def _follow(self, views: Views, changes: Changes) -> None:
+        if self._ports is None:
+            if views.peers:
+                self._converge(views)
+            return
+        came, went = _addresses(delta.new for delta in changes.peers), _addresses(delta.old for delta in changes.peers)
+        added = [address for address in came if address not in self._peers]
+        self._peers.update(came)
+        self._peers.subtract(went)
+        removed = [address for address in went if self._peers[address] <= 0]
+        for address in removed:
+            del self._peers[address]
+        scripts = [*guard_rules.elements("add", added), *guard_rules.elements("delete", removed)]
+        if changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
+            before, self._ports = self._ports, self._ports_of(views)
+            scripts += [guard_rules.table(self._ports)] if self._ports != before else []
+        try:
+            for script in scripts:
+                self._filter.run(script)
+        except Internal:
+            self._compare()  # another program has removed the table since the last resync
+
+    def _ports_of(self, views: Views) -> Ports:
+        is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
+        return Ports(views.place.port, is_encrypted, guard_rules.address_of(self._data_path.address))
+
+    def _resync(self) -> None:
+        if not self._peers:
+            self._ports = None
+            self._compare()
+        elif (generation := self._filter.generation()) != self._checked_generation:
+            # The comparison knows rules by their comments, so it misses an inserted rule or a changed policy.
+            was_changed = TABLE in self._filter.take_foreign_changes().tables
+            if self._compare(rewrites_rules=was_changed):
+                log_restored([f"nftables table {TABLE}"])
+            self._checked_generation = generation
+        if "_filter" in vars(self):
+            self._filter.release_idle_cache()
+
+    def _compare(self, *, rewrites_rules: bool = False) -> bool:
+        """Do what differs between the kernel's table and the wanted one; return whether anything did."""
+        is_there = TABLE in dumps.tables()
+        if self._ports is None:
+            scripts = [removal(TABLE)] if is_there else []
+        else:
+            listing = self._filter.run(f"list table {TABLE}") if is_there else ""
+            present = guard_rules.addresses_in(listing)
+            keeps_rules = not rewrites_rules and guard_rules.has_rules(listing, self._ports)
+            scripts = [
+                *([] if keeps_rules else [guard_rules.table(self._ports)]),
+                *guard_rules.elements("add", (each for each in self._peers if each not in present)),
+                *guard_rules.elements("delete", (each for each in present if each not in self._peers)),
+            ]
+        for script in scripts:
+            self._filter.run(script)
+        return bool(scripts)
+
+    def _close_filter(self) -> None:
+        if "_filter" in vars(self):
+            self._filter.close()
+
+    async def _run(self, do: Callable[[], None]) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+
+def _addresses(peers: Iterable[Peer | None]) -> Counter[Address]:
+    addresses = (guard_rules.address_of(peer.address) for peer in peers if peer is not None)
+    return Counter(address for address in addresses if address is not None)

@@ -1,0 +1,131 @@
+"""The nftables rules that admit only the node's peers to the data path port (pure).
+
+VXLAN identifies a sender only by its source address. So containers must not be able to send with their host's address,
+which masquerading gives them, nor with a peer's, which they could forge. Docker in swarm mode shares the port: packets
+with other VNIs than ours are not filtered. Packets between peers are not tracked, because each direction of each inner
+connection would be a conntrack entry that is never answered.
+"""
+
+import re
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import islice
+
+from msgspec import Struct
+
+from pyswarm.worker.network.host.plan import BRIDGE
+from pyswarm.worker.network.kernel import scripts
+from pyswarm.worker.network.kernel.scripts import Table
+from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI
+
+TABLE = Table("inet", "pyswarm_guard")
+
+Address = IPv4Address | IPv6Address
+
+_VNI = "@th,96,24"
+"""Behind 8 bytes of UDP and 4 of VXLAN's flags (RFC 7348)."""
+
+_OURS = f"{OVERLAY_VNI}-{ENCRYPTED_VNI}"
+"""A range costs each packet two comparisons, a set a hash."""
+
+assert (OVERLAY_VNI + 1, OVERLAY_VNI + 2) == (MESH_VNI, ENCRYPTED_VNI), "the range has ours and no others"
+
+_LINKS_OF_NO_PEER = ("lo", BRIDGE, "docker0", "docker_gwbridge", "podman0")
+_FAMILIES = (("ip", "peers4"), ("ip6", "peers6"))
+_ELEMENTS_AT_ONCE = 500
+"""libnftables takes 16 MiB to read 10,000 elements in one script."""
+
+
+class Ports(Struct, frozen=True):
+    """`is_encrypted`: the port after `port` is WireGuard's, at the node's own `address`. Otherwise it is
+    not guarded.
+    """
+
+    port: int
+    is_encrypted: bool = False
+    address: Address | None = None
+
+
+def address_of(text: str) -> Address | None:
+    """Return a peer's address without a zone, None if it has none: nothing else gets into a script."""
+    try:
+        return ip_address(ip_address(text).packed)
+    except ValueError:
+        return None
+
+
+def table(ports: Ports) -> str:
+    """Return a script that makes the table, or replaces its rules and keeps its elements."""
+    lines = [
+        f"add table {TABLE}",
+        f"add set {TABLE} peers4 {{ type ipv4_addr; }}",
+        f"add set {TABLE} peers6 {{ type ipv6_addr; }}",
+    ]
+    for chain, (hook, rules) in _chains(ports).items():
+        lines.append(f"add chain {TABLE} {chain}" + (f" {{ type filter hook {hook}; policy accept; }}" if hook else ""))
+        lines.append(f"flush chain {TABLE} {chain}")
+        lines += [f'add rule {TABLE} {chain} {rule} comment "{why}"' for rule, why in rules]
+    return "\n".join(lines) + "\n"
+
+
+def elements(verb: str, addresses: Iterable[Address]) -> Iterable[str]:
+    """Yield the scripts that `add` or `delete` these peers' addresses."""
+    left = iter(addresses)
+    while part := list(islice(left, _ELEMENTS_AT_ONCE)):
+        yield "".join(
+            scripts.elements(verb, TABLE, f"peers{version}", (str(each) for each in part if each.version == version))
+            for version in (4, 6)
+        )
+
+
+def has_rules(listing: str, ports: Ports) -> bool:
+    """Whether nft's listing of the table has these rules in force. They are known by their comments, which every
+    version of nft prints alike."""
+    wanted = [why for _, rules in _chains(ports).values() for _, why in rules]
+    return sorted(re.findall(r'comment "([^"]*)"', listing)) == sorted(wanted) and "dormant" not in listing
+
+
+def addresses_in(listing: str) -> Collection[Address]:
+    """Return the peers' addresses in nft's listing of the table."""
+    listed = re.findall(r"elements = \{([^}]*)\}", listing)
+    return {ip_address(word.strip()) for each in listed for word in each.split(",")}
+
+
+def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
+    """Return hook and rules of each chain, each rule with its comment."""
+    port, to_port = ports.port, f"udp dport {ports.port}"
+    ours = f"{to_port} {_VNI} {_OURS}"
+    links = ", ".join(f'"{name}"' for name in _LINKS_OF_NO_PEER)
+    source_checks = [
+        (f"iifname {{ {links} }} drop", "containers and this machine are no peers"),
+        ("fib daddr type != local accept", "only passes through"),
+        *((f"{family} saddr @{name} notrack accept", f"from {name}") for family, name in _FAMILIES),
+        ("drop", "from a stranger"),
+    ]
+    # A fragment too short to show its VNI does not match the first rule, and is checked.
+    arriving = [(f"{to_port} {_VNI} != {_OURS} accept", "of another program"), (f"{to_port} goto judge", f"for {port}")]
+    if ports.address is not None:
+        # Nearly all packets are these: one rule decides, without a route lookup.
+        family, name = _FAMILIES[ports.address.version == 6]
+        fast_path = (
+            f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
+        )
+        arriving.insert(0, (fast_path, f"for {ports.address}"))
+    leaving = [
+        # Not of the mesh: its packets bear the socket of the program whose connection they carry.
+        (f"{to_port} {_VNI} {OVERLAY_VNI} meta skuid != 0 drop", "forged by a user"),
+        *((f"{ours} {family} daddr @{name} notrack accept", f"to {name}") for family, name in _FAMILIES),
+    ]
+    if ports.is_encrypted:
+        arriving.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
+    if ports.is_encrypted and ports.address is not None:
+        # WireGuard cannot be bound to an address, and the kernel may choose one that the peers do not hear.
+        family, name = _FAMILIES[ports.address.version == 6]
+        encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
+        leaving.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))
+    return {
+        "judge": ("", source_checks),
+        "prerouting": ("prerouting priority raw", arriving),
+        "output": ("output priority raw", leaving),
+        "postrouting": ("postrouting priority srcnat + 10", [(f"ct status snat {ours} drop", "masqueraded")]),
+    }

@@ -1,0 +1,50 @@
+"""The node's WireGuard private key: generated once on the node and never shared. It is part of the worker's state."""
+
+import base64
+import os
+import tempfile
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.certificate_files import sync_directory
+from pyswarm.proto.paths import NodePaths
+
+log = get_logger(__name__)
+
+KEY_BYTES = 32
+
+
+def key_file(paths: NodePaths) -> Path:
+    return paths.worker / "wireguard.key"
+
+
+def private_key(paths: NodePaths) -> bytes:
+    """Return the node's key, making it if there is none or the file is damaged. Raises OSError."""
+    file = key_file(paths)
+    if file.exists() and file.stat().st_size != KEY_BYTES:
+        log.warning("the node's WireGuard key is damaged: it gets another one", file=file)
+        file.unlink(missing_ok=True)
+    if not file.exists():
+        _make(file)
+    return file.read_bytes()
+
+
+def public_key(private: bytes) -> str:
+    """Return what peers know the owner of a key by, in base64."""
+    return base64.b64encode(X25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()).decode()
+
+
+def _make(file: Path) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    # Readable by its owner alone from the first byte on. Of two threads that make one, the first one's counts.
+    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=f"{file.name}.") as temporary:
+        temporary.write(X25519PrivateKey.generate().private_bytes_raw())
+        temporary.flush()
+        os.fsync(temporary.fileno())
+        try:
+            os.link(temporary.name, file)
+        except FileExistsError:
+            return
+    sync_directory(file.parent)

@@ -1,0 +1,266 @@
+"""Probe the node's peers through each tunnel, answer their probes, and report what does not get through.
+
+It makes only one change to the data path: if only packets with offloaded checksums are lost, it turns checksum offload
+off for that tunnel. That costs much throughput, so it is undone if it does not help.
+"""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.log import get_logger
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.datapath import findings
+from pyswarm.worker.network.datapath.findings import Fault
+from pyswarm.worker.network.datapath.probes import Probe
+from pyswarm.worker.network.datapath.reachability import Reachability
+from pyswarm.worker.network.datapath.rounds import (
+    PeerPath,
+    Rounds,
+    Tunnel,
+    Verdict,
+    changes_paths,
+    paths_of,
+    tunnels_of,
+)
+from pyswarm.worker.network.datapath.taps import Tap, tap
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.periodic_repair import run_periodically
+from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
+
+TICK_SECONDS = 1.0
+
+_LOGGED_MAX = 10
+
+_LOST = (errno.EAGAIN, errno.ENOBUFS)
+"""Errors that affect one frame. After any other, the tap is reopened."""
+
+
+class DataPathProber:
+    """Created in the host's network namespace.
+
+    `on_reached` gets the numbers of the peers that the mesh's tunnel reaches, whenever that set changes.
+    `on_unreachable` gets the paths that new connections should avoid, whenever that set changes.
+    """
+
+    def __init__(
+        self,
+        paths: NodePaths,
+        data_path: DataPath,
+        *,
+        on_reached: Callable[[frozenset[int]], Awaitable[None]] | None = None,
+        on_unreachable: Callable[[frozenset[PeerPath]], Awaitable[None]] | None = None,
+        clock: Clock = SYSTEM_CLOCK,
+    ) -> None:
+        self._on_reached = on_reached
+        self._reached: frozenset[int] = frozenset()
+        self._on_unreachable = on_unreachable
+        self._reachability = Reachability()
+        self._unreachable: frozenset[PeerPath] = frozenset()
+        self._isolation: tuple[NetworkTrouble, ...] = ()
+        self._paths = paths
+        self._data_path = data_path
+        self._clock = clock
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lookout")
+        self._views = Views()
+        self._has_changes = asyncio.Event()
+        self._tunnels: frozenset[Tunnel] = frozenset()
+        self._taps: dict[Tunnel, Tap] = {}
+        self._tapping = asyncio.Lock()
+        self._tapped_namespace = 0
+        self._rounds = Rounds()
+        self._on_trial: dict[Tunnel, PeerPath] = {}
+        """The path whose next verdict shows whether turning off a tunnel's offload has helped."""
+        self._in_vain: set[Tunnel] = set()
+        self._problems: tuple[NetworkTrouble, ...] = ()
+
+    async def converge(self, views: Views) -> None:
+        self._views = views
+        self._has_changes.set()
+        await self._close_taps()
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        self._views = views
+        if changes_paths(changes):
+            self._has_changes.set()
+        if any(each.settings.new is None for each in changes.networks):
+            await self._close_taps()  # the overlay namespace may be meant to go
+
+    async def run(self) -> None:
+        """Probe the peers until cancelled."""
+        await run_periodically(self._tick_once_there_are_peers, seconds=TICK_SECONDS, at="the way to other nodes")
+
+    async def _tick_once_there_are_peers(self) -> None:
+        if not self._tunnels:
+            await self._has_changes.wait()
+        await self.tick()
+
+    async def tick(self) -> None:
+        """Process received probes, send those that are due, and evaluate the results."""
+        if self._has_changes.is_set():
+            self._has_changes.clear()
+            self._tunnels = tunnels_of(self._views)
+            self._rounds.want(paths_of(self._views, self._data_path), self._clock.monotonic())
+            self._reachability.retain(self._rounds.paths())
+        async with self._tapping:
+            await self._tap_tunnels()
+            for tunnel in list(self._taps):
+                self._receive(tunnel)
+                await self._repair_checksums(tunnel)
+        now = self._clock.monotonic()
+        for path, kinds in self._rounds.attempts(now):
+            self._reachability.record_probe(path)
+            if path.tunnel not in self._taps:
+                # The peer is not at fault, and the component that failed to create the tunnel reports why.
+                self._rounds.restart(path, now + TICK_SECONDS)
+            for kind in kinds:
+                probe = Probe(kind, self._views.place.number, path.number)
+                self._send(path.tunnel, probe, self._rounds.target_of(path).full_bytes)
+        self._update_problems()
+        if self._on_reached is not None and self._rounds.reached_in_mesh != self._reached:
+            self._reached = frozenset(self._rounds.reached_in_mesh)
+            await self._on_reached(self._reached)
+        await self._report_reachability()
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        return self._problems
+
+    def isolation(self) -> tuple[NetworkTrouble, ...]:
+        """Return why this node's own data path counts as broken; empty while it reaches any peer."""
+        return self._isolation
+
+    async def remove_everything(self) -> None:
+        await self.converge(Views())
+
+    async def close(self) -> None:
+        await self._close_taps()
+        self._thread.shutdown()
+
+    # -- taps
+
+    async def _tap_tunnels(self) -> None:
+        namespace = self._paths.overlay_namespace
+        tapped, self._tapped_namespace = self._tapped_namespace, 0
+        with suppress(FileNotFoundError):
+            self._tapped_namespace = namespace.stat().st_ino
+        for tunnel in list(self._taps):
+            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and tapped != self._tapped_namespace):
+                self._untap(tunnel)
+        loop = asyncio.get_running_loop()
+        for tunnel in sorted(self._tunnels - self._taps.keys()):
+            make = partial(tap, tunnel)
+            try:
+                new_tap = await loop.run_in_executor(
+                    self._thread, make if tunnel is Tunnel.MESH else partial(namespaces.within, namespace, make)
+                )
+            except OSError as error:
+                log.debug("failed to open a tap on a tunnel", tunnel=tunnel.name, reason=str(error))
+                continue
+            if new_tap is not None:
+                self._taps[tunnel] = new_tap
+                loop.add_reader(new_tap.fileno(), self._receive, tunnel)
+
+    async def _close_taps(self) -> None:
+        async with self._tapping:
+            for tunnel in list(self._taps):
+                self._untap(tunnel)
+
+    def _untap(self, tunnel: Tunnel) -> None:
+        if (closing := self._taps.pop(tunnel, None)) is not None:
+            asyncio.get_running_loop().remove_reader(closing.fileno())
+            closing.close()
+
+    def _send(self, tunnel: Tunnel, probe: Probe, full_bytes: int = 0) -> None:
+        try:
+            if tunnel in self._taps:
+                self._taps[tunnel].send(probe, full_bytes=full_bytes)
+        except OSError as error:
+            if error.errno not in _LOST:
+                self._untap(tunnel)
+
+    def _receive(self, tunnel: Tunnel) -> None:
+        try:
+            received = list(self._taps[tunnel].received()) if tunnel in self._taps else []
+        except OSError:
+            self._untap(tunnel)
+            return
+        for probe in received:
+            if probe.receiver != self._views.place.number:
+                continue
+            if probe.is_answer:
+                self._rounds.answered(PeerPath(tunnel, probe.sender), probe.kind, self._clock.monotonic())
+                self._reachability.record_answer(PeerPath(tunnel, probe.sender))
+            else:
+                self._rounds.heard(PeerPath(tunnel, probe.sender))
+                self._send(tunnel, probe.answer())
+
+    # -- what follows from the verdicts
+
+    async def _report_reachability(self) -> None:
+        silent, port = self._reachability.silent, self._views.place.port
+        self._isolation = tuple(findings.isolation_of(self._rounds.paths(), silent, port=port)) if silent else ()
+        # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
+        unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
+        if unreachable == self._unreachable:
+            return
+        if lost := unreachable - self._unreachable:
+            log.warning("new connections avoid unreachable nodes where possible", nodes=self._describe(lost))
+        if recovered := [path for path in self._unreachable - unreachable if self._rounds.has(path)]:
+            log.info("nodes are reachable again", nodes=self._describe(recovered))
+        if self._on_unreachable is not None:
+            await self._on_unreachable(unreachable)
+        self._unreachable = unreachable
+
+    def _describe(self, paths: Iterable[PeerPath]) -> str:
+        names = sorted(f"{self._rounds.target_of(path).peer.hostname} ({path.tunnel.name.lower()})" for path in paths)
+        return ", ".join(names[:_LOGGED_MAX]) + (" and more" if len(names) > _LOGGED_MAX else "")
+
+    async def _repair_checksums(self, tunnel: Tunnel) -> None:
+        spoilt = [path for path, v in self._rounds.faults.items() if path.tunnel is tunnel and v is Verdict.CHECKSUMS]
+        if (path := self._on_trial.get(tunnel)) is not None:
+            verdict = self._rounds.verdict_of(path) if self._rounds.has(path) else Verdict.UNHEARD
+            if verdict is not None:
+                del self._on_trial[tunnel]
+            if verdict not in (None, Verdict.OPEN, Verdict.ONLY_SMALL):
+                self._in_vain.add(tunnel)
+                await self._offload(tunnel, is_on=True)
+        elif not spoilt:
+            self._in_vain.discard(tunnel)
+        elif tunnel in self._taps and self._taps[tunnel].offloads and tunnel not in self._in_vain:
+            self._on_trial[tunnel] = spoilt[0]
+            await self._offload(tunnel, is_on=False)
+            for path in spoilt:
+                self._rounds.restart(path, self._clock.monotonic())
+
+    async def _offload(self, tunnel: Tunnel, *, is_on: bool) -> None:
+        try:
+            if tunnel in self._taps:
+                switch = partial(self._taps[tunnel].offload, is_on=is_on)
+                await asyncio.get_running_loop().run_in_executor(self._thread, switch)
+        except OSError as error:
+            log.warning("a tunnel's checksum offload cannot be switched", tunnel=tunnel.name, reason=str(error))
+
+    def _update_problems(self) -> None:
+        views = self._views
+        own_entries = (view.peers.get(views.place.number) for view in (views.mesh, *views.networks.values()))
+        hostname = next((peer.hostname for peer in own_entries if peer is not None), "") or socket.gethostname()
+        own = Peer(views.place.number, hostname, self._data_path.address)
+        faults = (Fault(path.tunnel, v, self._rounds.target_of(path)) for path, v in self._rounds.faults.items())
+        problems = findings.problems_of(faults, own=own, port=views.place.port)
+        if without_offload := [
+            t.name for tunnel, t in self._taps.items() if not t.offloads and tunnel not in self._on_trial
+        ]:
+            problems.append(findings.without_offload(own, without_offload))
+        for problem in problems:
+            if problem not in self._problems:
+                log.warning(problem.what, remedy=problem.remedy)
+        self._problems = tuple(problems)

@@ -1,0 +1,106 @@
+"""Encode and decode the probe frames with which nodes test the data path, and their answers (pure).
+
+A probe is UDP over IPv4, as network cards expect inside a tunnel, between the hardware addresses of two nodes' tunnels.
+It goes to the group and port that RFC 4727 reserves for experiments. No host has joined that group, so its IP stack
+drops the probe, and only the packet socket of `taps.py` receives it. Each frame is preceded by a `virtio_net_hdr`
+(linux/virtio_net.h), with which a packet socket offloads a checksum to the card, as TCP and UDP sockets do.
+"""
+
+import struct
+from enum import IntEnum
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+from pyswarm.worker.network.tunnel_addressing import tunnel_address, tunnel_hardware_address
+
+GROUP = IPv4Address("224.0.0.254")
+GROUP_AT = 30
+"""Where a frame has the address that it goes to."""
+
+_PORT = 1021
+_UDP = 17
+_MARK = b"pyswarm probe"
+
+_OFFLOAD = struct.Struct("=BBHHHH")
+_CHECKSUM_IS_LEFT = 1
+_ETHERNET = struct.Struct("!6s6sH")
+_IP = struct.Struct("!BBHHHBBH4s4s")
+_DATAGRAM = struct.Struct("!HHHH")
+_CHECKSUM_AT = 6
+_BODY = struct.Struct(f"!{len(_MARK)}sB?")
+_SMALL_BYTES = _IP.size + _DATAGRAM.size + _BODY.size
+
+
+class Kind(IntEnum):
+    """`OFFLOADED` is small, and leaves its checksum to the card. `FULL` is as long as a packet may be."""
+
+    SMALL = 0
+    OFFLOADED = 1
+    FULL = 2
+
+
+class Probe(NamedTuple):
+    """An answer is small and plain whatever it answers, so that a fault shows in the direction that has it."""
+
+    kind: Kind
+    sender: int
+    receiver: int
+    is_answer: bool = False
+
+    def answer(self) -> "Probe":
+        return Probe(self.kind, self.receiver, self.sender, is_answer=True)
+
+
+def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
+    """Return what a packet socket is to send. `full_bytes` is the length of a full packet."""
+    kind = Kind.SMALL if probe.is_answer else probe.kind
+    length = max(_SMALL_BYTES, full_bytes if kind is Kind.FULL else 0)
+    source = IPv4Address(tunnel_address(probe.sender)).packed
+    body = _BODY.pack(_MARK, probe.kind, probe.is_answer) + bytes(length - _SMALL_BYTES)
+
+    def ip_header(checksum: int) -> bytes:
+        return _IP.pack(0x45, 0, length, 0, 0, 1, _UDP, checksum, source, GROUP.packed)
+
+    def datagram(checksum: int) -> bytes:
+        return _DATAGRAM.pack(_PORT, _PORT, length - _IP.size, checksum) + body
+
+    pseudo = _pseudo_header(source, length - _IP.size)
+    if kind is Kind.OFFLOADED:
+        offload = _OFFLOAD.pack(_CHECKSUM_IS_LEFT, 0, 0, 0, _ETHERNET.size + _IP.size, _CHECKSUM_AT)
+        checksum = _sum(pseudo)
+    else:
+        offload = bytes(_OFFLOAD.size)
+        checksum = 0xFFFF - _sum(pseudo + datagram(0)) or 0xFFFF
+    ethernet = _ETHERNET.pack(_hardware_address(probe.receiver), _hardware_address(probe.sender), 0x0800)
+    return offload + ethernet + ip_header(0xFFFF - _sum(ip_header(0))) + datagram(checksum)
+
+
+def decode(received: bytes) -> Probe | None:
+    """Return the probe that a packet socket has received; None if it is none, or its checksum is wrong."""
+    frame = received[_OFFLOAD.size :]
+    packet = frame[_ETHERNET.size :]
+    if len(packet) < _SMALL_BYTES:
+        return None
+    receiver, sender, _ = _ETHERNET.unpack_from(frame)
+    _, _, length, *_, source, _ = _IP.unpack_from(packet)
+    datagram = packet[_IP.size : length]
+    mark, kind, is_answer = _BODY.unpack_from(packet, _IP.size + _DATAGRAM.size)
+    if mark != _MARK or kind not in tuple(Kind) or not _SMALL_BYTES <= length <= len(packet):
+        return None
+    # Between virtual machines or namespaces of one host it is never computed, and the kernel requires none.
+    if not received[0] & _CHECKSUM_IS_LEFT and _sum(_pseudo_header(source, len(datagram)) + datagram) != 0xFFFF:
+        return None
+    return Probe(Kind(kind), int.from_bytes(sender[2:]), int.from_bytes(receiver[2:]), is_answer)
+
+
+def _hardware_address(node_number: int) -> bytes:
+    return bytes.fromhex(tunnel_hardware_address(node_number).replace(":", ""))
+
+
+def _pseudo_header(source: bytes, length: int) -> bytes:
+    return source + GROUP.packed + struct.pack("!HH", _UDP, length)
+
+
+def _sum(data: bytes) -> int:
+    """Return the ones' complement sum of words of 16 bits (RFC 1071), which is the whole number modulo 65535."""
+    return int.from_bytes(data + bytes(len(data) % 2)) % 0xFFFF or 0xFFFF

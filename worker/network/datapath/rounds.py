@@ -1,0 +1,212 @@
+"""Schedule probe rounds for each peer, and evaluate missing answers (pure).
+
+A round on one path is a few attempts, and ends as soon as each kind of probe has been answered. The timeout is counted
+in attempts, so a node that was frozen or behind with its probes blames no peer. It exceeds the managers' heartbeat
+timeout, after which a dead node has left the views, plus the time that a peer needs to learn of this node.
+"""
+
+import heapq
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum, auto
+from itertools import count
+from typing import NamedTuple
+
+from pyswarm.common.heartbeat_timing import grace_seconds, period_seconds
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.datapath.probes import Kind
+from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI, tunnel_overhead_bytes
+from pyswarm.worker.network.views import Changes, View, Views
+
+ROUND_SECONDS = 5.0
+"""The pause after a round that was answered. It bounds how long a loss goes unnoticed."""
+
+ATTEMPT_SECONDS = 2.0
+ATTEMPTS_AT_ONCE = 64
+"""Per second. Half are reserved for retries: with more paths than that allows, rounds are less frequent."""
+
+_PROPAGATION_SECONDS = 10.0
+_ANSWERS_FOR_A_VERDICT = 8
+"""So many small probes are answered before another kind, sent along with each, counts as one that does not pass."""
+
+_DEFAULT_MTU = 1500
+
+
+class Tunnel(IntEnum):
+    OVERLAY = OVERLAY_VNI
+    MESH = MESH_VNI
+    ENCRYPTED = ENCRYPTED_VNI
+
+
+class PeerPath(NamedTuple):
+    tunnel: Tunnel
+    number: int
+
+
+class Target(NamedTuple):
+    """The peer at the end of a path, and the longest packet that containers may send there."""
+
+    peer: Peer
+    full_bytes: int
+
+
+class Verdict(Enum):
+    OPEN = auto()
+    UNHEARD = auto()
+    """Nothing comes from the peer."""
+    DEAF = auto()
+    """The peer's probes come, and no answers."""
+    CHECKSUMS = auto()
+    ONLY_SMALL = auto()
+
+
+def paths_of(views: Views, own: DataPath) -> dict[PeerPath, Target]:
+    """Return the paths that this node must probe."""
+    paths: dict[PeerPath, Target] = {}
+    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _partners_in_mesh(views), 0)]
+    groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
+    for tunnel, peers, mtu in groups:
+        overhead = tunnel_overhead_bytes(own.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
+        for number in peers:
+            if (peer := views.peers.get(number)) is None:
+                continue  # this node
+            both_take = min(own.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU) - overhead
+            path, full_bytes = PeerPath(tunnel, number), min(both_take, mtu or both_take)
+            if path not in paths or paths[path].full_bytes < full_bytes:
+                paths[path] = Target(peer, full_bytes)
+    return paths
+
+
+def tunnels_of(views: Views) -> frozenset[Tunnel]:
+    """Return the tunnels through which probes may come."""
+    groups = [(tunnel_of(view), view.peers) for view in views.networks.values()]
+    groups += [(Tunnel.MESH, views.mesh.peers)] if views.mesh.shares else []
+    return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
+
+
+def changes_paths(changes: Changes) -> bool:
+    """Whether these changes may affect paths or tunnels. A node that is already a peer may join a network."""
+    if changes.peers or changes.mesh_peers or changes.place or any(None in delta for delta in changes.shares):
+        return True
+    return any(None in each.settings or any(None in delta for delta in each.endpoints) for each in changes.networks)
+
+
+def _partners_in_mesh(views: Views) -> list[int]:
+    """Nothing passes between two nodes that serve no port. An entry stays a peer while it is down."""
+    serving = {number for _, _, number in views.mesh.shares}
+    serves = views.place.number in serving
+    return [number for number, peer in views.mesh.peers.items() if not peer.is_down and (serves or number in serving)]
+
+
+def tunnel_of(view: View) -> Tunnel:
+    return Tunnel.ENCRYPTED if view.settings.is_encrypted else Tunnel.OVERLAY
+
+
+@dataclass
+class _Round:
+    target: Target
+    ticket: int = 0
+    """Which entry of the schedule counts."""
+    verdict: Verdict | None = None
+    attempts: int = 0
+    small_answers: int = 0
+    is_heard: bool = False
+    missing: set[Kind] = field(default_factory=lambda: set(Kind))
+
+
+class Rounds:
+    def __init__(self) -> None:
+        self._rounds: dict[PeerPath, _Round] = {}
+        self._schedule: list[tuple[float, int, PeerPath]] = []
+        self._tickets = count(1)
+        self.faults: dict[PeerPath, Verdict] = {}
+        """The last verdict of each path that is not open."""
+        self.reached_in_mesh: set[int] = set()
+        """The peers whose last verdict in the mesh's tunnel was OPEN, even if they are no longer probed."""
+
+    def want(self, paths: Mapping[PeerPath, Target], now: float) -> None:
+        """Probe these paths from now on. The state of one whose target has changed is reset."""
+        for path in [path for path, known in self._rounds.items() if paths.get(path) != known.target]:
+            del self._rounds[path]
+            self.faults.pop(path, None)
+        for path, target in paths.items():
+            if path not in self._rounds:
+                self._begin(path, target, None, at=now)
+
+    def target_of(self, path: PeerPath) -> Target:
+        return self._rounds[path].target
+
+    def paths(self) -> Collection[PeerPath]:
+        return self._rounds.keys()
+
+    def has(self, path: PeerPath) -> bool:
+        return path in self._rounds
+
+    def verdict_of(self, path: PeerPath) -> Verdict | None:
+        """Return None during the path's first round."""
+        return self._rounds[path].verdict
+
+    def restart(self, path: PeerPath, now: float) -> None:
+        """Reset the state of a path."""
+        self._begin(path, self._rounds[path].target, None, at=now)
+
+    def attempts(self, now: float) -> Iterator[tuple[PeerPath, list[Kind]]]:
+        """Yield what must be sent now, and conclude the rounds that have used up their attempts."""
+        left = ATTEMPTS_AT_ONCE
+        while left and self._schedule and self._schedule[0][0] <= now:
+            _, ticket, path = heapq.heappop(self._schedule)
+            known = self._rounds.get(path)
+            if known is None or known.ticket != ticket:
+                continue
+            if known.attempts >= self._max_attempts():
+                self._begin(path, known.target, _verdict_on_timeout(known), at=now)
+                continue
+            left -= 1
+            known.attempts += 1
+            heapq.heappush(self._schedule, (now + ATTEMPT_SECONDS, ticket, path))
+            yield path, sorted(known.missing | {Kind.SMALL})
+
+    def heard(self, path: PeerPath) -> None:
+        """Record the peer's own probe. It counts only after a failed attempt, since the path may have closed since."""
+        if path in self._rounds and self._rounds[path].attempts > 1:
+            self._rounds[path].is_heard = True
+
+    def answered(self, path: PeerPath, kind: Kind, now: float) -> None:
+        known = self._rounds.get(path)
+        if known is None or not known.attempts:
+            return
+        known.missing.discard(kind)
+        known.small_answers += kind is Kind.SMALL
+        if known.verdict in (Verdict.UNHEARD, Verdict.DEAF):
+            known.verdict = None
+            del self.faults[path]
+        if not known.missing:
+            pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_AT_ONCE)
+            self._begin(path, known.target, Verdict.OPEN, at=now + pause)
+        elif known.small_answers > _ANSWERS_FOR_A_VERDICT:
+            verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in known.missing else Verdict.ONLY_SMALL
+            self._begin(path, known.target, verdict, at=now + ATTEMPT_SECONDS)
+
+    def _begin(self, path: PeerPath, target: Target, verdict: Verdict | None, *, at: float) -> None:
+        ticket = next(self._tickets)
+        self._rounds[path] = _Round(target, ticket, verdict)
+        heapq.heappush(self._schedule, (at, ticket, path))
+        if verdict in (None, Verdict.OPEN):
+            self.faults.pop(path, None)
+        elif verdict is not None:
+            self.faults[path] = verdict
+        if path.tunnel is Tunnel.MESH and verdict is Verdict.OPEN:
+            self.reached_in_mesh.add(path.number)
+        elif path.tunnel is Tunnel.MESH and verdict is not None:
+            self.reached_in_mesh.discard(path.number)
+
+    def _max_attempts(self) -> float:
+        """Return how many attempts a round has."""
+        return (_PROPAGATION_SECONDS + 2 * grace_seconds(period_seconds(1.0, len(self._rounds)))) / ATTEMPT_SECONDS
+
+
+def _verdict_on_timeout(over: _Round) -> Verdict | None:
+    if len(over.missing) < len(Kind):
+        return over.verdict  # some were answered, and too few to tell what the others lack
+    return Verdict.DEAF if over.is_heard else Verdict.UNHEARD

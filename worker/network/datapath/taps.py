@@ -1,0 +1,88 @@
+"""A packet socket on a tunnel device: send and receive probe frames, and toggle its checksum offload.
+
+A packet socket receives frames before any rule and has no port, so probes need no firewall exception. A socket filter
+drops all other frames. Formats: packet(7), linux/filter.h.
+"""
+
+import socket
+import struct
+from array import array
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+from pyswarm.worker.network.datapath import probes
+from pyswarm.worker.network.datapath.probes import Probe
+from pyswarm.worker.network.kernel import ethtool
+from pyswarm.worker.network.rtnetlink import Link, RtnetlinkSocket
+
+_PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
+_ATTACH_FILTER, _FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER = 26, 32, 33
+_ALL_PROTOCOLS = 3
+"""A socket for IPv4 alone is served after the IP stack, which then copies the headers of each packet it forwards."""
+
+_BUFFER_BYTES = 2 << 20
+"""Probes for machines that are gone count against it for as long as the kernel asks for those."""
+
+_FRAME_BYTES = 1 << 16
+_FRAMES_AT_ONCE = 512
+
+_LOAD_WORD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+_FILTER = (
+    (_LOAD_WORD, 0, 0, probes.GROUP_AT),
+    (_JUMP_IF_EQUAL, 0, 1, int(probes.GROUP)),
+    (_RETURN, 0, 0, _FRAME_BYTES),
+    (_RETURN, 0, 0, 0),
+)
+
+
+def tap(vni: int) -> "Tap | None":
+    """Return a tap of the tunnel with that identifier in the calling thread's namespace, if one is up there."""
+    with RtnetlinkSocket() as rtnl:
+        link = next((each for each in rtnl.links() if each.vxlan and each.vxlan.vni == vni and each.is_up), None)
+    return Tap(link) if link is not None else None
+
+
+class Tap:
+    """It keeps its namespace from going until it is closed. All methods raise OSError once the device is gone."""
+
+    def __init__(self, link: Link) -> None:
+        self.name = link.name
+        self._mtu = link.mtu
+        with ExitStack() as unless_made:
+            self._socket = unless_made.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0))
+            program = array("B", b"".join(struct.pack("=HBBI", *step) for step in _FILTER))
+            described = struct.pack("HP", len(_FILTER), program.buffer_info()[0])
+            self._socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, described)
+            for option in (_FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER):
+                self._socket.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
+            for option in (_WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING):
+                self._socket.setsockopt(_PACKET_LEVEL, option, 1)
+            self._socket.bind((link.name, _ALL_PROTOCOLS))
+            self._socket.setblocking(False)
+            self.offloads = bool(ethtool.ask(self._socket, self.name, ethtool.GET_CHECKSUM_OFFLOAD))
+            """Whether checksum offload was on when it was last read or set."""
+            unless_made.pop_all()
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def send(self, probe: Probe, *, full_bytes: int = 0) -> None:
+        self._socket.send(probes.encode(probe, full_bytes=min(full_bytes, self._mtu)))
+
+    def received(self) -> Iterator[Probe]:
+        """Yield the probes that wait."""
+        for _ in range(_FRAMES_AT_ONCE):
+            try:
+                frame = self._socket.recv(_FRAME_BYTES)
+            except BlockingIOError:
+                return
+            if (probe := probes.decode(frame)) is not None:
+                yield probe
+
+    def offload(self, *, is_on: bool) -> None:
+        """Leave checksums to the card, or have the kernel compute them before a packet enters the tunnel. Blocks."""
+        ethtool.ask(self._socket, self.name, ethtool.SET_CHECKSUM_OFFLOAD, is_on)
+        self.offloads = is_on
+
+    def close(self) -> None:
+        self._socket.close()

@@ -1,0 +1,166 @@
+"""The WireGuard device between nodes: one peer for each node, whose only allowed IP is its tunnel address.
+
+The device is created from the host's namespace, where its UDP socket stays, and lives in the overlay namespace. The
+overlay decides what goes into it. Methods block briefly: call them from one thread, in the host's namespace.
+"""
+
+import errno
+import os
+import socket
+from collections.abc import Collection, Iterable
+from contextlib import closing
+from pathlib import Path
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.network_views import OwnPlace, Peer
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.datapath import keys
+from pyswarm.worker.network.datapath import wireguard_messages as messages
+from pyswarm.worker.network.datapath.wireguard_messages import Device, WireGuardPeer
+from pyswarm.worker.network.kernel import namespaces, netlink
+from pyswarm.worker.network.rtnetlink import GONE, Link, Route, RtnetlinkSocket
+from pyswarm.worker.network.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.views import Delta
+
+DEVICE = "pswwg"
+
+_TUNNEL_ADDRESS_PREFIX_LENGTH = 8
+_GENERIC_NETLINK = 16
+_ANSWER_BYTES = 64 * 1024
+
+
+class WireGuard:
+    """It holds no socket between calls: one in the overlay namespace would keep that from going."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self._paths = paths
+        self._set_up: tuple[Path, OwnPlace] | None = None
+
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
+        """Have the device be up in `namespace` with these peers; `mtu` is of what goes into it.
+
+        Returns what was changed. Raises FailedPrecondition when the kernel has no WireGuard or another program has the
+        port.
+        """
+        private_key = keys.private_key(self._paths)
+        changed = []
+        with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
+            link = rtnl.link(DEVICE) or _make(rtnl, namespace)
+            with closing(namespaces.within(namespace, _Control)) as control:
+                present = control.read()
+                try:
+                    if (present.public_key, present.port) != (keys.public_key(private_key), place.port + 1):
+                        control.request(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
+                        changed.append(f"{DEVICE} key and port")
+                    if present.partners != (partners := _partners(peers, place)):
+                        control.change(present.partners, partners)
+                        changed.append(f"{DEVICE} peers")
+                    if not link.is_up or link.mtu != mtu:
+                        rtnl.ask([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
+                        changed.append(f"link {DEVICE}")
+                except OSError as error:
+                    if error.errno != errno.EADDRINUSE:
+                        raise
+                    raise _port_in_use(place.port + 1) from error
+            _give_address(rtnl, link, tunnel_address(place.number))
+        self._set_up = namespace, place
+        return changed
+
+    def follow(self, deltas: Iterable[Delta[Peer]]) -> None:
+        """Take in peers that came, went, or have another address or key, after a `converge`."""
+        assert self._set_up is not None, "converge comes first"
+        namespace, place = self._set_up
+        listed = list(deltas)
+        had, wanted = (
+            _partners((delta.old for delta in listed), place),
+            _partners((delta.new for delta in listed), place),
+        )
+        if had != wanted:
+            with closing(namespaces.within(namespace, _Control)) as control:
+                control.change(had, wanted)
+
+    def remove(self, namespace: Path) -> None:
+        """Remove the device, and so its UDP socket, if it is there."""
+        self._set_up = None
+        if namespaces.is_pinned(namespace):
+            with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
+                rtnl.ask([rtnetlink.del_link(DEVICE)], accept=GONE)
+
+    def close(self) -> None:
+        """Follow no more; the device stays."""
+        self._set_up = None
+
+
+class _Control:
+    """A socket of generic netlink to the device, in the namespace of the thread that made it."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _GENERIC_NETLINK)
+        self._family = 0
+
+    def read(self) -> Device:
+        return messages.decode_device(self.request(messages.get_device(DEVICE), netlink.DUMP))
+
+    def change(self, had: dict[bytes, WireGuardPeer], wanted: dict[bytes, WireGuardPeer]) -> None:
+        put = [partner for key, partner in wanted.items() if had.get(key) != partner]
+        for body in messages.set_partners(DEVICE, put=put, gone=sorted(had.keys() - wanted.keys())):
+            self.request(body)
+
+    def request(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:
+        """Return the answers. Raises OSError."""
+        if not self._family:
+            (answer,) = self._exchange(messages.CONTROLLER, netlink.ACK, messages.get_family())
+            self._family = messages.decode_family(answer)
+        return self._exchange(self._family, flags, body)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def _exchange(self, family: int, flags: int, body: bytes) -> list[bytes]:
+        self._socket.send(netlink.message(family, netlink.REQUEST | flags, 1, body))
+        answers: list[bytes] = []
+        while True:
+            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind not in (netlink.ERROR, netlink.DONE):
+                    answers.append(answer)
+                elif code := netlink.refusal(answer):
+                    raise OSError(code, f"request to WireGuard: {os.strerror(code)}")
+                else:
+                    return answers
+
+
+def _partners(peers: Iterable[Peer | None], place: OwnPlace) -> dict[bytes, WireGuardPeer]:
+    candidates = (messages.partner_of(peer, place.port + 1) for peer in peers if peer and peer.number != place.number)
+    return {partner.key: partner for partner in candidates if partner is not None}
+
+
+def _make(rtnl: RtnetlinkSocket, namespace: Path) -> Link:
+    with RtnetlinkSocket() as machine, namespace.open("rb") as opened:
+        try:
+            machine.ask([rtnetlink.new_link(DEVICE, "wireguard", namespace=opened.fileno())])
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+            raise FailedPrecondition(
+                "this node's kernel has no WireGuard, without which it carries no packet of an encrypted network",
+                remedy="Load it with `modprobe wireguard`, or start the machine with a kernel that has it.",
+            ) from error
+    return rtnl.existing_link(DEVICE)
+
+
+def _give_address(rtnl: RtnetlinkSocket, link: Link, address: str) -> None:
+    """Make this the device's only IPv4 address, and add the route to all tunnel addresses."""
+    present = [each for each in rtnl.addresses() if each.link == link.ifindex and ":" not in each.address]
+    requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
+    if len(requests) == len(present):
+        requests.append(rtnetlink.new_address(link.ifindex, address, 32))
+    # The kernel takes a route that is there already as no change.
+    rtnl.ask([*requests, rtnetlink.put_route(Route(tunnel_address(0), _TUNNEL_ADDRESS_PREFIX_LENGTH, link.ifindex))])
+
+
+def _port_in_use(port: int) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"another program of this node has udp {port}, the port of encrypted networks",
+        remedy=f"Stop it (`ss -ulpn sport = {port}` names it), or give the cluster another data path port.",
+    )

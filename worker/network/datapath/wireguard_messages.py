@@ -1,0 +1,140 @@
+"""Encode and decode WireGuard's generic netlink messages (pure).
+
+Formats: linux/genetlink.h, linux/wireguard.h.
+"""
+
+import base64
+import socket
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, ip_address
+from typing import NamedTuple
+
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.worker.network.kernel.netlink import aligned, attribute, attributes, nested, text
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.tunnel_addressing import tunnel_address
+
+CONTROLLER = 0x10
+"""The family that knows the numbers of the others."""
+
+_HEAD = struct.Struct("=BBxx")
+_GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2
+_GET_DEVICE, _SET_DEVICE, _VERSION = 0, 1, 1
+_NAME, _PRIVATE_KEY, _PUBLIC_KEY, _PORT, _PEERS = 2, 3, 4, 6, 8
+_PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_ALLOWED = 1, 3, 4, 9
+_REMOVE, _REPLACE_ALLOWED = 1, 2
+_ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
+_KEY_BYTES = 32
+_PEERS_AT_ONCE = 256
+"""An attribute holds 64 KiB, and a peer takes 112 bytes."""
+
+
+class WireGuardPeer(NamedTuple):
+    """A peer as WireGuard knows it: where its packets go, and the (address, prefix length) they may have inside."""
+
+    key: bytes
+    address: str
+    port: int
+    allowed: tuple[tuple[str, int], ...]
+
+
+class Device(NamedTuple):
+    """`public_key` is in base64."""
+
+    public_key: str
+    port: int
+    partners: dict[bytes, WireGuardPeer]
+
+
+def partner_of(peer: Peer, port: int) -> WireGuardPeer | None:
+    """Return None for a peer without a key or an address: nothing is sent to it, and nothing taken from it."""
+    try:
+        key, address = base64.b64decode(peer.public_key, validate=True), ip_address(ip_address(peer.address).packed)
+    except ValueError:
+        return None
+    return (
+        WireGuardPeer(key, str(address), port, ((tunnel_address(peer.number), 32),)) if len(key) == _KEY_BYTES else None
+    )
+
+
+def get_family() -> bytes:
+    return _HEAD.pack(_GET_FAMILY, _VERSION) + text(_FAMILY_NAME, "wireguard")
+
+
+def decode_family(body: bytes) -> int:
+    return int(struct.unpack("=H", attributes(body[_HEAD.size :])[_FAMILY_ID])[0])
+
+
+def get_device(name: str) -> bytes:
+    return _HEAD.pack(_GET_DEVICE, _VERSION) + text(_NAME, name)
+
+
+def set_device(name: str, *, private_key: bytes, port: int) -> bytes:
+    return _setting(name, attribute(_PRIVATE_KEY, private_key), attribute(_PORT, struct.pack("=H", port)))
+
+
+def set_partners(name: str, *, put: Sequence[WireGuardPeer], gone: Sequence[bytes]) -> Iterator[bytes]:
+    """Yield the messages that add or change some peers and remove others by key. Sessions with the rest continue."""
+    entries = [nested(0, attribute(_PEER_KEY, key), wire.number(_PEER_FLAGS, _REMOVE)) for key in gone]
+    entries += map(_partner, put)
+    for start in range(0, len(entries), _PEERS_AT_ONCE):
+        yield _setting(name, nested(_PEERS, *entries[start : start + _PEERS_AT_ONCE]))
+
+
+def decode_device(bodies: Iterable[bytes]) -> Device:
+    """Merge the messages of a dump: a peer may be continued in the next one."""
+    own: dict[int, bytes] = {}
+    partners: dict[bytes, WireGuardPeer] = {}
+    for body in bodies:
+        attrs = attributes(body[_HEAD.size :])
+        own |= attrs
+        for entry in _entries(attrs.get(_PEERS, b"")):
+            key = entry[_PEER_KEY]
+            begun = partners.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
+            allowed = _entries(entry.get(_PEER_ALLOWED, b""))
+            more = tuple((wire.read_address(each[_ALLOWED_ADDRESS]), each[_ALLOWED_LENGTH][0]) for each in allowed)
+            partners[key] = begun._replace(allowed=begun.allowed + more)
+    return Device(base64.b64encode(own.get(_PUBLIC_KEY, b"")).decode(), struct.unpack("=H", own[_PORT])[0], partners)
+
+
+def _setting(name: str, *settings: bytes) -> bytes:
+    return _HEAD.pack(_SET_DEVICE, _VERSION) + text(_NAME, name) + b"".join(settings)
+
+
+def _partner(partner: WireGuardPeer) -> bytes:
+    allowed = (
+        nested(
+            0,
+            attribute(_ALLOWED_FAMILY, struct.pack("=H", socket.AF_INET)),
+            attribute(_ALLOWED_ADDRESS, IPv4Address(address).packed),
+            attribute(_ALLOWED_LENGTH, bytes([length])),
+        )
+        for address, length in partner.allowed
+    )
+    return nested(
+        0,
+        attribute(_PEER_KEY, partner.key),
+        wire.number(_PEER_FLAGS, _REPLACE_ALLOWED),
+        attribute(_PEER_ENDPOINT, _endpoint(partner.address, partner.port)),
+        nested(_PEER_ALLOWED, *allowed),
+    )
+
+
+def _endpoint(address: str, port: int) -> bytes:
+    """Return a `sockaddr_in` or a `sockaddr_in6`."""
+    head, packed = struct.pack("=H", wire.family_of(address)) + port.to_bytes(2), ip_address(address).packed
+    return head + (bytes(4) + packed + bytes(4) if ":" in address else packed + bytes(8))
+
+
+def _decode_endpoint(value: bytes) -> tuple[str, int]:
+    return wire.read_address(value[8:24] if len(value) > 16 else value[4:8]), int.from_bytes(value[2:4])
+
+
+def _entries(row: bytes) -> Iterator[dict[int, bytes]]:
+    """Yield what each attribute of a list holds; they are all of one kind."""
+    at = 0
+    while at + 4 <= len(row):
+        (length,) = struct.unpack_from("=H", row, at)
+        yield attributes(row[at + 4 : at + length])
+        at += max(aligned(length), 4)

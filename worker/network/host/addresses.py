@@ -1,0 +1,115 @@
+"""Persist each task's bridge address and how it is joined, across restarts of this process.
+
+A line is appended for each change: rewriting and renaming the file for each new task makes the file system flush it at
+once, which took longer than attaching the task. It is never synced, since a machine crash ends the tasks' namespaces
+too.
+
+A line is a JSON object of addresses by task id, with null for a removed task. A task that is not joined in the plain
+way has a pair: the address, which may be "", and the `Joining`. Standalone containers have their own files.
+"""
+
+import errno
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.worker.network.host.joining import PLAIN, Joining
+
+log = get_logger(__name__)
+
+LINES_MAX = 10_000
+"""The file is compacted after this many changes."""
+
+_Entry = str | tuple[str, Joining]
+
+
+class Addresses:
+    """The addresses by task id in `held`, and the file that mirrors them. A node without a cluster has no file."""
+
+    def __init__(self, file: Path | None) -> None:
+        self._path = file
+        self._file = -1
+        self._lines = 0
+        self._entries = _read(file) if file is not None else {}
+        self._held = {task_id: each if isinstance(each, str) else each[0] for task_id, each in self._entries.items()}
+        if file is None:
+            return
+        file.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            self._file = self._compact()
+        except OSError as error:
+            log.warning("failed to compact the address file; appending to it", file=file, reason=error)
+            self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
+
+    @property
+    def held(self) -> Mapping[str, str]:
+        return self._held
+
+    def joining_of(self, task_id: str) -> Joining:
+        """Return how a task is joined; in the plain way, of one that is not known."""
+        entry = self._entries.get(task_id, "")
+        return PLAIN if isinstance(entry, str) else entry[1]
+
+    def assign(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
+        """Raises OSError if the write fails; the address is then not assigned."""
+        entry = address if joining == PLAIN else (address, joining)
+        self._add(task_id, entry)
+        self._held[task_id], self._entries[task_id] = address, entry
+
+    def release(self, task_id: str) -> None:
+        """If the write fails, the next process releases the address when it finds that the task is gone."""
+        if self._held.pop(task_id, None) is not None:
+            del self._entries[task_id]
+            try:
+                self._add(task_id, None)
+            except OSError as error:
+                log.warning("failed to record a released address", task=task_id, reason=error)
+
+    def close(self) -> None:
+        if self._file >= 0:
+            os.close(self._file)
+
+    def remove(self) -> None:
+        """Take the file away: the node leaves its cluster."""
+        path, self._path = self._path, None
+        if path is not None:
+            path.unlink(missing_ok=True)
+
+    def _add(self, task_id: str, entry: _Entry | None) -> None:
+        if self._path is None or is_standalone_id(task_id):
+            return
+        if self._lines >= LINES_MAX:
+            old, self._file, self._lines = self._file, self._compact(), 0
+            os.close(old)
+        # The newline comes first, so that a line truncated by a full disk does not corrupt the next.
+        line = b"\n" + msgspec.json.encode({task_id: entry})
+        if os.write(self._file, line) < len(line):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
+        self._lines += 1
+
+    def _compact(self) -> int:
+        assert self._path is not None, "only a file is written"
+        temporary = self._path.with_suffix(".new")
+        temporary.write_bytes(
+            msgspec.json.encode({id: each for id, each in self._entries.items() if not is_standalone_id(id)})
+        )
+        file = os.open(temporary, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        temporary.rename(self._path)
+        return file
+
+
+def _read(file: Path) -> dict[str, _Entry]:
+    """Return the entries by task id. A line that cannot be read is named in the log: a power cut has torn it."""
+    held: dict[str, _Entry | None] = {}
+    if not file.exists():
+        return {}
+    for number, line in enumerate(file.read_text(errors="replace").splitlines(), start=1):
+        try:
+            held |= msgspec.json.decode(line, type=dict[str, _Entry | None]) if line else {}
+        except msgspec.DecodeError as error:
+            log.warning("a line of the file of addresses is damaged", file=file, line=number, error=error)
+    return {task_id: entry for task_id, entry in held.items() if entry is not None}

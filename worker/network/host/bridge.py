@@ -1,0 +1,134 @@
+"""The node's bridge: its subnets, and containers' veth pairs to it. Methods block briefly: call them from
+one thread.
+"""
+
+from collections.abc import Collection, Sequence
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.worker.network.host.ipam import SUBNETS, choose_subnet, gateway_of
+from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.links import Links, create_empty_namespace
+from pyswarm.worker.network.host.plan import BRIDGE, host_link
+from pyswarm.worker.network.host.veths import Veth, Veths
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.routes import GATEWAYS_LINK, Route, routes
+from pyswarm.worker.network.periodic_repair import log_restored
+
+log = get_logger(__name__)
+
+
+class Bridge:
+    """Created or adopted in the calling thread's namespace. `subnet` None: choose one that shadows no route."""
+
+    def __init__(self, directory: Path, subnet: IPv4Network | None) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self._directory = directory
+        self._links = Links()
+        self.veths = Veths(self._links)
+        self._has_ipv6 = False
+        self.subnet = subnet or _subnet_beside(routes())
+        self._links.ensure_bridge(gateway_of(self.subnet), self.subnet.prefixlen)
+        self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
+        """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
+        self._index = 0
+        """Of the bridge that is known to have all veth pairs. A predecessor's may have been deleted since it exited."""
+        self._hardware_address = self._links.rtnl.existing_link(BRIDGE).hardware_address
+        """Containers have it in their ARP caches."""
+
+    def repair(self) -> None:
+        """Restore the bridge with its sysctls, addresses and routes. A new bridge also gets its ports back."""
+        gateways = [(gateway_of(each), each.prefixlen) for each in (self.subnet, *self.subnets - {self.subnet})]
+        if self._links.bridge() is None:
+            # A bridge that was renamed would keep the addresses and routes.
+            for link in self._links.rtnl.links():
+                if link.ifindex == self._index:
+                    self._links.delete(link.name)
+            self._links.ensure_bridge(*gateways[0])
+            log_restored([f"bridge {BRIDGE}"])
+        log_restored(
+            self._links.restore_bridge(gateways, hardware_address=self._hardware_address, has_ipv6=self._has_ipv6)
+        )
+        if (index := self._links.rtnl.existing_state(BRIDGE).ifindex) != self._index:
+            self._links.put_into_bridge(host_link(path.name) for path in self._directory.iterdir())
+            self._index = index
+
+    def restore_uplink_forwarding(self, data_address: str) -> None:
+        log_restored(self._links.restore_uplink_forwarding(data_address))
+
+    def restore_network_gateways(self, gateways: Collection[tuple[str, int]]) -> None:
+        """Restore the link that holds the gateways of this node's networks. standalone/host_access.py creates it."""
+        if gateways and self._links.rtnl.state(GATEWAYS_LINK) is None:
+            log_restored([f"link {GATEWAYS_LINK}"])
+        elif gateways:
+            log_restored(self._links.restore_gateways(GATEWAYS_LINK, sorted(gateways)))
+
+    def subnet_of(self, address: str) -> IPv4Network | None:
+        """Return the subnet that an address is in, the present one before others."""
+        matches = (subnet for subnet in (self.subnet, *self.subnets) if IPv4Address(address) in subnet)
+        return next(matches, None)
+
+    def ensure_ipv6(self) -> None:
+        """Raises FailedPrecondition when the kernel has none."""
+        if not self._has_ipv6:
+            self._links.ensure_ipv6()
+            self._has_ipv6 = True
+
+    def attach(self, task_id: str, address: str, joining: Joining) -> None:
+        """Create a task's namespace and its veth pair to the bridge; idempotent."""
+        namespace = self._directory / task_id
+        if not joining.link:
+            create_empty_namespace(namespace)
+            return
+        subnet = self.subnet_of(address)
+        assert subnet is not None, "an address is claimed in the present subnet"
+        self._links.create_veth(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
+        self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
+
+    def adopt(self, task_id: str, address: str, joining: Joining) -> None:
+        """Keep the veth pair that a previous worker created intact, unless the machine was rebooted since."""
+        namespace = self._directory / task_id
+        subnet = self.subnet_of(address) if address else None
+        if subnet is not None and namespaces.is_pinned(namespace):
+            self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
+
+    def delete_veth(self, task_id: str) -> None:
+        """Delete a task's veth pair; its namespace stays."""
+        self.veths.discard(task_id)
+        self._links.delete(host_link(task_id))
+
+    def detach(self, task_id: str) -> None:
+        """Unpin a task's namespace without waiting. Its address and the name of its veth are free at once."""
+        self.veths.discard(task_id)
+        self._links.retired.add(host_link(task_id))
+        namespaces.remove(self._directory / task_id)
+
+    def sweep(self) -> None:
+        """Remove the veth pairs that did not go with their namespaces."""
+        self._links.retired.sweep()
+
+    def leave_subnets_without(self, addresses: Collection[str]) -> bool:
+        """Give up former ones that hold none of these: the machine may have a use for them. Return whether any went."""
+        former = self.subnets - {self.subnet, *(self.subnet_of(address) for address in addresses if address)}
+        for subnet in former:
+            self._links.take_from_bridge(gateway_of(subnet), subnet.prefixlen)
+            log.info("containers have left the subnet they had before", subnet=subnet)
+        self.subnets -= former
+        return bool(former)
+
+    def remove(self) -> None:
+        self.sweep()
+        self._links.delete(BRIDGE)
+
+    def close(self) -> None:
+        self.veths.close()
+        self._links.close()
+
+
+def _subnet_beside(present: Sequence[Route]) -> IPv4Network:
+    own = next((route.network for route in present if route.link == BRIDGE), None)
+    subnet = choose_subnet(own, [route.network for route in present])
+    if subnet != SUBNETS[0]:
+        log.info("containers use another subnet: the host has a route into the default one", subnet=subnet)
+    return subnet

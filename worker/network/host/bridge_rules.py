@@ -1,0 +1,128 @@
+"""Maintain the bridge's nftables tables: published ports, masquerading, isolation, and rules in other firewalls.
+
+Methods block briefly: call them from one thread. The tables' contents are in plan.py, ports.py and isolation.py.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.resolv_conf import loopback_resolver
+from pyswarm.proto.errors import Internal
+from pyswarm.worker.network.host import isolation, plan, ports
+from pyswarm.worker.network.host.forwarding import OtherFirewalls
+from pyswarm.worker.network.host.isolation import IsolatedContainer
+from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, Family
+from pyswarm.worker.network.host.ports import Opened, OpenPorts
+from pyswarm.worker.network.kernel import dumps, scripts
+from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.kernel.scripts import Table
+
+log = get_logger(__name__)
+
+_ALL = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
+
+
+class BridgeRules:
+    """The IPv6 and isolation tables exist from the first container that needs them until the next start."""
+
+    def __init__(
+        self, packet_filter: PacketFilter, *, subnets: Callable[[], frozenset[IPv4Network]], resolver_file: Path
+    ) -> None:
+        self.open_ports = OpenPorts()
+        self.families: tuple[Family, ...] = (IPV4,)
+        self._filter = packet_filter
+        self._others = OtherFirewalls(packet_filter, BRIDGE)
+        self._subnets = subnets
+        self._resolver_file = resolver_file
+        self._resolver = ""
+        """The host's loopback address to which the current rules redirect containers' DNS queries."""
+        self._isolated: dict[str, IsolatedContainer] = {}
+        self._has_isolation = self._has_answering = False
+        self._needs_rewrite = True
+        self._written = dumps.RuleCounts()
+
+    def start(self, opened: Opened, isolated: Mapping[str, IsolatedContainer], *, has_ipv6: bool) -> None:
+        """Replace a predecessor's rules by ones with the same ports, so that no traffic is interrupted."""
+        self.open_ports.change(gone=frozenset(), come=opened)
+        self._isolated, self._has_isolation = dict(isolated), bool(isolated)
+        self._has_answering = not all(each.may_call_out for each in isolated.values())
+        self.families = FAMILIES if has_ipv6 else (IPV4,)
+        self._others.add_rules(self.families)
+        self.rewrite()
+
+    def ensure_ipv6(self) -> None:
+        if self.families != FAMILIES:
+            self.families = FAMILIES
+            self._others.add_rules(self.families)
+            self.rewrite()
+
+    def change_ports(self, *, gone: Opened, come: Opened) -> None:
+        self._change(partial(self._filter.run, self.open_ports.change(gone=gone, come=come)))
+
+    def set_isolation(self, task_id: str, isolated: IsolatedContainer | None) -> None:
+        """Set a container's isolation rules, or remove them with None."""
+        had = self._isolated.pop(task_id, None)
+        if isolated is not None:
+            self._isolated[task_id] = isolated
+            self._needs_rewrite |= not self._has_isolation or not (isolated.may_call_out or self._has_answering)
+            self._has_isolation = True
+            self._has_answering |= not isolated.may_call_out
+        if had != isolated:
+            self._change(partial(self._filter.commit, isolation.change(gone=had, come=isolated)))
+
+    def rewrite(self) -> None:
+        """Replace all tables."""
+        self._needs_rewrite, self._resolver = True, self._host_resolver()
+        listed, wanted = dumps.tables(), self._wanted()
+        steps = [step for table, whole in wanted.items() for step in scripts.replacement(table, whole, listed)]
+        steps.append(scripts.removal_with_shadows([table for table in _ALL if table not in wanted], listed))
+        for step in filter(None, steps):
+            self._filter.run(step)
+        self._needs_rewrite, self._written = False, dumps.RuleCounts(wanted)
+
+    def resync(self, *, have_rules_changed: bool) -> bool:
+        """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
+        is_stale = self._needs_rewrite or self._host_resolver() != self._resolver
+        if have_rules_changed and not self._written.is_intact():
+            log.warning("the node's nftables rules were removed: restoring them")
+            is_stale = True
+        if is_stale:
+            self.rewrite()
+        if have_rules_changed:
+            self._others.add_rules(self.families)
+        return is_stale
+
+    def remove_everything(self) -> None:
+        if script := scripts.removal_with_shadows(_ALL, dumps.tables()):
+            self._filter.run(script)
+        self._others.remove_rules()
+
+    def _wanted(self) -> dict[Table, Callable[[Table], str]]:
+        tables: dict[Table, Callable[[Table], str]] = {}
+        for family in self.families:
+            chains = plan.chains(family, self._subnets(), resolver=self._resolver)
+            tables[ports.table_of(family)] = partial(self.open_ports.whole, family=family, chains=chains)
+        if self._has_isolation:
+            whole = partial(isolation.whole, containers=self._isolated.values(), has_answering=self._has_answering)
+            tables |= dict.fromkeys(isolation.TABLES, whole)
+        return tables
+
+    def _change(self, do: Callable[[], object]) -> None:
+        """Make a change that counts on the tables being as they were left, or else replace them."""
+        if not self._needs_rewrite:
+            try:
+                do()
+            except Internal as error:
+                log.warning("failed to update the node's nftables rules: rewriting them", reason=str(error))
+            else:
+                return
+        self.rewrite()
+
+    def _host_resolver(self) -> str:
+        try:
+            return loopback_resolver(self._resolver_file.read_text(errors="replace"))
+        except FileNotFoundError:
+            return ""

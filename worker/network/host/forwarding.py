@@ -1,0 +1,96 @@
+"""Make the host's other firewalls (Docker, ufw, firewalld) forward containers' traffic.
+
+A packet must pass every firewall of a host. Docker and ufw drop forwarded packets that none of their rules accept, so
+no container would reach the outside, and no client a published port. Our rules at the end of their chain accept what no
+earlier rule has decided: what their own rules reject stays rejected. The rules are written with `iptables`, which knows
+where and in which form these firewalls keep theirs.
+
+firewalld rejects traffic from unknown interfaces, even between containers, and has no chain for others to append to. So
+the bridge and the mesh's device are added to its trusted zone, as for any container engine, unless the administrator
+has put them into another zone. A reload of firewalld undoes that.
+
+A host without these programs has no such firewall.
+"""
+
+import shutil
+import subprocess
+from collections.abc import Iterable, Sequence
+
+from pyswarm.common.log import get_logger
+from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.kernel import dumps
+from pyswarm.worker.network.kernel.nft import PacketFilter
+from pyswarm.worker.network.kernel.scripts import Table
+
+log = get_logger(__name__)
+
+_OF_BRIDGE = (
+    ("FORWARD", "-i", BRIDGE, "-j", "ACCEPT"),
+    # Replies and published ports; nothing else is reachable through this host.
+    ("FORWARD", "-o", BRIDGE, "-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED,DNAT", "-j", "ACCEPT"),
+)
+_OF_RESOLVER = ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
+"""DNS queries, which our rules redirect to the host's resolver."""
+
+_OF_MESH = tuple(("FORWARD", way, MESH, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT") for way in ("-i", "-o"))
+_RULES = {
+    (BRIDGE, IPV4): (*_OF_BRIDGE, _OF_RESOLVER),
+    (BRIDGE, IPV6): _OF_BRIDGE,
+    (MESH, IPV4): _OF_MESH,
+    (MESH, IPV6): _OF_MESH,
+}
+_SECONDS_MAX = 10
+"""How long to wait for the xtables lock."""
+
+_FIREWALLD = Table("inet", "firewalld")
+_ZONE = "--zone=trusted"
+
+
+class OtherFirewalls:
+    """The other firewalls' rules for one of our links. Methods block briefly, and succeed if there is no firewall."""
+
+    def __init__(self, packet_filter: PacketFilter, link: str) -> None:
+        self._filter = packet_filter
+        self._link = link
+        self._refused = ""
+        """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
+
+    def add_rules(self, families: Iterable[Family]) -> None:
+        """Have them let containers' packets through, as far as they do not."""
+        for family in families:
+            for rule in _RULES[self._link, family]:
+                if not _iptables(family, "-C", rule, is_question=True):
+                    _iptables(family, "-A", rule)
+        rules = self._rules_of_firewalld()
+        if rules and self._link not in rules and rules != self._refused:
+            is_done = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
+            self._refused = "" if is_done else rules
+
+    def remove_rules(self) -> None:
+        """Remove the rules that were added."""
+        for family in FAMILIES:
+            for rule in _RULES[self._link, family]:
+                if _iptables(family, "-C", rule, is_question=True):
+                    _iptables(family, "-D", rule)
+        if self._link in self._rules_of_firewalld():
+            _run("firewall-cmd", _ZONE, f"--remove-interface={self._link}", is_question=True)
+
+    def _rules_of_firewalld(self) -> str:
+        """Return its rules, "" while it does not run."""
+        return self._filter.run(f"list table {_FIREWALLD}") if _FIREWALLD in dumps.tables() else ""
+
+
+def _iptables(family: Family, action: str, rule: Sequence[str], *, is_question: bool = False) -> bool:
+    return _run(f"{family.word}tables", "-w", str(_SECONDS_MAX), action, *rule, is_question=is_question)
+
+
+def _run(name: str, *arguments: str, is_question: bool = False) -> bool:
+    """Return whether it was done, or the answer is yes."""
+    program = shutil.which(name)
+    if program is None:
+        return False
+    command = [program, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode != 0 and not is_question:
+        log.warning("other firewalls may drop what containers send", command=" ".join(command), reason=done.stderr)
+    return done.returncode == 0

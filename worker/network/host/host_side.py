@@ -1,0 +1,229 @@
+"""The kernel state of the host side of a node's network, changed in the required order.
+
+Its parts are the bridge, its rules, the mesh and conntrack. Methods block briefly: host_network.py calls them from one
+thread. Addresses are not allocated here.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
+from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
+from pyswarm.worker.network.host import isolation as fence
+from pyswarm.worker.network.host import listeners, sysctls
+from pyswarm.worker.network.host.bridge import Bridge
+from pyswarm.worker.network.host.bridge_rules import BridgeRules
+from pyswarm.worker.network.host.isolation import IsolatedContainer
+from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.host.plan import FAMILIES, IPV4, host_link
+from pyswarm.worker.network.host.ports import Opened, Port, Ports, opened, table_of
+from pyswarm.worker.network.host.stale_flows import TrackedFlows
+from pyswarm.worker.network.kernel.nft_monitor import MonitoredPacketFilter
+from pyswarm.worker.network.mesh.mesh import Mesh
+from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
+from pyswarm.worker.network.periodic_repair import log_restored, run_all
+from pyswarm.worker.network.standalone.access_rules import TABLES as ENTRANCE_TABLES
+from pyswarm.worker.network.standalone.access_rules import ContainerAccess
+from pyswarm.worker.network.standalone.host_access import HostAccess
+
+_NONE: Opened = frozenset()
+_BRIDGE_TABLES = (*map(table_of, FAMILIES), *fence.TABLES)
+
+
+class Settings(NamedTuple):
+    """`subnet` None: choose one that shadows no route. `mark` is the mesh's bit, as a mask."""
+
+    namespaces_directory: Path
+    subnet: IPv4Network | None
+    resolver_file: Path
+    data_path: DataPath
+    mark: int
+    firewall: FirewallSettings
+
+
+class Member(NamedTuple):
+    """A task that is attached. `address` is "" for one without a link."""
+
+    address: str
+    joining: Joining
+
+    def opens(self, ports: Ports) -> Opened:
+        return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NONE
+
+    def isolation(self, task_id: str) -> IsolatedContainer | None:
+        if not self.joining.is_isolated:
+            return None
+        joining = self.joining
+        return fence.checked(
+            IsolatedContainer(host_link(task_id), self.address, joining.may_call_out, joining.hardware_address)
+        )
+
+
+class HostSide:
+    """In the namespace of the thread that makes it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._filter = MonitoredPacketFilter()
+        run = settings.namespaces_directory.parent
+        self._firewall = Firewall(self._filter, settings.firewall, run=run, mark=settings.mark)
+        self.bridge = Bridge(settings.namespaces_directory, settings.subnet)
+        self._rules = BridgeRules(self._filter, subnets=self._subnets, resolver_file=settings.resolver_file)
+        self._flows = TrackedFlows()
+        self.mesh = Mesh(
+            self._filter,
+            self._flows,
+            self._rules.open_ports,
+            data_path=settings.data_path,
+            mark=settings.mark,
+            subnets=self._subnets,
+        )
+        self.entrances = HostAccess(self._filter, self._flows, self._firewall)
+        self._opened: dict[str, Opened] = {}
+        self._entrances: dict[str, ContainerAccess] = {}
+        self._data_address = settings.data_path.address
+        self._once_opened: dict[str, Opened] = {}
+        """Connections to a task outlast its ports."""
+        self._checked_generation = 0
+        """Which generation of the machine's rules lets containers' packets through."""
+
+    def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
+        """Take over from a predecessor whose tasks these were, and of which those have ports open."""
+        self._firewall.converge(self.bridge.subnets)
+        can_ipv6 = sysctls.has_ipv6()  # the machine may have been started without since
+        members = {task_id: each for task_id, each in members.items() if can_ipv6 or not each.joining.has_ipv6}
+        has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
+        if has_ipv6:
+            self.bridge.ensure_ipv6()
+        self._opened = {task_id: members[task_id].opens(ports[task_id]) for task_id in members.keys() & ports.keys()}
+        self._once_opened = dict(self._opened)
+        isolated = {task_id: each for task_id, member in members.items() if (each := member.isolation(task_id))}
+        self._rules.start(_NONE.union(*self._opened.values()), isolated, has_ipv6=has_ipv6)
+        self.bridge.repair()
+        for task_id, member in members.items():
+            self.bridge.adopt(task_id, member.address, member.joining)
+        self._flush_stale_flows(self._rules.open_ports.counts())
+
+    def start_entrances(self, entrances: Mapping[str, ContainerAccess]) -> None:
+        """Replace the published ports and gateways of all standalone containers."""
+        for container_id, each in entrances.items():
+            self._remember_entrances(container_id, each)
+        self.entrances.start(entrances)
+
+    def put_entrances(self, container_id: str, entrances: ContainerAccess) -> None:
+        self._remember_entrances(container_id, entrances)
+        self.entrances.put(container_id, entrances)
+
+    def attach(self, task_id: str, member: Member, *, is_another: bool) -> None:
+        """Attach a task, isolated from the first packet on. `is_another`: it may currently be attached differently."""
+        if is_another:
+            self.bridge.delete_veth(task_id)
+        if member.address and member.joining.has_ipv6:
+            self.bridge.ensure_ipv6()
+            self._rules.ensure_ipv6()
+        self._rules.set_isolation(task_id, member.isolation(task_id))
+        self.bridge.attach(task_id, member.address, member.joining)
+
+    def check(self, ports: Ports) -> None:
+        """Raise AlreadyExists when a process of the machine has one of the ports that are not open yet."""
+        for protocol, number, _ in ports:
+            if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
+                listeners.probe(protocol, number)
+
+    def open(self, task_id: str, wanted: Opened) -> None:
+        """Have these be a task's open ports, and no others."""
+        had = self._opened.pop(task_id, _NONE)
+        if wanted:
+            self._opened[task_id] = self._once_opened[task_id] = wanted
+        gone, come = had - wanted, wanted - had
+        if not gone and not come:
+            return
+        targets = self._rules.open_ports.targets
+        # The mesh stops leaving connections to this node before a port is shut, and begins only when it is open.
+        left = {port: len(targets(port)) for port, _ in gone}
+        for port, _ in gone:
+            left[port] -= 1
+        self.mesh.count_own(left)
+        self._rules.change_ports(gone=gone, come=come)
+        self.mesh.count_own({port: len(targets(port)) for port, _ in come})
+        self._flush_stale_flows({port for port, _ in gone | come})
+
+    def detach(self, task_id: str) -> None:
+        self.open(task_id, _NONE)
+        self.bridge.detach(task_id)
+        self._rules.set_isolation(task_id, None)
+        self._flows.forget_connections_to(self._once_opened.pop(task_id, _NONE))
+
+    def leave_subnets_without(self, addresses: Collection[str]) -> None:
+        if self.bridge.leave_subnets_without(addresses):
+            self._firewall.converge(self.bridge.subnets)
+            self._rules.rewrite()
+
+    def resync(self) -> None:
+        """Restore what others have removed or changed. A step that fails holds no other back."""
+        gateways = {gateway for each in self._entrances.values() for gateway in each.gateways}
+        run_all(
+            self._restore_firewall_and_bridge,
+            partial(self.bridge.restore_network_gateways, gateways),
+            self._rewrite_changed_tables,
+            self._restore_rules,
+            partial(self.bridge.restore_uplink_forwarding, self._data_address),
+            self.bridge.veths.restore,
+            self.bridge.sweep,
+            self._filter.release_idle_cache,
+        )
+
+    def _restore_firewall_and_bridge(self) -> None:
+        self._firewall.converge(self.bridge.subnets)  # first: it has to see whether forwarding is disabled
+        self.bridge.repair()
+        self._firewall.converge(self.bridge.subnets)  # a new bridge needs its tc filter
+
+    def _rewrite_changed_tables(self) -> None:
+        """If a rewrite fails, the table's owner retries it at the next check."""
+        changes = self._filter.take_foreign_changes()
+        if changes.may_affect(MESH_TABLES):
+            self.mesh.invalidate()
+        steps: list[Callable[[], None]] = []
+        if changes.may_affect([FIREWALL_TABLE]):
+            self._firewall.invalidate()
+            steps.append(partial(self._firewall.converge, self.bridge.subnets))
+        if changes.may_affect(_BRIDGE_TABLES):
+            steps += [self._rules.rewrite, lambda: self._flush_stale_flows(self._rules.open_ports.counts())]
+        if changes.may_affect(ENTRANCE_TABLES):
+            steps.append(partial(self.entrances.start, self._entrances))
+        run_all(*steps)
+        log_restored(changes.describe((FIREWALL_TABLE, *_BRIDGE_TABLES, *ENTRANCE_TABLES, *MESH_TABLES)))
+
+    def _restore_rules(self) -> None:
+        generation = self._filter.generation()
+        have_rules_changed = generation != self._checked_generation
+        if self._rules.resync(have_rules_changed=have_rules_changed):
+            self._flush_stale_flows(self._rules.open_ports.counts())
+        run_all(*(partial(part.resync, have_rules_changed=have_rules_changed) for part in (self.mesh, self.entrances)))
+        self._checked_generation = generation
+
+    def remove_everything(self) -> None:
+        self.mesh.remove_everything()
+        self.entrances.start({})
+        self._rules.remove_everything()
+        self.bridge.remove()
+        self._firewall.remove()
+
+    def close(self) -> None:
+        for part in (self.mesh, self._flows, self.bridge, self._firewall, self._filter):
+            part.close()
+
+    def _remember_entrances(self, container_id: str, entrances: ContainerAccess) -> None:
+        self._entrances[container_id] = entrances
+        if entrances == ContainerAccess():
+            del self._entrances[container_id]
+        self.bridge.veths.set_network_gateways(container_id, [address for address, _ in entrances.gateways])
+
+    def _subnets(self) -> frozenset[IPv4Network]:
+        return self.bridge.subnets
+
+    def _flush_stale_flows(self, ports: Collection[Port]) -> None:
+        self._flows.flush_stale_udp(ports, self._rules.open_ports, self.bridge.subnets)

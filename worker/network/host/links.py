@@ -1,0 +1,239 @@
+"""Create and repair the bridge and containers' veth pairs, with their addresses and routes, over rtnetlink."""
+
+import errno
+import os
+import socket
+import time
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.host import sysctls
+from pyswarm.worker.network.host.ipam import GATEWAY6, SUBNET6, address6_of
+from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.routes import default_route_links
+from pyswarm.worker.network.link_state import ETHERNET_MTU, LinkState, prefix_route, restore_link, setup_requests
+from pyswarm.worker.network.rtnetlink import (
+    EXISTS,
+    GONE,
+    LOCAL_TABLE,
+    LOOPBACK_INDEX,
+    Link,
+    Request,
+    Retired,
+    Route,
+    RtnetlinkSocket,
+)
+
+log = get_logger(__name__)
+
+_INSIDE_INDEX = 1000
+"""Fixed, so that the following requests can be sent in one batch; above the indexes of a namespace's built-in links."""
+
+_CARRIER_SECONDS = 2.0
+
+_IPV6_GATEWAYS = (GATEWAY6, str(SUBNET6.network_address + 1))
+
+
+class Links:
+    """The links of this node. Methods block briefly: call them from a worker thread, one at a time."""
+
+    def __init__(self) -> None:
+        self._rtnl = RtnetlinkSocket()
+        self.retired = Retired(self._rtnl)
+        self._namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+
+    @property
+    def rtnl(self) -> RtnetlinkSocket:
+        return self._rtnl
+
+    def close(self) -> None:
+        self._rtnl.close()
+        os.close(self._namespace)
+
+    def ensure_bridge(self, address: str, prefix_length: int) -> None:
+        """Make the node's bridge with its address, and have the kernel forward; may be repeated.
+
+        One that is there keeps the addresses it has: containers know it by them.
+        """
+        # A hardware address of its own: else the bridge takes the lowest of its ports', and every container loses its
+        # gateway for a while when that port's container ends.
+        self._rtnl.ask([rtnetlink.new_bridge(BRIDGE, hardware_address_of(address))], accept=EXISTS)
+        index = socket.if_nametoindex(BRIDGE)
+        self._rtnl.ask([rtnetlink.link_up(index)])
+        self._rtnl.ask([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
+        _set_ipv4_sysctls()
+
+    def ensure_ipv6(self) -> None:
+        """Make the bridge the gateway for IPv6 as well; may be repeated. Raises FailedPrecondition without IPv6."""
+        _set_ipv6_sysctls()
+        index = socket.if_nametoindex(BRIDGE)
+        self._rtnl.ask(
+            [rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS], accept=EXISTS
+        )
+
+    def bridge(self) -> Link | None:
+        """Return the bridge if it exists. Raises FailedPrecondition if another kind of link has its name."""
+        link = self._rtnl.link(BRIDGE)
+        if link is not None and link.kind != "bridge":
+            raise FailedPrecondition(
+                f"link {BRIDGE} is not a bridge", remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`."
+            )
+        return link
+
+    def restore_bridge(
+        self, gateways: Collection[tuple[str, int]], *, hardware_address: str, has_ipv6: bool
+    ) -> list[str]:
+        """Restore the attributes, sysctls, addresses and routes of the existing bridge; return what differed."""
+        # The MTU comes first: below 1280 a link has no IPv6 sysctls.
+        restored = restore_link(self._rtnl, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
+        restored += _set_ipv4_sysctls()
+        if has_ipv6:
+            restored += _set_ipv6_sysctls()
+            route = prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, GATEWAY6)
+            addresses = tuple((each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS)
+            restored += restore_link(self._rtnl, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
+        return restored + self.restore_gateways(BRIDGE, gateways)
+
+    def restore_gateways(self, name: str, gateways: Collection[tuple[str, int]]) -> list[str]:
+        """Restore a link's IPv4 addresses, given with their prefix lengths, and the routes that come with them."""
+        routes = tuple(_subnet_route(*each) for each in gateways)
+        restored = restore_link(self._rtnl, name, LinkState(addresses=tuple(gateways), routes=routes))
+        index = self._rtnl.existing_state(name).ifindex
+        local = {route.destination for route in self._rtnl.routes(LOCAL_TABLE, link=index)}
+        for address, _ in gateways:
+            if address not in local:
+                self._rtnl.ask([rtnetlink.put_route(rtnetlink.local_route(address, 32, index))])
+                restored.append(f"{name} local route {address}")
+        return restored
+
+    def restore_uplink_forwarding(self, data_address: str) -> list[str]:
+        """Enable IPv4 forwarding on the links with a default route or the data address, and on no others."""
+        indexes = [each.link for each in self._rtnl.addresses(family=socket.AF_INET) if each.address == data_address]
+        restored = []
+        for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
+            with suppress(FileNotFoundError):  # the link was deleted since
+                restored += sysctls.set_of_link("ipv4", name, forwarding=1)
+        return restored
+
+    def restore_port(self, link: Link, bridge: int) -> list[str]:
+        """Restore the host end of a container's veth pair as a port of the bridge; return what differed."""
+        name, is_port = link.name, link.master == bridge
+        checks = {
+            f"master {BRIDGE}": is_port,
+            "up": link.is_up,
+            f"mtu {ETHERNET_MTU}": link.mtu >= ETHERNET_MTU,
+            "hairpin on": link.has_hairpin or not is_port,
+            "isolated off": not link.is_isolated,
+        }
+        restored = [f"{name} {setting}" for setting, is_right in checks.items() if not is_right]
+        if restored:
+            resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
+            requests = [resize, *_as_port(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
+            self._rtnl.ask(requests, accept=GONE)
+        return restored
+
+    def delete_inner_end(self, namespace: Path) -> None:
+        """Delete a container's end of its veth pair, which is still there if the host end was renamed or moved."""
+        with namespaces.visit(namespace, RtnetlinkSocket) as rtnl:
+            ends = [link.name for link in rtnl.links() if link.ifindex == _INSIDE_INDEX and link.kind == "veth"]
+            rtnl.ask(list(map(rtnetlink.del_link, ends)), accept=GONE)
+
+    def put_into_bridge(self, names: Iterable[str]) -> None:
+        """Make ports of those of these links that there are."""
+        bridge, there = socket.if_nametoindex(BRIDGE), {link.name for link in self._rtnl.links()}
+        for name in there.intersection(names):
+            self._rtnl.ask(_as_port(name, bridge), accept=GONE)
+
+    def take_from_bridge(self, address: str, prefix_length: int) -> None:
+        """Remove an address from the node's bridge, with the route to its subnet."""
+        index = socket.if_nametoindex(BRIDGE)
+        self._rtnl.ask([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
+
+    def create_veth(
+        self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
+    ) -> None:
+        """Make a namespace and join it to the bridge by a pair of links, the inner one with `address`.
+
+        Once this returns packets pass: one that is lost is sent again only a second later. May be repeated.
+        """
+        bridge = socket.if_nametoindex(BRIDGE)
+        state = container_link_state(address, prefix_length, gateway, joining)
+        inside = [
+            rtnetlink.new_veth(
+                joining.link,
+                state.hardware_address,
+                index=_INSIDE_INDEX,
+                peer=name,
+                peer_namespace=self._namespace,
+            ),
+            rtnetlink.link_up(LOOPBACK_INDEX),
+            *setup_requests(state, _INSIDE_INDEX, add_route=rtnetlink.new_route),
+        ]
+        with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
+            rtnl.ask(inside, accept=EXISTS)
+            self._rtnl.ask(_as_port(name, bridge))
+            # The address's previous owner may have had another hardware address.
+            former = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
+            self._rtnl.ask([rtnetlink.del_neighbour(former)], accept=GONE)
+            _await_carrier((rtnl, joining.link), (self._rtnl, name), (self._rtnl, BRIDGE))
+
+    def delete(self, name: str) -> None:
+        """Remove a link and its peer, if it is there."""
+        self._rtnl.ask([rtnetlink.del_link(name)], accept=GONE)
+
+
+def container_link_state(address: str, prefix_length: int, gateway: str, joining: Joining) -> LinkState:
+    """Return the desired state of a container's link to the bridge."""
+    addresses = [(address, prefix_length)]
+    routes = [_subnet_route(address, prefix_length), Route("0.0.0.0", 0, gateway=gateway)]
+    if joining.has_ipv6:
+        address6 = address6_of(address)
+        addresses.append((address6, SUBNET6.prefixlen))
+        routes += [
+            prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, address6),
+            Route("::", 0, gateway=GATEWAY6),
+        ]
+    hardware_address = joining.hardware_address or hardware_address_of(address)
+    return LinkState(ETHERNET_MTU, hardware_address, tuple(addresses), routes=tuple(routes))
+
+
+def create_empty_namespace(namespace: Path) -> None:
+    """Make a namespace that has its loopback and no other link; may be repeated."""
+    with namespaces.create_and_run_here(namespace, RtnetlinkSocket) as rtnl:
+        rtnl.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
+
+
+def _subnet_route(address: str, prefix_length: int) -> Route:
+    network = IPv4Network((address, prefix_length), strict=False).network_address
+    return prefix_route(str(network), prefix_length, address)
+
+
+def _set_ipv4_sysctls() -> list[str]:
+    # route_localnet lets the machine itself reach published ports at 127.0.0.1.
+    return sysctls.forward_ipv4() + sysctls.set_of_link("ipv4", BRIDGE, forwarding=1, route_localnet=1)
+
+
+def _set_ipv6_sysctls() -> list[str]:
+    return sysctls.forward_ipv6() + sysctls.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
+
+
+def _as_port(name: str, bridge: int) -> list[Request]:
+    # With Docker's br_netfilter, the bridge itself applies the packet filter's rules, including the one that sends a
+    # task's packet for a published port back to the same task.
+    return [rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_hairpin(name)]
+
+
+def _await_carrier(*links: tuple[RtnetlinkSocket, str]) -> None:
+    """Return once packets pass all these links. Nothing is wrong with the task if that takes longer than it may."""
+    deadline = time.monotonic() + _CARRIER_SECONDS
+    for rtnl, name in links:
+        if not rtnl.await_carrier(name, deadline=deadline):
+            log.warning("a link does not pass packets yet", link=name, seconds=_CARRIER_SECONDS)
+            return

@@ -1,0 +1,104 @@
+"""Link names on the host side of a node's network, and the static nftables chains of its bridge (pure).
+
+What changes with tasks is in maps and sets: ports.py has those of published ports, isolation.py those of isolated
+containers. The mesh has its own tables.
+"""
+
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Network, collapse_addresses
+from typing import NamedTuple
+
+from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
+
+TABLE = "pyswarm"
+BRIDGE = "pyswarm0"
+MESH = "pswmesh"
+HOST_LINK_PREFIX = "psw"
+
+
+class Family(NamedTuple):
+    """A version of IP: nft's word for it and for its addresses, and which of the machine's have published ports."""
+
+    word: str
+    address_type: str
+    is_published_at: str
+
+
+IPV4 = Family("ip", "ipv4_addr", "fib daddr type local")
+IPV6 = Family("ip6", "ipv6_addr", "ip6 daddr != { ::1, fe80::/10 } fib daddr type local")
+"""The kernel routes neither of the two to another link, so a forwarded connection would hang. It is refused instead."""
+
+FAMILIES = (IPV4, IPV6)
+
+
+def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = "") -> str:
+    """Return the chains of the node's table, which masquerade and jump to `deal` for what may be a published port.
+
+    Containers' links have an MTU of 1,500, and the host's uplink may have less. Outgoing packets shrink through the
+    local kernel's ICMP errors; incoming ones would depend on ICMP from far away, which many networks drop. So the MSS
+    is clamped to the uplink's MTU when a connection opens.
+    """
+    ip, is_ipv4 = family.word, family == IPV4
+    inside = f"{{ {', '.join(map(str, collapse_addresses(subnets)))} }}" if is_ipv4 else SUBNET6
+    return f"""\
+{_LOOPBACK if is_ipv4 else ""}\
+  chain forward {{
+    type filter hook forward priority mangle; policy accept;
+    iifname "{BRIDGE}" oifname != "{BRIDGE}" tcp flags syn tcp option maxseg size set rt mtu
+  }}
+  chain prerouting {{
+    type nat hook prerouting priority dstnat; policy accept;
+{_dns_redirect_rule(resolver, subnets) if resolver and is_ipv4 else ""}\
+    {family.is_published_at} goto deal
+    iifname "{MESH}" goto deal
+  }}
+  chain output {{
+    type nat hook output priority -100; policy accept;
+    {family.is_published_at} goto deal
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+    {ip} saddr {inside} oifname != "{BRIDGE}" masquerade
+    oifname "{BRIDGE}" ct status dnat fib saddr type local masquerade
+    oifname "{BRIDGE}" {ip} saddr {inside} ct status dnat masquerade
+  }}
+"""
+
+
+_LOOPBACK = f"""\
+  chain loopback {{
+    type filter hook prerouting priority raw; policy accept;
+    ip daddr 127.0.0.0/8 iifname "{BRIDGE}" drop
+    ip saddr 127.0.0.0/8 iifname "{BRIDGE}" drop
+  }}
+  chain input {{
+    type nat hook input priority 100; policy accept;
+    iifname "{BRIDGE}" ip daddr 127.0.0.0/8 ct status dnat snat ip to 127.0.0.1
+  }}
+"""
+"""The host routes loopback addresses to the bridge, so that it reaches published ports there. The kernel then also
+accepts packets to and from them on the bridge, but a service that listens only on loopback, or trusts it, must not be
+reachable by containers. The exception is the host's resolver, if it is on loopback: containers query it at the bridge's
+address, and their queries get a loopback source, as many resolvers require.
+"""
+
+
+def _dns_redirect_rule(resolver: str, subnets: Iterable[IPv4Network]) -> str:
+    """Return the rule that redirects containers' DNS queries to the host's resolver."""
+    gateways = ", ".join(sorted(map(gateway_of, subnets)))
+    return f"""\
+    iifname "{BRIDGE}" ip daddr {{ {gateways} }} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {resolver}
+"""
+
+
+def host_link(task_id: str) -> str:
+    """Return the name of the host end of a task's veth pair: at most 15 characters, identifying the task."""
+    return f"{HOST_LINK_PREFIX}{task_id[:12]}"
+
+
+def hardware_address_of(address: str) -> str:
+    """Return the hardware address for an IPv4 address on the bridge: locally administered and deterministic.
+
+    A container that reuses an address has the same hardware address, so no neighbour's ARP cache becomes wrong.
+    """
+    return "02:42:" + ":".join(f"{int(part):02x}" for part in address.split("."))

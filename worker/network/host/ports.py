@@ -1,0 +1,166 @@
+"""The published ports of this node's tasks, and the DNAT rules that load-balance connections to them (pure).
+
+A port with one task is an element of one map, so a range of thousands needs no chain. A port with several has a
+round-robin chain. The cost of a change is proportional to its ports' local tasks. The mesh handles other nodes' tasks.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from ipaddress import IPv4Network, ip_address
+from typing import NamedTuple
+
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
+from pyswarm.worker.network.host.plan import FAMILIES, IPV4, TABLE, Family
+from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
+from pyswarm.worker.network.kernel.scripts import Table, elements
+
+Ports = Sequence[tuple[str, int, int]]
+"""(protocol, published port, target port) of each port a task publishes."""
+
+PROTOCOLS = ("tcp", "udp", "sctp")
+
+
+class Port(NamedTuple):
+    """A published port, for one version of IP."""
+
+    family: Family
+    protocol: str
+    number: int
+
+    @property
+    def key(self) -> str:
+        """As maps know it."""
+        return f"{self.protocol} . {self.number}"
+
+
+class BoundPort(NamedTuple):
+    """A port that is published on one address of the node."""
+
+    address: str
+    protocol: str
+    port: int
+
+
+class Target(NamedTuple):
+    """Where one task listens."""
+
+    address: str
+    port: int
+
+
+Opened = frozenset[tuple[Port, Target]]
+
+
+def check_ports(ports: Ports) -> None:
+    """Raise InvalidArgument for what is no port: protocols and numbers get into scripts as they are."""
+    for protocol, outside, inside in ports:
+        if protocol not in PROTOCOLS or not (0 <= outside <= 0xFFFF and 0 <= inside <= 0xFFFF):
+            raise InvalidArgument(
+                f"{outside}:{inside}/{protocol} is no port", remedy="Name numbers up to 65535, and tcp, udp or sctp."
+            )
+
+
+def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
+    """Return what a task at `address` of the bridge opens with its ports."""
+    return frozenset(
+        (Port(family, protocol, outside), Target(address if family == IPV4 else address6_of(address), inside))
+        for family in (FAMILIES if has_ipv6 else (IPV4,))
+        for protocol, outside, inside in ports
+    )
+
+
+def is_stale(
+    entry: ConntrackEntry,
+    targets: Collection[Target],
+    subnets: Collection[IPv4Network],
+    is_own: Callable[[str], bool],
+) -> bool:
+    """Whether a flow goes to a task that is gone, or to the host itself although there are `targets`.
+
+    The latter happens to clients that kept sending while no task had the port.
+    """
+    if not entry.is_dnat:
+        return bool(targets) and is_own(entry.address)
+    address = ip_address(entry.backend_address)
+    is_inside = address in SUBNET6 or any(address in subnet for subnet in subnets)
+    return is_inside and Target(entry.backend_address, entry.backend_port) not in targets
+
+
+def table_of(family: Family) -> Table:
+    return Table(family.word, TABLE)
+
+
+class OpenPorts:
+    """The targets of each port that has any."""
+
+    def __init__(self) -> None:
+        self._targets: dict[Port, frozenset[Target]] = {}
+
+    def targets(self, port: Port) -> frozenset[Target]:
+        return self._targets.get(port, frozenset())
+
+    def counts(self) -> dict[Port, int]:
+        """Return how many tasks each port has."""
+        return {port: len(targets) for port, targets in self._targets.items()}
+
+    def change(self, *, gone: Opened, come: Opened) -> str:
+        """Take targets away and add others; return the script that does the same to the tables."""
+        before = {port: self.targets(port) for port, _ in sorted(gone | come)}
+        for port, target in gone:
+            self._targets[port] = self.targets(port) - {target}
+        for port, target in come:
+            self._targets[port] = self.targets(port) | {target}
+        lines = []
+        for port, had in before.items():
+            table = table_of(port.family)
+            if len(had) > 1 and len(self._targets[port]) > 1:
+                # The same chain, so that no packet finds it empty.
+                lines += [f"flush chain {table} {_chain(port)}\n", _round_robin_rule(table, port, self._targets[port])]
+            else:
+                lines += [_shut(table, port, had), _open(table, port, self._targets[port])]
+            if not self._targets[port]:
+                del self._targets[port]
+        return "".join(lines)
+
+    def whole(self, table: Table, family: Family, chains: str) -> str:
+        """Return a script that makes a table of these ports and of `chains`, which may go to `deal`.
+
+        `single` is asked twice: a port may move there while a packet is between the two maps.
+        """
+        return f"""\
+table {table} {{
+  map single {{ type inet_proto . inet_service : {family.address_type} . inet_service; }}
+  map several {{ type inet_proto . inet_service : verdict; }}
+  chain deal {{
+    meta l4proto {{ tcp, udp, sctp }} dnat {family.word} to meta l4proto . th dport map @single
+    meta l4proto . th dport vmap @several
+    meta l4proto {{ tcp, udp, sctp }} dnat {family.word} to meta l4proto . th dport map @single
+  }}
+{chains}\
+}}
+""" + "".join(_open(table, port, targets) for port, targets in sorted(self._targets.items()) if port.family == family)
+
+
+def _open(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    if len(targets) <= 1:
+        return elements("add", table, "single", (f"{port.key} : {address} . {number}" for address, number in targets))
+    element = elements("add", table, "several", [f"{port.key} : goto {_chain(port)}"])
+    return f"add chain {table} {_chain(port)}\n{_round_robin_rule(table, port, targets)}{element}"
+
+
+def _round_robin_rule(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    targets_map = ", ".join(
+        f"{index} : {address} . {number}" for index, (address, number) in enumerate(sorted(targets))
+    )
+    dnat = f"dnat {table.family} to numgen inc mod {len(targets)} map {{ {targets_map} }}"
+    return f"add rule {table} {_chain(port)} meta l4proto {port.protocol} {dnat}\n"
+
+
+def _shut(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    if len(targets) <= 1:
+        return elements("delete", table, "single", (port.key for _ in targets))
+    return elements("delete", table, "several", [port.key]) + f"delete chain {table} {_chain(port)}\n"
+
+
+def _chain(port: Port) -> str:
+    return f"port_{port.protocol}_{port.number}"

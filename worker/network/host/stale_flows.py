@@ -1,0 +1,80 @@
+"""Delete the conntrack entries of flows to this node's tasks that no longer lead anywhere.
+
+Only the first packet is load-balanced, so a UDP client that keeps sending would never reach another task. Methods block
+briefly, as the kernel walks its whole table for each query. Flows to other nodes are in mesh/forwarded_flows.py.
+"""
+
+import socket
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
+from ipaddress import IPv4Network
+
+from pyswarm.worker.network.host import listeners
+from pyswarm.worker.network.host.plan import IPV4, Family
+from pyswarm.worker.network.host.ports import Opened, OpenPorts, Port, Target, is_stale
+from pyswarm.worker.network.kernel.conntrack import Conntrack
+from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
+
+ANY = 0
+"""As a port's number: all of its family and protocol."""
+
+_QUERIES_MAX = 4
+"""For more ports than this, a single query covers all."""
+
+
+class TrackedFlows:
+    """In the namespace of the thread that makes it."""
+
+    def __init__(self) -> None:
+        self._conntrack = Conntrack()
+
+    def flush_stale_udp(self, ports: Iterable[Port], own: OpenPorts, subnets: Collection[IPv4Network]) -> None:
+        """Have UDP flows to `ports` load-balanced again, unless their task is still there."""
+        is_own = cache(listeners.is_local_address)
+        self.forget(
+            [port for port in ports if port.protocol == "udp"],
+            lambda port, entry: is_stale(entry, own.targets(port), subnets, is_own),
+        )
+
+    def forget_connections_to(self, gone: Opened) -> None:
+        """Have the next packet of a connection to a task that is gone reach one that resets it."""
+        self.forget(
+            [port for port, _ in gone if port.protocol != "udp"],
+            lambda port, each: each.is_dnat and (port, Target(each.backend_address, each.backend_port)) in gone,
+        )
+
+    def forget(
+        self,
+        ports: Iterable[Port],
+        should_delete: Callable[[Port, ConntrackEntry], bool],
+        *,
+        but_connected: bool = False,
+    ) -> None:
+        """Delete the entries for `ports` that `should_delete` selects."""
+        for port, entry in self.with_ports(ports, but_connected=but_connected):
+            if should_delete(port, entry):
+                self._conntrack.delete(entry)
+
+    def with_ports(self, ports: Iterable[Port], *, but_connected: bool = False) -> list[tuple[Port, ConntrackEntry]]:
+        """Return what was begun with a packet to one of `ports`, at any address.
+
+        `but_connected`: without the connections that were answered, of which a busy port has very many.
+        """
+        queries: dict[tuple[Family, str], set[int]] = {}
+        for port in ports:
+            queries.setdefault((port.family, port.protocol), set()).add(port.number)
+        return [
+            (Port(family, protocol, entry.port), entry)
+            for (family, protocol), numbers in sorted(queries.items())
+            for number in ([ANY] if ANY in numbers or len(numbers) > _QUERIES_MAX else sorted(numbers))
+            for entry in self._conntrack.entries(
+                number,
+                protocol=protocol,
+                family=socket.AF_INET if family == IPV4 else socket.AF_INET6,
+                only_unanswered=but_connected and protocol != "udp",
+            )
+            if ANY in numbers or entry.port in numbers
+        ]
+
+    def close(self) -> None:
+        self._conntrack.close()

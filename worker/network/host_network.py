@@ -1,0 +1,291 @@
+"""The async interface to the host side of the network: attach a task, publish and unpublish its ports, detach it.
+
+Everything derives from the attachments (stored in a file, so that they survive a restart), the published ports of
+running tasks, and the view of the mesh. All kernel work is serialized on one thread (host/host_side.py).
+"""
+
+import asyncio
+import ipaddress
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec import Struct
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallSettings
+from pyswarm.worker.network.health import RepairFailures
+from pyswarm.worker.network.host.addresses import Addresses
+from pyswarm.worker.network.host.host_side import HostSide, Member, Settings
+from pyswarm.worker.network.host.ipam import claim, gateway_of
+from pyswarm.worker.network.host.joining import PLAIN, Joining
+from pyswarm.worker.network.host.ports import Ports, check_ports
+from pyswarm.worker.network.periodic_repair import run_periodically
+from pyswarm.worker.network.standalone.access_rules import ContainerAccess, access_of
+from pyswarm.worker.network.standalone.sandbox import Sandbox
+from pyswarm.worker.network.views import Changes, Views
+
+__all__ = ["PLAIN", "Attachment", "Joining", "NodeNetwork", "Ports"]
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+RESYNC_SECONDS = 4.0
+"""How often to check whether other programs changed the host's rules; damage must be repaired within five seconds."""
+
+
+class Attachment(Struct, frozen=True):
+    """A task's attachment to the host: its address, its namespace, and the node's address in there.
+
+    Both addresses are "" if it has no link to the gateway.
+    """
+
+    address: str
+    namespace: Path
+    gateway: str
+
+
+class NodeNetwork:
+    """A `views.Follower`. Without a `data_path` the node has no part in the mesh."""
+
+    def __init__(
+        self,
+        *,
+        state_file: Path | None,
+        namespaces_directory: Path,
+        subnet: str | None = None,
+        resolver_file: Path = Path("/etc/resolv.conf"),
+        data_path: DataPath | None = None,
+        mark_bit: int = DEFAULT_SETTINGS.mesh_mark_bit,
+        firewall: FirewallSettings = DEFAULT_FIREWALL,
+    ) -> None:
+        self.failures = RepairFailures()
+        named = _parsed(subnet) if subnet is not None else None
+        self._settings = Settings(
+            namespaces_directory, named, resolver_file, data_path or DataPath(), 1 << mark_bit, firewall
+        )
+        self._addresses = Addresses(state_file)
+        self._published: dict[str, Ports] = {}
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="network")
+        self._host_side: HostSide | None = None
+        self._is_started = False
+        self._views: Views | None = None
+        """The latest views, if any: the mesh waits for `start`, which provides the ports that are open here."""
+
+    @classmethod
+    def of_node(
+        cls, paths: NodePaths, settings: NodeSettings, data_path: DataPath | None = None, *, has_tasks: bool = True
+    ) -> "NodeNetwork":
+        """Return the network of the node at `paths`."""
+        return cls(
+            state_file=paths.network_file if has_tasks else None,
+            namespaces_directory=paths.run / "netns",
+            subnet=settings.subnet or None,
+            data_path=data_path,
+            mark_bit=settings.mesh_mark_bit,
+            firewall=FirewallSettings(settings.allow_direct_routing, settings.ip_forward_no_drop),
+        )
+
+    async def start(self, expected: Mapping[str, Ports], own: Collection[Sandbox] = ()) -> None:
+        """Create the bridge, keep what belongs to `expected` tasks (their open ports by id) and `own`, remove the rest.
+
+        The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
+        """
+        for sandbox in own:
+            self._addresses.assign(sandbox.id, sandbox.address, sandbox.joining)
+        members = {task_id: self._member(task_id) for task_id in self._addresses.held}
+        self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
+        # First, so that the firewall which replaces the previous worker's protects the same addresses.
+        await self._run(lambda: self._recreate_side().start_entrances({each.id: access_of(each) for each in own}))
+        await self._run(lambda: self._side.start(members, expected))
+        self._is_started = True
+        if (views := self._views) is not None:
+            await self._unless_it_fails(lambda: self._side.mesh.converge(views))
+        await self._detach_all_but({*expected, *(each.id for each in own)})
+
+    async def run(self) -> None:
+        """Restore the rules and the mesh periodically, until cancelled."""
+        await run_periodically(self.resync, seconds=RESYNC_SECONDS, at="the host's network", failures=self.failures)
+
+    async def resync(self) -> None:
+        """Restore now what others have removed. Raises SwarmError or OSError if that fails."""
+        if self._is_started:
+            await self._run(self._side.resync)
+
+    async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
+        """Give a task its namespace and address; a repeated call returns the same ones, even with another `joining`."""
+        bridge = self._side.bridge
+        had = self._member(task_id) if task_id in self._addresses.held else None
+        address = had.address if had is not None and joining.link else ""
+        # The subnet may be another one since the machine was started.
+        if joining.link and (not address or bridge.subnet_of(address) is None):
+            address = claim(bridge.subnet, self._addresses.held)
+        member = Member(address, joining)
+        member.isolation(task_id)  # validate before storing anything that a later start would reject
+        if member != had:
+            self._addresses.assign(task_id, address, joining)
+        is_another = had is not None and _wire_of(had) != _wire_of(member)
+        try:
+            await self._run(lambda: self._side.attach(task_id, member, is_another=is_another))
+        except BaseException:
+            await self.detach(task_id)
+            raise
+        if is_another and (ports := self._published.get(task_id)):
+            await self._run(lambda: self._side.open(task_id, member.opens(ports)))
+        return Attachment(address, self.namespace_of(task_id), self.gateway if address else "")
+
+    def address_of(self, task_id: str) -> str:
+        """Return an attached task's address."""
+        return self._addresses.held[task_id]
+
+    @property
+    def gateway(self) -> str:
+        """The node's address on the bridge, after `start`."""
+        return gateway_of(self._side.bridge.subnet)
+
+    def bridge_address_of(self, task_id: str) -> tuple[str, int, Joining] | None:
+        """Return the address on the bridge with the length of its prefix, and the joining, of one that has any."""
+        address = self._addresses.held.get(task_id)
+        subnet = self._side.bridge.subnet_of(address) if address else None
+        return (address, subnet.prefixlen, self._addresses.joining_of(task_id)) if address and subnet else None
+
+    def namespace_of(self, task_id: str) -> Path:
+        """Return where a task's namespace is while it is attached."""
+        return self._settings.namespaces_directory / task_id
+
+    async def check(self, ports: Ports) -> None:
+        """Raise AlreadyExists when another process of the machine uses one of the ports. Opens nothing."""
+        check_ports(ports)
+        if ports:
+            await self._run(lambda: self._side.check(ports))
+
+    async def publish(self, task_id: str, ports: Ports) -> None:
+        """Open a running task's ports. Raises AlreadyExists when another process of the machine uses one."""
+        check_ports(ports)
+        wanted = self._member(task_id).opens(ports)
+        if not ports and task_id not in self._published:
+            return  # as most tasks: no rule is about them
+        if wanted:
+            await self.check(ports)
+        self._published[task_id] = ports
+        await self._run(lambda: self._side.open(task_id, wanted))
+
+    async def unpublish(self, task_id: str) -> None:
+        """Close a task's ports: no new connection reaches it from now on."""
+        if self._published.pop(task_id, None) is not None:
+            await self._run(lambda: self._side.open(task_id, frozenset()))
+
+    def published(self) -> Mapping[str, Ports]:
+        """Return the open ports of tasks, by their ids."""
+        return self._published
+
+    async def set_access(self, container_id: str, entrances: ContainerAccess) -> None:
+        """Set the paths from the host and from outside to a standalone container."""
+        await self._run(lambda: self._side.put_entrances(container_id, entrances))
+
+    async def detach(self, task_id: str) -> None:
+        """Remove a task's namespace, veth pair and address; does nothing if it has none."""
+        self._published.pop(task_id, None)
+        await self._run(lambda: self._side.detach(task_id))
+        self._addresses.release(task_id)
+        if len(self._side.bridge.subnets) > 1:
+            addresses = list(self._addresses.held.values())
+            await self._run(lambda: self._side.leave_subnets_without(addresses))
+
+    async def converge(self, views: Views) -> None:
+        """Compare all there is of the mesh with `views` and do what differs; before `start`, when that comes."""
+        self._views = views
+        if self._is_started:
+            await self._run(lambda: self._side.mesh.converge(views))
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        """Do what `changes` ask of the mesh."""
+        self._views = views
+        if self._is_started and (changes.shares or changes.mesh_peers or changes.place):
+            await self._run(lambda: self._side.mesh.follow(views, changes))
+
+    async def count_reached(self, reached: frozenset[int]) -> None:
+        """Pass the mesh the peers that answer through its tunnel. `start` must come first, and resets them."""
+        if self._is_started:
+            await self._run(lambda: self._side.mesh.count_reached(reached))
+
+    async def set_unreachable(self, nodes: frozenset[int]) -> None:
+        """Have the mesh skip these peers for the ports that are also served elsewhere."""
+        if self._is_started:
+            await self._run(lambda: self._side.mesh.set_unreachable(nodes))
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        """Return what keeps this node from answering on the published ports of others."""
+        return self._side.mesh.problems if self._is_started else ()
+
+    async def remove_tasks(self) -> None:
+        """Remove all tasks, for a node that leaves its cluster and has standalone containers."""
+        await self._detach_all_but([id for id in self._addresses.held if is_standalone_id(id)])
+        await self._run(self._side.mesh.remove_everything)
+        self._addresses.remove()
+
+    async def remove_everything(self) -> None:
+        """Leave the node's network as it was before: for a node that leaves its cluster."""
+        if not self._is_started:
+            await self.start({})
+        self._is_started, self._views = False, None
+        await self._detach_all_but({})
+        await self._run(self._side.remove_everything)
+        self._addresses.remove()
+
+    async def close(self) -> None:
+        """Close the kernel sockets; the configuration stays."""
+        self._is_started = False
+        await self._run(lambda: self._host_side.close() if self._host_side is not None else None)
+        self._thread.shutdown()
+        self._addresses.close()
+
+    @property
+    def _side(self) -> HostSide:
+        assert self._host_side is not None, "start comes first"
+        return self._host_side
+
+    def _recreate_side(self) -> HostSide:
+        if self._host_side is not None:
+            self._host_side.close()
+        self._host_side = HostSide(self._settings)
+        return self._host_side
+
+    def _member(self, task_id: str) -> Member:
+        return Member(self._addresses.held[task_id], self._addresses.joining_of(task_id))
+
+    async def _detach_all_but(self, kept: Collection[str]) -> None:
+        present = await self._run(lambda: [path.name for path in self._settings.namespaces_directory.iterdir()])
+        for task_id in sorted({*self._addresses.held, *present} - set(kept)):
+            await self.detach(task_id)
+
+    async def _unless_it_fails(self, do: Callable[[], None]) -> None:
+        """Run `do` and only log a failure; the next resync retries it."""
+        try:
+            await self._run(do)
+        except (SwarmError, OSError) as error:
+            log.warning("failed to check or restore the node's rules", reason=str(error))
+
+    async def _run(self, do: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+
+def _wire_of(member: Member) -> tuple[str, str, bool]:
+    return member.address, member.joining.link, member.joining.has_ipv6
+
+
+def _parsed(subnet: str) -> ipaddress.IPv4Network:
+    try:
+        return ipaddress.IPv4Network(subnet)
+    except ValueError as error:
+        raise InvalidArgument(
+            f"config.toml: the network's subnet cannot be {subnet!r}: {error}", remedy='Write subnet = "10.230.0.0/16".'
+        ) from error

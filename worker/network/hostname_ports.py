@@ -1,0 +1,49 @@
+"""Let published ports reach a program that listens only on its container's hostname.
+
+The hostname resolves to the container's address on its first network, while published ports arrive on the link to the
+gateway. Packets that arrive there and match no socket are rewritten to the other address, and replies are rewritten
+back. Nothing is tracked, and packets that match a socket are unchanged.
+"""
+
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import Internal
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.kernel.nft import run_once
+
+log = get_logger(__name__)
+
+_TABLE = "ip pyswarm_own_name"
+
+
+def redirect_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
+    """Have the container's `link`, whose address is `on_link`, serve `named` too. Blocks; may be repeated."""
+    try:
+        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(named), link, IPv4Address(on_link))))
+    except Internal as error:
+        # Few programs need it, and a kernel may lack nft_socket.
+        log.warning("published ports do not reach programs that listen on their own name", reason=error.message)
+
+
+def _rules(named: IPv4Address, link: str, on_link: IPv4Address) -> str:
+    """Of the keys of the `socket` expression, only `transparent` also matches connections that are opening
+    or closing.
+    """
+    return f"""\
+add table {_TABLE}
+flush table {_TABLE}
+table {_TABLE} {{
+  chain coming {{
+    type filter hook prerouting priority raw;
+    iifname != "{link}" accept
+    socket transparent <= 1 accept
+    ip daddr {on_link} meta l4proto {{ tcp, udp }} ip frag-off & 0x1fff == 0 ip daddr set {named}
+  }}
+  chain going {{
+    type filter hook postrouting priority 300;
+    oifname "{link}" ip saddr {named} ip saddr set {on_link}
+  }}
+}}
+"""

@@ -1,0 +1,107 @@
+"""Netlink dumps of nftables tables and listening sockets in the calling thread's namespace; the alternatives are slow.
+
+libnftables reads every element of every map before it lists tables, which takes 0.4 s with 20,000 of them. To show
+listening sockets, `/proc/net/tcp` walks the table of all connections, which takes 8 ms however few there are. Formats:
+linux/netfilter/nf_tables.h, linux/inet_diag.h.
+"""
+
+import errno
+import socket
+import struct
+from collections import Counter
+from collections.abc import Collection
+from typing import NamedTuple
+
+from pyswarm.worker.network.kernel import netfilter, netlink, nftnetlink
+from pyswarm.worker.network.kernel.netlink import read_text
+from pyswarm.worker.network.kernel.nftnetlink import GET_CHAIN, GET_FLOWTABLE, GET_RULE, GET_TABLE
+from pyswarm.worker.network.kernel.scripts import Table
+
+_TABLE_NAME, _CHAIN_OF_RULE, _CHAIN_NAME, _CHAIN_HOOK = 1, 2, 3, 4
+_TABLE_FLAGS, _TABLE_HANDLE = 2, 4
+
+_SOCKETS, _GET_SOCKETS = 4, 20
+_SOCKETS_WANTED = struct.Struct("=BBxxI48x")
+_SOCKET_PORT = struct.Struct("!4xH")
+_LISTENING = 1 << 10
+
+
+def tables() -> frozenset[Table]:
+    """Return all nftables tables, including those of other programs; none on a kernel without nftables."""
+    try:
+        return frozenset(table for table, _ in _of_nftables(GET_TABLE, ""))
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
+            raise
+        return frozenset()
+
+
+def has_flowtables() -> bool:
+    """Whether any table has a flowtable, which forwards packets past all later hooks."""
+    return bool(_of_nftables(GET_FLOWTABLE, ""))
+
+
+class RuleCounts:
+    """A snapshot of the number of rules in each chain of these tables, to detect later whether any were removed."""
+
+    def __init__(self, tables: Collection[Table] = ()) -> None:
+        self._tables = frozenset(tables)
+        self._chains = _chains(self._tables)
+        self._identities = _identities(self._tables)
+
+    def is_intact(self) -> bool:
+        """Whether no rule is missing. Chains without a hook may have come and gone: those have one rule at least.
+
+        A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
+        """
+        if _identities(self._tables) != self._identities:
+            return False
+        now = _chains(self._tables)
+        lacks_hook = any(chain.has_hook and key not in now for key, chain in self._chains.items())
+        least = {key: chain.rules for key, chain in self._chains.items()}
+        lacks_rule = any(chain.rules < max(least.get(key, 1), 1) for key, chain in now.items())
+        return not lacks_hook and not lacks_rule and self._tables == {table for table, _ in now}
+
+
+def listening_tcp_ports() -> set[int]:
+    """Return them for IPv4 and IPv6. Raises OSError on a kernel without `tcp_diag`."""
+    ports: set[int] = set()
+    with netfilter.new_socket(_SOCKETS) as sock:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            wanted = _SOCKETS_WANTED.pack(family, socket.IPPROTO_TCP, _LISTENING)
+            request = netlink.message(_GET_SOCKETS, netlink.REQUEST | netlink.DUMP, 1, wanted)
+            ports.update(_SOCKET_PORT.unpack_from(body)[0] for body in netfilter.dumped(sock, request, of="sockets"))
+    return ports
+
+
+class _Chain(NamedTuple):
+    has_hook: bool
+    rules: int
+
+
+def _identities(tables: Collection[Table]) -> dict[Table, tuple[bytes, bytes]]:
+    """Return the handle, which the kernel never reuses, and the flags of each of these tables that exists."""
+    listed = _of_nftables(GET_TABLE, "") if tables else ()
+    return {table: (attrs[_TABLE_HANDLE], attrs[_TABLE_FLAGS]) for table, attrs in listed if table in tables}
+
+
+def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:
+    rules = Counter(
+        (table, attrs[_CHAIN_OF_RULE])
+        for table in tables
+        for _, attrs in _of_nftables(GET_RULE, table.family, netlink.text(_TABLE_NAME, table.name))
+    )
+    return {
+        (table, attrs[_CHAIN_NAME]): _Chain(_CHAIN_HOOK in attrs, rules[table, attrs[_CHAIN_NAME]])
+        for family in {table.family for table in tables}
+        for table, attrs in _of_nftables(GET_CHAIN, family)
+        if table in tables
+    }
+
+
+def _of_nftables(kind: int, family: str, wanted: bytes = b"") -> list[tuple[Table, dict[int, bytes]]]:
+    """Return the table and the attributes of each table, chain or rule."""
+    request = nftnetlink.message(kind, family, wanted, flags=netlink.DUMP)
+    with netfilter.new_socket() as sock:
+        responses = map(nftnetlink.read, netfilter.dumped(sock, request, of="its packet filter"))
+        return [(Table(word, read_text(attrs[_TABLE_NAME])), attrs) for word, attrs in responses]

@@ -1,0 +1,44 @@
+"""Netfilter netlink sockets: open one, read a dump, commit a transaction.
+
+Other modules encode the requests. A socket belongs to the network namespace of the thread that created it.
+"""
+
+import os
+import socket
+from collections.abc import Iterator
+
+from pyswarm.worker.network.kernel import netlink
+
+ANSWER_BYTES = 64 * 1024
+
+_NETFILTER = 12
+
+
+def new_socket(protocol: int = _NETFILTER) -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol)
+
+
+def dumped(sock: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
+    """Yield the bodies of the answers to a request for a list `of` something. Raises OSError."""
+    sock.send(request)
+    while True:
+        for kind, _, body in netlink.messages(sock.recv(ANSWER_BYTES)):
+            if kind not in (netlink.DONE, netlink.ERROR):
+                yield body
+            elif code := netlink.refusal(body):
+                raise OSError(code, f"the kernel does not list {of}: {os.strerror(code)}")
+            else:
+                return
+
+
+def refusal(sock: socket.socket, request: bytes) -> int:
+    """Return the first errno that the kernel responds with, or 0. It has queued all responses when `send` returns."""
+    sock.send(request)
+    code = 0
+    while True:
+        try:
+            answers = sock.recv(ANSWER_BYTES, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return code
+        for kind, _, body in netlink.messages(answers):
+            code = code or (netlink.refusal(body) if kind == netlink.ERROR else 0)

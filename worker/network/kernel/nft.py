@@ -1,0 +1,96 @@
+"""nftables access through libnftables: each script is one transaction, and no process is started."""
+
+import ctypes
+import os
+from contextlib import closing
+
+from pyswarm.proto.errors import FailedPrecondition, Internal
+from pyswarm.worker.network.kernel import netfilter, netlink, nftnetlink
+
+_GENERATION_ID = 1
+
+
+class PacketFilter:
+    """A context of libnftables, in the namespace of the thread that made it; not for several threads at once."""
+
+    def __init__(self) -> None:
+        try:
+            self._lib = ctypes.CDLL("libnftables.so.1")
+        except OSError as error:
+            raise FailedPrecondition(
+                f"libnftables is not installed: {error}", remedy="Install it: `apt-get install libnftables1`."
+            ) from error
+        self._lib.nft_ctx_new.restype = ctypes.c_void_p
+        self._lib.nft_ctx_new.argtypes = [ctypes.c_uint32]
+        for name in ("nft_ctx_buffer_error", "nft_ctx_buffer_output", "nft_ctx_free"):
+            getattr(self._lib, name).argtypes = [ctypes.c_void_p]
+        for name in ("nft_ctx_get_error_buffer", "nft_ctx_get_output_buffer"):
+            getattr(self._lib, name).argtypes = [ctypes.c_void_p]
+            getattr(self._lib, name).restype = ctypes.c_char_p
+        self._lib.nft_run_cmd_from_buffer.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
+        self._context = self._new_context()
+        self._socket = netfilter.new_socket()
+        self._checks_since_use: int | None = None
+
+    def run(self, script: str) -> str:
+        """Run an nft script wholly or not at all and return its output. Raises Internal with nft's message."""
+        self._checks_since_use = 0
+        status = self._lib.nft_run_cmd_from_buffer(self._context, script.encode())
+        output: bytes = self._lib.nft_ctx_get_output_buffer(self._context) or b""
+        error: bytes = self._lib.nft_ctx_get_error_buffer(self._context) or b""
+        if status != 0:
+            raise Internal(f"nft refused the node's rules: {error.decode(errors='replace').strip()}")
+        return output.decode(errors="replace")  # others' comments may be any bytes
+
+    def commit(self, transaction: bytes) -> None:
+        """Commit a transaction from nftnetlink.py. Raises Internal."""
+        if code := netfilter.refusal(self._socket, transaction):
+            raise Internal(f"nftables refused a change of the node's rules: {os.strerror(code)}")
+
+    def generation(self) -> int:
+        """Return the ruleset generation, which changes with every change of any rule by any program.
+
+        Rules of `iptables-legacy` are not included.
+        """
+        self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
+        ((kind, _, answer),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
+        if kind == netlink.ERROR:
+            code = netlink.refusal(answer)
+            raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")
+        return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
+
+    def release_idle_cache(self) -> None:
+        """Drop libnftables' cache unless it was used since the last call. Call it from a thread in its namespace.
+
+        It caches half a MiB for each table in the namespace, including foreign ones, until its context is freed.
+        """
+        if self._checks_since_use == 0:
+            self._checks_since_use = 1
+        elif self._checks_since_use is not None:
+            self._lib.nft_ctx_free(self._context)
+            self._context, self._checks_since_use = self._new_context(), None
+            trim_heap()
+
+    def close(self) -> None:
+        self._socket.close()
+        if self._context:
+            self._lib.nft_ctx_free(self._context)
+            self._context, self._checks_since_use = None, None
+
+    def _new_context(self) -> int | None:
+        context: int | None = self._lib.nft_ctx_new(0)
+        self._lib.nft_ctx_buffer_error(context)
+        self._lib.nft_ctx_buffer_output(context)
+        return context
+
+
+def run_once(script: str) -> None:
+    """Run a script in the calling thread's namespace, and keep no context there. Raises as `PacketFilter`."""
+    with closing(PacketFilter()) as packet_filter:
+        packet_filter.run(script)
+
+
+def trim_heap() -> None:
+    """Have the C library give back what was freed, by libnftables above all. musl has no such call, and needs none."""
+    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+        trim(ctypes.c_size_t(0))

@@ -1,0 +1,61 @@
+"""Delete the conntrack entries of flows forwarded to a node that no longer has a task for them, or is gone.
+
+The client's next packet is then load-balanced again: a task answers it, or resets the connection. `MeshState` decides
+what is stale; this module chooses which entries to query.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from functools import cache, partial
+
+from pyswarm.worker.network.host import listeners
+from pyswarm.worker.network.host.plan import FAMILIES, Family
+from pyswarm.worker.network.host.ports import PROTOCOLS, Port
+from pyswarm.worker.network.host.stale_flows import ANY, TrackedFlows
+from pyswarm.worker.network.kernel.conntrack_entry import ConntrackEntry
+from pyswarm.worker.network.mesh.path_addresses import ends_of
+from pyswarm.worker.network.mesh.state import MeshState
+
+
+class ForwardedFlows:
+    """Methods block briefly: call them from one thread."""
+
+    def __init__(self, tracked: TrackedFlows) -> None:
+        self._tracked = tracked
+
+    def flush_stale(self, state: MeshState, ports: Iterable[Port]) -> None:
+        """Check the flows to ports that a node no longer serves, or that just entered or left the mesh."""
+        self._tracked.forget(ports, partial(_is_stale, state, cache(listeners.is_local_address)), but_connected=True)
+
+    def flush_all_stale(self, state: MeshState, families: Collection[Family]) -> None:
+        """Check all flows: after a node was lost, and when the previous state is unknown."""
+        self._tracked.forget(_all_of(families), partial(_is_stale, state, cache(listeners.is_local_address)))
+
+    def forget_all(self) -> None:
+        self._tracked.forget(_all_of(FAMILIES), lambda _, each: _path_ends(each) is not None)
+
+    def are_open(self) -> bool:
+        """Whether any connection goes through the mesh, from this node or to it."""
+        entries = self._tracked.with_ports(port for port in _all_of(FAMILIES) if port.protocol != "udp")
+        return any(
+            each.is_dnat and each.is_answered and (ends_of(each.address) or ends_of(each.backend_address))
+            for _, each in entries
+        )
+
+
+def _is_stale(state: MeshState, is_own: Callable[[str], bool], port: Port, entry: ConntrackEntry) -> bool:
+    is_udp = port.protocol == "udp"
+    if not entry.is_dnat:
+        # It began while no task had the port.
+        return is_udp and state.slots.is_balanced(port) and is_own(entry.address)
+    ends = _path_ends(entry)
+    if ends is None or ends[0] != state.place.number:
+        return False
+    return state.is_stale(port, ends[1], is_connected=entry.is_answered and not is_udp)
+
+
+def _path_ends(entry: ConntrackEntry) -> tuple[int, int] | None:
+    return ends_of(entry.backend_address) if entry.is_dnat else None
+
+
+def _all_of(families: Collection[Family]) -> list[Port]:
+    return [Port(family, protocol, ANY) for family in families for protocol in PROTOCOLS]

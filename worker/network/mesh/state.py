@@ -1,0 +1,231 @@
+"""The mesh state computed from its view: reachable peers, which ports go to which nodes, and stale flows (pure).
+
+Other nodes' tasks count as the managers report them; this node's count while their ports are open here. A port that
+this node serves itself is forwarded only to peers that are known to be reachable: a firewall that blocks the tunnel
+must not break connections that need no tunnel. A peer that is known to be unreachable is skipped for every port that
+another node serves.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from pyswarm.proto.model.network_views import OwnPlace, Peer, Share
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.worker.network.host.plan import FAMILIES, IPV4
+from pyswarm.worker.network.host.ports import PROTOCOLS, Port
+from pyswarm.worker.network.mesh.path_addresses import NUMBER_MAX
+from pyswarm.worker.network.mesh.slots import Slots
+from pyswarm.worker.network.tunnel_addressing import tunnel_overhead_bytes
+from pyswarm.worker.network.views import Delta
+
+_DEFAULT_MTU = 1500
+_MTU_MIN = 1280
+"""The minimum for IPv6. If the uplink's MTU is smaller, the tunnel's outer packets are fragmented."""
+
+_PORTS_NAMED = 8
+
+
+class Difference(NamedTuple):
+    """What an update changed. `given_up`: ports that a node no longer has a task for; `lost`: nodes that are gone."""
+
+    peers: list[Delta[Peer]]
+    given_up: set[Port]
+    lost: set[int]
+    begun: set[Port]
+    """Ports that no other node had a task for."""
+
+
+class MeshState:
+    """Starts empty, and applies deltas at a cost that depends only on them."""
+
+    def __init__(self, place: OwnPlace, data_path: DataPath, *, can_ipv6: bool) -> None:
+        self.place = place
+        self.slots = Slots(place.number)
+        self.peers: dict[int, Peer] = {}
+        """Those that the tunnel can lead to."""
+        self._data_path = data_path
+        self._families = FAMILIES if can_ipv6 else (IPV4,)
+        self._other_family_peers: dict[int, Peer] = {}
+        self._shares: dict[int, dict[tuple[str, int], Share]] = {}
+        self._mtus: Counter[int] = Counter()
+        self._with_ipv6 = 0
+        self._taken: frozenset[Port] = frozenset()
+        self._reached: frozenset[int] | None = None
+        """The peers that have answered through the tunnel; None if they are not probed."""
+        self._holders: dict[tuple[str, int], set[int]] = {}
+        """By protocol and port, the nodes with a share."""
+        self._unreachable: frozenset[int] = frozenset()
+        self._reachable_holders: dict[Port, set[int]] = {}
+        """The other nodes that have tasks for a port and are not unreachable; never an empty set."""
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether any port is published for IPv6."""
+        return self._with_ipv6 > 0 and len(self._families) > 1
+
+    @property
+    def mtu(self) -> int:
+        """What every node's uplink takes: answers to all entries go by one route."""
+        least = min(
+            self._data_path.mtu or _DEFAULT_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
+        )
+        return max(least - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
+
+    def take(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> Difference:
+        """Take in what has changed of the view."""
+        difference = _no_difference()
+        for old, new in shares:
+            share = new or old
+            assert share is not None, "a delta has an old or a new value"
+            self._with_ipv6 += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
+            self._note(share, is_gone=new is None)
+            self._update_slots(share.protocol, share.port, share.node_number, difference)
+        for before, after in peers:
+            peer = after or before
+            assert peer is not None, "a delta has an old or a new value"
+            if peer.number != self.place.number:
+                self._take_peer(peer.number, after, difference)
+        return difference
+
+    def count_own(self, port: Port, tasks: int) -> None:
+        """Take in how many tasks have a port open on this node."""
+        if port.family not in self._families:
+            return
+        had = self.slots.tasks(port, self.place.number)
+        self.slots.put(port, self.place.number, tasks)
+        if bool(had) != bool(tasks):
+            for node in sorted(filter(self._is_doubted, self._holders.get((port.protocol, port.number), ()))):
+                self._update_slots(port.protocol, port.number, node, _no_difference())
+
+    def count_reached(self, reached: frozenset[int]) -> None:
+        """Take in which peers answer through the tunnel. That concerns new connections alone."""
+        before, self._reached = self._reached, reached
+        for node in sorted(self._shares if before is None else before ^ reached):
+            for protocol, port in self._shares.get(node, ()):
+                self._update_slots(protocol, port, node, _no_difference())
+
+    def set_unreachable(self, nodes: frozenset[int]) -> set[Port]:
+        """Skip these peers where possible. Return the ports whose flows may have to move (`is_stale`)."""
+        before, self._unreachable = self._unreachable, nodes
+        keys = sorted((key, node) for node in before ^ nodes for key in self._shares.get(node, ()))
+        for (protocol, port), node in keys:
+            self._update_slots(protocol, port, node, _no_difference())
+        return {Port(family, *key) for key, _ in keys for family in self._families}
+
+    def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
+        """Leave exactly these ports to the host's processes; return those for which that changed."""
+        ports = (Port(family, *each) for each in listened_on for family in self._families)
+        self._taken = frozenset(filter(self.slots.has_others, ports))
+        return self.slots.leave_out(self._taken)
+
+    def is_stale(self, port: Port, node: int, *, is_connected: bool) -> bool:
+        """Whether a flow forwarded to a node must be load-balanced again. A connection stays while the node is up."""
+        if self.slots.is_balanced(port) and self.slots.tasks(port, node):
+            return False
+        if node not in self._unreachable and self._is_skipped(port, node) and self._tasks_of(port, node):
+            return False
+        peer = self.peers.get(node)
+        return not is_connected or peer is None or peer.is_down
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        """Return what keeps this node from answering for others."""
+        problems = []
+        if taken := sorted({(port.number, port.protocol) for port in self._taken}):
+            named = ", ".join(f"{number}/{protocol}" for number, protocol in taken[:_PORTS_NAMED])
+            named += f" and {len(taken) - _PORTS_NAMED} more" if len(taken) > _PORTS_NAMED else ""
+            what = f"the routing mesh leaves out port {named} on this node: a process of the machine listens there"
+            remedy = f"Stop the process (`ss -tulpn sport = {taken[0][0]}` names it), or publish another port."
+            problems.append(NetworkTrouble(what, remedy))
+        if beyond := [peer for number, peer in self._other_family_peers.items() if number in self._shares]:
+            what = (
+                f"the routing mesh cannot hand connections to {beyond[0].hostname}: its data address "
+                f"{beyond[0].address or 'is unknown'}, this node's is {self._data_path.address}"
+            )
+            problems.append(NetworkTrouble(what, "Give all nodes a --data-path-addr of the same version of IP."))
+        return tuple(problems)
+
+    def _note(self, share: Share, *, is_gone: bool) -> None:
+        of_node = self._shares.setdefault(share.node_number, {})
+        of_node[share.protocol, share.port] = share
+        holders = self._holders.setdefault((share.protocol, share.port), set())
+        holders.add(share.node_number)
+        if is_gone:
+            del of_node[share.protocol, share.port]
+            holders.remove(share.node_number)
+        if not holders:
+            del self._holders[share.protocol, share.port]
+        if not of_node:
+            del self._shares[share.node_number]
+
+    def _take_peer(self, number: int, received: Peer | None, difference: Difference) -> None:
+        old, new = self.peers.pop(number, None), None
+        self._other_family_peers.pop(number, None)
+        if received is not None and number <= NUMBER_MAX:
+            if received.address and (":" in received.address) == (":" in self._data_path.address):
+                new = self.peers[number] = received
+                self._mtus[received.mtu] += 1
+            else:
+                self._other_family_peers[number] = received
+        if old is not None:
+            self._mtus[old.mtu] -= 1
+            if new is None or (new.is_down and not old.is_down):
+                difference.lost.add(number)
+        if old != new:
+            difference.peers.append(Delta(old, new))
+        if (old is None) != (new is None):
+            for protocol, port in self._shares.get(number, ()):
+                self._update_slots(protocol, port, number, difference)
+
+    def _update_slots(self, protocol: str, number: int, node: int, difference: Difference) -> None:
+        """Give another node the slots of a port that it is to have."""
+        if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
+            return
+        for family in self._families:
+            port = Port(family, protocol, number)
+            had_reachable = port in self._reachable_holders
+            self._count_reachable(port, node)
+            self._put_slots(port, node, difference)
+            if had_reachable != (port in self._reachable_holders):
+                for other in sorted(self._unreachable & self._holders.get((protocol, number), set())):
+                    self._put_slots(port, other, difference)
+
+    def _count_reachable(self, port: Port, node: int) -> None:
+        holders = self._reachable_holders.setdefault(port, set())
+        if node not in self._unreachable and self._tasks_of(port, node):
+            holders.add(node)
+        else:
+            holders.discard(node)
+        if not holders:
+            del self._reachable_holders[port]
+
+    def _put_slots(self, port: Port, node: int, difference: Difference) -> None:
+        tasks = self._tasks_of(port, node)
+        if self._is_skipped(port, node):
+            if not tasks:
+                difference.given_up.add(port)  # it may have been handed something before it was passed over
+            tasks = 0
+        if tasks == self.slots.tasks(port, node):
+            return
+        if not tasks:
+            difference.given_up.add(port)
+        elif not self.slots.has_others(port):
+            difference.begun.add(port)
+        self.slots.put(port, node, tasks)
+
+    def _tasks_of(self, port: Port, node: int) -> int:
+        """Return how many tasks another node has for a port, if the tunnel can lead there."""
+        share = self._shares.get(node, {}).get((port.protocol, port.number)) if node in self.peers else None
+        return share.tasks if share is not None and (port.family == IPV4 or share.has_ipv6) else 0
+
+    def _is_skipped(self, port: Port, node: int) -> bool:
+        if node in self._unreachable and port in self._reachable_holders:
+            return True
+        return self._is_doubted(node) and self.slots.tasks(port, self.place.number) > 0
+
+    def _is_doubted(self, node: int) -> bool:
+        return node in self._unreachable or (self._reached is not None and node not in self._reached)
+
+
+def _no_difference() -> Difference:
+    return Difference([], set(), set(), set())

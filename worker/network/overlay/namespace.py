@@ -1,0 +1,192 @@
+"""The overlay namespace itself: its netlink socket, sysctls, loopback addresses, and the default route's dummy link.
+
+Methods block, and are called by one thread, which is in the host's namespace.
+"""
+
+import errno
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.host.sysctls import set_sysctls
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.link_state import LinkState, restore_link
+from pyswarm.worker.network.overlay.layout import VOID, host_length, with_twin
+from pyswarm.worker.network.rtnetlink import (
+    EXISTS,
+    GONE,
+    LOCAL_TABLE,
+    LOOPBACK_INDEX,
+    MAIN_TABLE,
+    Retired,
+    Route,
+    RtnetlinkSocket,
+    Rule,
+)
+
+log = get_logger(__name__)
+
+_SETTINGS = Path("/proc/sys/net")
+
+_OF_IPV4 = {
+    "ipv4/ip_forward": 1,
+    "ipv4/conf/default/forwarding": 1,
+    # A link is held to the greater of its own value and that of all, which begins as the machine's.
+    "ipv4/conf/all/rp_filter": 0,
+    "ipv4/conf/default/rp_filter": 1,
+    "ipv4/conf/all/accept_local": 0,
+    "ipv4/conf/default/accept_local": 0,
+    # The DNS server has a loopback address. The rules accept no other packets to or from loopback addresses.
+    "ipv4/conf/all/route_localnet": 1,
+    "ipv4/conf/all/send_redirects": 0,
+    "ipv4/conf/default/send_redirects": 0,
+    # The link that leads nowhere has no carrier.
+    "ipv4/conf/all/ignore_routes_with_linkdown": 0,
+    "ipv4/conf/default/ignore_routes_with_linkdown": 0,
+    # Answer every packet for an unassigned address, not one per second.
+    "ipv4/icmp_ratelimit": 0,
+}
+_OF_IPV6 = {
+    "ipv6/conf/all/disable_ipv6": 0,
+    "ipv6/conf/default/disable_ipv6": 0,
+    "ipv6/conf/all/forwarding": 1,
+    # Links get no link-local address, so they send neither solicitations nor redirects.
+    "ipv6/conf/default/addr_gen_mode": 1,
+    "ipv6/conf/all/ignore_routes_with_linkdown": 0,
+    "ipv6/conf/default/ignore_routes_with_linkdown": 0,
+    "ipv6/icmp/ratelimit": 0,
+}
+_OF_TRACKING = {
+    "netfilter/nf_conntrack_tcp_timeout_established": 5 * 24 * 3600,
+    "netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
+    # Else a packet outside of the window is not translated back, and its receiver resets the connection.
+    "netfilter/nf_conntrack_tcp_be_liberal": 1,
+}
+
+CONNTRACK_MAX_MIN = 262_144
+"""The minimum number of connections that the host must be able to track."""
+
+_DEFAULT_RULES = {0: LOCAL_TABLE, 32766: MAIN_TABLE}
+"""The table of each routing rule that a new namespace has, by priority."""
+
+_VOID_ADDRESS = "02:50:ff:ff:ff:ff"
+_VOID_MTU = 65_535
+"""A packet that is too large for a link never comes to the rule that refuses it."""
+
+
+class OverlayNamespace:
+    """The namespace pinned at `path`, which is made unless it is there."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.rtnl = namespaces.create_and_run(path, RtnetlinkSocket)
+        self.retired = Retired(self.rtnl)
+        self.namespace = namespaces.NamespaceHandle(path)
+        self.has_ipv6 = self.namespace.run((_SETTINGS / "ipv6").exists)
+        self.changes: list[str] = []
+        """What the current comparison of links and routes has changed, for the log."""
+
+    def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
+        """Set up all of it but routes, and return those that it needs. Rules come first: they bring the tracking."""
+        if not namespaces.is_pinned(self.path):
+            self.namespace.pin(self.path)
+            self.changes.append(f"bind mount {self.path}")
+        self.changes += self.restore_sysctls()
+        # The DNS server listens on 127.0.0.11.
+        self.changes += restore_link(self.rtnl, "lo", LinkState(addresses=(("127.0.0.1", 8),)))
+        self._restore_routing_rules()
+        self.rtnl.ask([rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
+        void = self.rtnl.existing_link(VOID)
+        if not void.is_up or void.mtu != _VOID_MTU:
+            self.rtnl.ask([rtnetlink.set_link(VOID, up=True, mtu=_VOID_MTU)])
+            self.changes.append(f"link {VOID}")
+        own = (each for each in self.rtnl.addresses() if each.link == LOOPBACK_INDEX)
+        had = {each.address for each in own if each.prefix_length == host_length(each.address)} - {"::1"}
+        wanted = {address for network in networks for address in with_twin(network.gateway, network)}
+        self._change_addresses(had - wanted, wanted - had)
+        self.changes += [f"lo address {address}" for address in sorted(had ^ wanted) if self.can_have(address)]
+        self._restore_local_routes(address for address in wanted if ":" not in address)
+        return [Route(anywhere, 0, void.ifindex) for anywhere in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
+
+    def restore_sysctls(self) -> list[str]:
+        """Set those of the whole namespace, and return the ones that differed. The kernel announces few changes."""
+        values = _OF_IPV4 | _OF_TRACKING | (_OF_IPV6 if self.has_ipv6 else {})
+        return self.namespace.run(lambda: set_sysctls(values)) + _raise_conntrack_limit()
+
+    def set_link_sysctls(self, link: str, *, has_ipv6: bool, **ipv4: int) -> None:
+        """Have a link forward, and set its other IPv4 sysctls. Does nothing for a link that was deleted."""
+        values = {f"ipv4/conf/{link}/{name}": value for name, value in {"forwarding": 1, **ipv4}.items()}
+        with suppress(FileNotFoundError):
+            self._set(values | ({f"ipv6/conf/{link}/disable_ipv6": 0} if has_ipv6 else {}))
+
+    def follow(self, gone: Iterable[NetworkSettings], come: Iterable[NetworkSettings]) -> None:
+        """Give up the gateways of networks that went, and take those of new ones."""
+        had, wanted = ({each for one in some for each in with_twin(one.gateway, one)} for some in (gone, come))
+        self._change_addresses(had - wanted, wanted - had)
+
+    def can_have(self, address: str) -> bool:
+        """Whether the kernel knows an address's family: a machine may have been started without IPv6."""
+        return self.has_ipv6 or ":" not in address
+
+    def trust(self, tunnel: str) -> None:
+        """Have a tunnel take packets from any address, also the gateway's, which other nodes' refusals come from."""
+        self.set_link_sysctls(tunnel, has_ipv6=self.has_ipv6, rp_filter=0, accept_local=1)
+
+    def remove(self) -> None:
+        """Remove the links first: the namespace itself lives as long as any process has a socket in it."""
+        self.retired.sweep()
+        links = [link.name for link in self.rtnl.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
+        self.rtnl.ask([rtnetlink.del_link(name) for name in links], accept=GONE)
+        namespaces.remove(self.path)
+
+    def close(self) -> None:
+        self.rtnl.close()
+        self.namespace.close()
+
+    def _change_addresses(self, gone: set[str], come: set[str]) -> None:
+        self.rtnl.ask([rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(gone)], accept=GONE)
+        new = [
+            rtnetlink.new_address(LOOPBACK_INDEX, a, host_length(a), has_route=False)
+            for a in sorted(come)
+            if self.can_have(a)
+        ]
+        self.rtnl.ask(new, accept=EXISTS)
+
+    def _restore_routing_rules(self) -> None:
+        for family in (socket.AF_INET, socket.AF_INET6) if self.has_ipv6 else (socket.AF_INET,):
+            try:
+                present = self.rtnl.rules(family)
+            except OSError as error:
+                if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
+                    raise
+                continue  # a kernel without policy routing has no rules to lose
+            wanted = (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items())
+            missing = [rule for rule in wanted if rule not in present]
+            self.rtnl.ask(list(map(rtnetlink.new_rule, missing)), accept=EXISTS)
+            self.changes += [f"routing rule {rule.priority}" for rule in missing]
+
+    def _restore_local_routes(self, gateways: Iterable[str]) -> None:
+        present = {route[:2] for route in self.rtnl.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
+        missing = sorted({("127.0.0.0", 8), *((gateway, 32) for gateway in gateways)} - present)
+        self.rtnl.ask([rtnetlink.put_route(rtnetlink.local_route(*each, LOOPBACK_INDEX)) for each in missing])
+        self.changes += [f"local route {address}/{length}" for address, length in missing]
+
+    def _set(self, settings: Mapping[str, int]) -> None:
+        self.changes += self.namespace.run(lambda: set_sysctls(settings))
+
+
+def _raise_conntrack_limit() -> list[str]:
+    limit = _SETTINGS / "netfilter/nf_conntrack_max"
+    if 0 < (most := int(limit.read_text())) < CONNTRACK_MAX_MIN:
+        try:
+            limit.write_text(str(CONNTRACK_MAX_MIN))
+        except OSError as error:
+            # Only the machine's first namespace may: a node in a container has to do with what there is.
+            log.debug("the limit of tracked connections stays as it is", most=most, reason=str(error))
+        else:
+            return [f"net.netfilter.nf_conntrack_max={CONNTRACK_MAX_MIN}"]
+    return []

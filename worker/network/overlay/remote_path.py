@@ -1,0 +1,164 @@
+"""The path to other nodes' endpoints: a tunnel, which exists only while it has peers, and a route for each address.
+
+The tunnel of encrypted networks runs inside the encrypting device, between the nodes' tunnel addresses, and has no
+other exit.
+"""
+
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from pyswarm.proto.model.network_views import OwnPlace, Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.overlay import layout
+from pyswarm.worker.network.overlay.namespace import OverlayNamespace
+from pyswarm.worker.network.overlay.remotes import Hop, Remotes
+from pyswarm.worker.network.rtnetlink import GONE, Route, RtnetlinkSocket
+from pyswarm.worker.network.tunnel import Tunnel, TunnelEnd, tunnel_address6
+from pyswarm.worker.network.tunnel_addressing import ENCRYPTED_VNI, OVERLAY_VNI, tunnel_address, tunnel_overhead_bytes
+from pyswarm.worker.network.views import Changes, Delta, Views
+
+
+class Encrypting(Protocol):
+    """Manages `layout.ENCRYPTING_DEVICE`, which leads from this node's tunnel address to those of its peers.
+
+    Methods block, and are called by a thread in the host's namespace.
+    """
+
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
+        """Have the device be in `namespace`, with its address, its route and these peers; return what was changed."""
+
+    def follow(self, deltas: Iterable[Delta[Peer]], /) -> None:
+        """Take in peers that came, went or changed."""
+
+    def remove(self, namespace: Path, /) -> None:
+        """Remove the device, if it is there."""
+
+    def close(self) -> None:
+        """Let go of sockets; the device stays."""
+
+
+class RemotePath:
+    """For the networks that are not encrypted."""
+
+    _is_encrypted = False
+
+    def __init__(self, space: OverlayNamespace, data_path: DataPath, tunnel: Tunnel) -> None:
+        self._space = space
+        self._data_path = data_path
+        self._tunnel = tunnel
+        self._remotes = Remotes(Views(), data_path, is_encrypted=self._is_encrypted)
+
+    def converge(self, views: Views) -> None:
+        """Have the tunnel be as the views ask. The caller compares `routes` with those that there are."""
+        self._remotes = Remotes(views, self._data_path, is_encrypted=self._is_encrypted)
+        self._tunnel.index = 0
+        if self._remotes.peers:
+            self._set_up(views.place)
+        else:
+            self.remove()
+
+    def restore_unannounced(self) -> None:
+        """Restore the settings whose changes the kernel does not announce."""
+        if self._tunnel.index:
+            self._space.trust(self._tunnel.name)
+
+    def routes(self) -> list[Route]:
+        hops = self._remotes.hops() if self._tunnel.index else {}
+        return [self._route(address, hop) for address, hop in hops.items() if self._space.can_have(address)]
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        deltas, had, wanted = self._remotes.follow(views, changes)
+        had, wanted = ({a: hop for a, hop in each.items() if self._space.can_have(a)} for each in (had, wanted))
+        if not self._remotes.peers:
+            if deltas:
+                self.remove()
+            return
+        if not self._tunnel.index:
+            self._set_up(views.place)
+        elif deltas:
+            self._follow_peers(deltas)
+        come = [self._route(address, hop) for address, hop in wanted.items() if had.get(address) != hop]
+        gone = [self._route(address, hop) for address, hop in had.items() if address not in wanted]
+        self._space.rtnl.ask([rtnetlink.put_route(route) for route in come])
+        self._space.rtnl.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+
+    def remove(self) -> None:
+        self._tunnel.remove()
+
+    def _set_up(self, place: OwnPlace) -> None:
+        self._set_up_tunnel(place, self._data_path.address, self._remotes.peers.values())
+
+    def _set_up_tunnel(self, place: OwnPlace, address: str, peers: Collection[Peer]) -> None:
+        mtu = max(self._mtu(), layout.IPV6_MTU_MIN)
+        end = TunnelEnd(place.number, address, place.port, mtu, self._space.has_ipv6)
+        self._space.changes += self._tunnel.converge(end, peers)
+        self._space.trust(self._tunnel.name)
+
+    def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
+        self._tunnel.follow(deltas)
+
+    def _mtu(self) -> int:
+        return layout.tunnel_mtu(self._data_path.address, self._data_path.mtu, is_encrypted=self._is_encrypted)
+
+    def _route(self, address: str, hop: Hop) -> Route:
+        link = self._tunnel.index
+        if ":" in address:
+            return Route(address, 128, link, tunnel_address6(hop.node_number), mtu=hop.mtu)
+        return Route(
+            address, 32, link, tunnel_address(hop.node_number), is_on_link=True, mtu=hop.mtu, source=hop.gateway
+        )
+
+
+class EncryptedRemotePath(RemotePath):
+    """For the networks that are encrypted."""
+
+    _is_encrypted = True
+
+    def __init__(self, space: OverlayNamespace, data_path: DataPath, tunnel: Tunnel, encrypting: Encrypting) -> None:
+        super().__init__(space, data_path, tunnel)
+        self._encrypting = encrypting
+        self._place = OwnPlace()
+
+    def remove(self) -> None:
+        super().remove()
+        self._encrypting.remove(self._space.path)
+
+    def restore_unannounced(self) -> None:
+        """WireGuard announces no change of its key, port or peers."""
+        super().restore_unannounced()
+        if self._tunnel.index:
+            self._set_up_encryption(self._place)
+
+    def _set_up(self, place: OwnPlace) -> None:
+        self._place = place
+        self._set_up_encryption(place)
+        self._set_up_tunnel(
+            place, tunnel_address(place.number), [_inside(peer) for peer in self._remotes.peers.values()]
+        )
+
+    def _set_up_encryption(self, place: OwnPlace) -> None:
+        mtu = self._mtu() + tunnel_overhead_bytes(tunnel_address(place.number))
+        peers = list(self._remotes.peers.values())
+        self._space.changes += self._encrypting.converge(namespace=self._space.path, place=place, peers=peers, mtu=mtu)
+
+    def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
+        self._encrypting.follow(deltas)
+        self._tunnel.follow([Delta(old and _inside(old), new and _inside(new)) for old, new in deltas])
+
+
+def remote_paths(
+    space: OverlayNamespace, data_path: DataPath, machine: RtnetlinkSocket, encrypting: Encrypting
+) -> tuple[RemotePath, RemotePath]:
+    """Return both paths; `machine` is a netlink socket in the namespace that has the data address."""
+    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, space.rtnl, made_at=(machine, space.path))
+    encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, space.rtnl)
+    return RemotePath(space, data_path, plain), EncryptedRemotePath(space, data_path, encrypted, encrypting)
+
+
+def _inside(peer: Peer) -> Peer:
+    """Return a peer as it is known inside of the encrypting device."""
+    return replace(peer, address=tunnel_address(peer.number))

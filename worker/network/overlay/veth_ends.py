@@ -1,0 +1,62 @@
+"""The addresses, neighbours and routes of the two ends of a container's overlay veth pair (pure).
+
+Each end has the other as its only, permanent neighbour. There is no ARP, so no entry can be stale, and none counts
+towards the 1,024 neighbours that all namespaces of a host share.
+
+The DNS server's address, 127.0.0.11, is routed over the link, because a NAT rule would slow down every packet of the
+container. No other loopback address is reachable that way, because the overlay namespace forwards none.
+"""
+
+import string
+
+from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.host.plan import hardware_address_of
+from pyswarm.worker.network.link_state import LinkState, setup_requests
+from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_twin
+from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Request, Route
+
+_GATEWAY6 = "fe80::1"
+
+_LOCAL_METRIC = 2000
+"""Beyond that of routes to other nodes: an address that was given to a container there is no longer one of here."""
+
+
+def inner_requests(address: str, network: NetworkSettings, link: str, index: int) -> list[Request]:
+    """Return the requests that set up the container's end."""
+    requests = setup_requests(inner_state(address, network, link), index, add_route=rtnetlink.put_route)
+    return [rtnetlink.route_loopback_addresses(index), *requests]
+
+
+def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
+    """Return a container's addresses on a link, and the routes to its subnets and to the DNS server."""
+    addresses, neighbours, routes = [], [], []
+    for own, subnet, gateway in zip(
+        with_twin(address, network), subnets_of(network), (network.gateway, _GATEWAY6), strict=False
+    ):
+        first, _, length = subnet.partition("/")
+        addresses.append((own, int(length)))
+        neighbours.append(Neighbour(0, gateway, hardware_address_of(network.gateway)))
+        routes.append(Route(first, int(length), 0, gateway, is_on_link=":" not in own))
+    # DNS queries leave by the link with the lowest number, also after the first one has been removed.
+    metric = int(link[len(link.rstrip(string.digits)) :] or 0)
+    # In the table that is looked at first, which has all other addresses of the loopback.
+    names = Route(
+        EMBEDDED_DNS_ADDRESS, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
+    )
+    return LinkState(
+        addresses=tuple(addresses), has_prefix_routes=False, neighbours=tuple(neighbours), routes=(*routes, names)
+    )
+
+
+def outer_neighbours(address: str, network: NetworkSettings, index: int, hardware_address: str) -> list[Neighbour]:
+    return [Neighbour(index, each, hardware_address) for each in with_twin(address, network)]
+
+
+def outer_routes(address: str, network: NetworkSettings, index: int) -> list[Route]:
+    """Refusals come from the gateway: a container that checks its sources hears no other address on this link."""
+    return [
+        Route(each, host_length(each), index, source="" if ":" in each else network.gateway, metric=_LOCAL_METRIC)
+        for each in with_twin(address, network)
+    ]

@@ -1,0 +1,269 @@
+"""Containers' links to the overlay namespace: one veth pair for each container and network.
+
+No file records them. The outer link's alias identifies its owner and is set last, so a link without one is left over
+from an interrupted attempt. Methods block, and are called by one thread.
+"""
+
+import errno
+import json
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.container_ends import ContainerEnd, ContainerEnds
+from pyswarm.worker.network.host.plan import hardware_address_of
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.overlay import veth_ends
+from pyswarm.worker.network.overlay.layout import VETH_PREFIX, link_mtu, veth_name
+from pyswarm.worker.network.overlay.namespace import OverlayNamespace
+from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, LOCAL_TABLE, Link, Route, RtnetlinkSocket
+
+log = get_logger(__name__)
+
+_CARRIER_SECONDS = 2.0
+_POLL_SECONDS = 0.0002
+
+
+class OverlayVeth(NamedTuple):
+    """`link` is the name inside of the container. `namespace` is "" where its path was too long to be remembered."""
+
+    container_id: str
+    network_id: str
+    address: str
+    link: str
+    namespace: str
+    named_hardware_address: str = ""
+
+    @property
+    def hardware_address(self) -> str:
+        return self.named_hardware_address or hardware_address_of(self.address)
+
+
+class OverlayVeths:
+    """Begins with those that a predecessor has left."""
+
+    def __init__(self, space: OverlayNamespace, data_path: DataPath) -> None:
+        self._space = space
+        self._data_path = data_path
+        self._by_address: dict[str, OverlayVeth] = {}
+        self._by_container: dict[str, dict[str, OverlayVeth]] = {}
+        self._container_ends = space.namespace.run(lambda: ContainerEnds(space.rtnl))
+        self._by_outer_name: dict[str, OverlayVeth] = {}
+        for link in self._outer_links().values():
+            if (veth := _veth_of(link)) is not None:
+                self._remember(veth)
+
+    def networks_by_container(self) -> dict[str, frozenset[str]]:
+        return {container_id: frozenset(veths) for container_id, veths in self._by_container.items()}
+
+    def is_any_on(self, network_ids: set[str]) -> bool:
+        return any(veth.network_id in network_ids for veth in self._by_address.values())
+
+    def attach(self, veth: OverlayVeth, network: NetworkSettings) -> None:
+        """Ensure that the link exists and passes packets. A container that had the address before loses its link."""
+        namespace = Path(veth.namespace)
+        if not namespaces.is_pinned(namespace):
+            raise NotFound(f"container {veth.container_id} has no network namespace at {veth.namespace}")
+        if network.subnet6 and not self._space.has_ipv6:
+            raise FailedPrecondition(
+                f"network {network.name} has IPv6, which this node's kernel has not",
+                remedy="Start the machine without `ipv6.disable=1`, or keep the service off this node by a constraint.",
+            )
+        alias = _alias_of(veth)
+        with closing(namespaces.NamespaceHandle(namespace)) as held, held.run(RtnetlinkSocket) as inside:
+            outer, inner = self._space.rtnl.link(veth_name(veth.address)), inside.link(veth.link)
+            if inner is not None and (outer is None or outer.alias != alias):
+                self._space.retired.sweep()  # it may be the other end of one of those
+                inner = inside.link(veth.link)
+            is_own = inner is not None and inner.hardware_address == veth.hardware_address
+            if outer is not None and outer.alias == alias and is_own:
+                self._remember(veth)
+                return
+            former = self._by_container.get(veth.container_id, {}).get(veth.network_id)
+            if inner is not None and not is_own and (former is None or former.link != veth.link):
+                raise AlreadyExists(
+                    f"container {veth.container_id} has a link {veth.link} already",
+                    remedy="Disconnect it from the network of that link first.",
+                )
+            if former is not None:
+                self._delete(former.address)
+            if outer is not None or veth.address in self._by_address:
+                self._delete(veth.address)
+            try:
+                self._join(veth, network, held, inside, alias=alias)
+            except OSError:
+                self._delete(veth.address)
+                raise
+        self._remember(veth)
+
+    def detach(self, container_id: str, network_id: str) -> None:
+        """A container that loses one link runs on, and is not to see it any more. One that loses all has ended."""
+        for veth in list(self._by_container.get(container_id, {}).values()):
+            if not network_id:
+                self._space.retired.add(veth_name(veth.address))
+                self._forget(veth.address)
+            elif network_id == veth.network_id:
+                self._delete(veth.address)
+
+    def converge(self, networks: Mapping[str, NetworkSettings]) -> list[Route]:
+        """Repair the links and their neighbours, remove leftovers, and return the routes that the links need."""
+        rtnl, links = self._space.rtnl, self._outer_links()
+        known = {veth_name(address) for address in self._by_address}
+        rtnl.ask([rtnetlink.del_link(name) for name in links.keys() - known], accept=GONE)
+        neighbours, routes = set(rtnl.neighbours()), list[Route]()
+        for veth in list(self._by_address.values()):
+            network = networks.get(veth.network_id)
+            link = self._repair(veth, network, links.get(veth_name(veth.address)))
+            if link is not None and network is not None:
+                wanted = veth_ends.outer_neighbours(veth.address, network, link.ifindex, veth.hardware_address)
+                missing = [each for each in wanted if each not in neighbours]
+                self._space.set_link_sysctls(link.name, has_ipv6=bool(network.subnet6), rp_filter=1)
+                rtnl.ask(list(map(rtnetlink.put_neighbour, missing)), accept=GONE)
+                self._space.changes += [f"{link.name} neighbour {each.address}" for each in missing]
+                routes += veth_ends.outer_routes(veth.address, network, link.ifindex)
+        return routes
+
+    def restore_container_ends(self, settings_of: Callable[[str], NetworkSettings | None]) -> None:
+        """`settings_of` looks up a network by its id."""
+
+        def desired(outer_name: str) -> ContainerEnd | None:
+            veth = self._by_outer_name[outer_name]
+            if (network := settings_of(veth.network_id)) is None or not veth.namespace:
+                return None
+            state = veth_ends.inner_state(veth.address, network, veth.link)
+            state = state._replace(minimum_mtu=self._mtu(network), hardware_address=veth.hardware_address)
+            return ContainerEnd(veth.container_id, Path(veth.namespace), veth.link, state)
+
+        self._container_ends.restore(desired)
+
+    def close(self) -> None:
+        self._container_ends.close()
+
+    def _repair(self, veth: OverlayVeth, network: NetworkSettings | None, link: Link | None) -> Link | None:
+        if link is not None and network is None:
+            return link
+        if link is not None and network is not None and _is_whole(link, veth, network):
+            mtu = max(link.mtu, self._mtu(network))
+            if not link.is_up or link.mtu != mtu:
+                self._space.rtnl.ask([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=GONE)
+                self._space.changes.append(f"link {link.name}")
+            return link
+        self._delete(veth.address)
+        if network is None or not veth.namespace or not namespaces.is_pinned(Path(veth.namespace)):
+            return None
+        try:
+            self.attach(veth, network)
+            self._space.changes.append(f"veth {veth_name(veth.address)} of container {veth.container_id}")
+        except (SwarmError, OSError) as error:  # what one container does to its links keeps no other waiting
+            log.warning("a container's link cannot be made again", container=veth.container_id, reason=str(error))
+        return self._space.rtnl.link(veth_name(veth.address))
+
+    def _join(
+        self,
+        veth: OverlayVeth,
+        network: NetworkSettings,
+        held: namespaces.NamespaceHandle,
+        inside: RtnetlinkSocket,
+        *,
+        alias: str,
+    ) -> None:
+        rtnl, name = self._space.rtnl, veth_name(veth.address)
+        pair = rtnetlink.new_veth(
+            veth.link,
+            veth.hardware_address,
+            index=0,
+            peer=name,
+            peer_namespace=self._space.namespace.descriptor,
+            peer_address=hardware_address_of(network.gateway),
+            mtu=self._mtu(network),
+        )
+        inside.ask([pair])
+        rtnl.ask([rtnetlink.set_link(name, up=True)])
+        if network.subnet6:
+            held.run(lambda: Path(f"/proc/sys/net/ipv6/conf/{veth.link}/disable_ipv6").write_text("0"))
+        inner, outer = inside.existing_state(veth.link), rtnl.existing_state(name)
+        inside.ask(veth_ends.inner_requests(veth.address, network, veth.link, inner.ifindex))
+        neighbours = veth_ends.outer_neighbours(veth.address, network, outer.ifindex, veth.hardware_address)
+        routes = veth_ends.outer_routes(veth.address, network, outer.ifindex)
+        requests = [*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)]
+        rtnl.ask([*requests, rtnetlink.set_link(name, alias=alias)])
+        # The outer end was set up last and sends at once; before Linux 6.8 it may take a second to report carrier.
+        if not inner.carries:
+            _await(lambda: inside.carries(veth.link), veth)
+        if network.subnet6:
+            # The kernel activates an IPv6 address asynchronously.
+            twin = routes[-1].destination
+            _await(lambda: any(route.destination == twin for route in inside.routes(LOCAL_TABLE)), veth)
+
+    def _mtu(self, network: NetworkSettings) -> int:
+        return link_mtu(network, self._data_path.address, self._data_path.mtu)
+
+    def _outer_links(self) -> dict[str, Link]:
+        return {link.name: link for link in self._space.rtnl.links() if link.name.startswith(VETH_PREFIX)}
+
+    def _remember(self, veth: OverlayVeth) -> None:
+        self._by_address[veth.address] = veth
+        name = veth_name(veth.address)
+        self._by_outer_name[name] = veth
+        self._container_ends.add(name)
+        self._by_container.setdefault(veth.container_id, {})[veth.network_id] = veth
+
+    def _delete(self, address: str) -> None:
+        self._space.rtnl.ask([rtnetlink.del_link(veth_name(address))], accept=(errno.ENODEV,))
+        self._forget(address)
+
+    def _forget(self, address: str) -> None:
+        if (veth := self._by_address.pop(address, None)) is not None:
+            name = veth_name(address)
+            del self._by_outer_name[name]
+            self._container_ends.discard(name)
+            others = self._by_container[veth.container_id]
+            del others[veth.network_id]
+            if not others:
+                del self._by_container[veth.container_id]
+
+
+def _alias_of(veth: OverlayVeth) -> str:
+    for candidate in (veth, veth._replace(namespace="")):
+        if (
+            len(
+                alias := json.dumps(
+                    candidate if candidate.named_hardware_address else candidate[:-1], separators=(",", ":")
+                )
+            )
+            <= ALIAS_BYTES
+        ):
+            return alias
+    raise InvalidArgument(f"the ids of container {veth.container_id} and network {veth.network_id} are too long")
+
+
+def _veth_of(link: Link) -> OverlayVeth | None:
+    try:
+        return OverlayVeth(*json.loads(link.alias))
+    except (ValueError, TypeError):
+        return None
+
+
+def _is_whole(link: Link, veth: OverlayVeth, network: NetworkSettings) -> bool:
+    return (link.alias, link.hardware_address, link.master) == (
+        _alias_of(veth),
+        hardware_address_of(network.gateway),
+        0,
+    )
+
+
+def _await(passes: Callable[[], bool], veth: OverlayVeth) -> None:
+    """Return once packets pass: one that is lost is sent again only a second later. Taking longer is no failure."""
+    deadline = time.monotonic() + _CARRIER_SECONDS
+    while not passes():
+        if time.monotonic() >= deadline:
+            log.warning("a link does not pass packets yet", container=veth.container_id, seconds=_CARRIER_SECONDS)
+            return
+        time.sleep(_POLL_SECONDS)

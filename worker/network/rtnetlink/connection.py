@@ -1,0 +1,197 @@
+"""The rtnetlink socket: send batches of requests to the kernel, and read back links, addresses and routes."""
+
+import errno
+import os
+import socket
+import time
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import TypeVar
+
+from pyswarm.worker.network.kernel import ethtool, netlink
+from pyswarm.worker.network.rtnetlink.addresses import Address, decode_address, get_addresses
+from pyswarm.worker.network.rtnetlink.links import Link, State, decode_link, decode_state, get_link
+from pyswarm.worker.network.rtnetlink.neighbours import (
+    FdbEntry,
+    Neighbour,
+    decode_fdb_entry,
+    decode_neighbour,
+    get_fdb_entries,
+    get_neighbours,
+)
+from pyswarm.worker.network.rtnetlink.routing import (
+    MAIN_TABLE,
+    Route,
+    Rule,
+    decode_route,
+    decode_rule,
+    get_routes,
+    get_rules,
+)
+from pyswarm.worker.network.rtnetlink.wire import Request
+
+T = TypeVar("T")
+
+EXISTS = (errno.EEXIST,)
+GONE = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
+"""Refusals that mean that there is nothing to do: a link, a neighbour or rule, a route, an address is not there."""
+
+_NETLINK_LEVEL, _NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 270, 10, 11, 12
+_WORDS = 1
+_WORDS_AT = 4 + netlink.HEADER.size
+
+_ANSWER_BYTES = 64 * 1024
+_BATCH_SIZE = 128
+"""Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
+
+_POLL_SECONDS = 0.001
+_FAMILIES = (socket.AF_INET, socket.AF_INET6)
+
+
+class RtnetlinkSocket:
+    """A netlink socket in the network namespace of the thread that made it; it stays there."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
+        for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK):
+            self._socket.setsockopt(_NETLINK_LEVEL, option, 1)
+        self._socket.bind((0, 0))
+        self.port: int = self._socket.getsockname()[0]
+        """The netlink port by which the kernel identifies this socket as the cause of a change."""
+
+    def ask(self, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
+        """Execute any number of requests in order, including those after one that fails.
+
+        Raises OSError for the first error that is not in `accept`.
+        """
+        refusals = [
+            refusal
+            for start in range(0, len(requests), _BATCH_SIZE)
+            for refusal in self._refusals(requests[start : start + _BATCH_SIZE], start + 1)
+            if netlink.refusal(refusal[1]) not in accept
+        ]
+        if refusals:
+            number, body = refusals[0]
+            raise _error(f"{number} (type {requests[number - 1][0]})", body)
+
+    def link(self, name: str) -> Link | None:
+        """Return the link of that name, if there is one."""
+        return self._one(name, decode_link)
+
+    def existing_link(self, name: str) -> Link:
+        """Raises OSError when there is no such link."""
+        return _existing(self.link(name), name)
+
+    def state(self, name: str) -> State | None:
+        """As `link`, and cheaper."""
+        return self._one(name, decode_state)
+
+    def existing_state(self, name: str) -> State:
+        """Raises OSError when there is no such link."""
+        return _existing(self.state(name), name)
+
+    def carries(self, name: str) -> bool:
+        """Whether a link passes packets.
+
+        It drops them for a while after both ends were set up, because the kernel updates the link state asynchronously.
+        Since Linux 6.8 a query forces that update. Raises OSError if there is no such link.
+        """
+        return self.existing_state(name).carries
+
+    def await_carrier(self, name: str, *, deadline: float) -> bool:
+        """Wait until a link passes packets on; return whether it does by `deadline`, of the monotonic clock."""
+        while not self.carries(name):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(_POLL_SECONDS)
+        return True
+
+    def disable_gro(self, name: str) -> None:
+        """Disable generic receive offload on a link (`ethtool -K NAME gro off`). Raises OSError."""
+        ethtool.ask(self._socket, name, ethtool.SET_RECEIVE_OFFLOAD, 0)
+
+    def links(self) -> list[Link]:
+        return self._dump(get_link(), decode_link)
+
+    def addresses(self, *, family: int = socket.AF_UNSPEC, link: int = 0) -> list[Address]:
+        """Return the addresses of a link, or of all."""
+        return self._dump(get_addresses(family, link), decode_address)
+
+    def neighbours(self, link: int = 0) -> list[Neighbour]:
+        """Return the permanent neighbours on a link, or on all."""
+        return self._dump(get_neighbours(link), decode_neighbour)
+
+    def fdb_entries(self, link: int) -> list[FdbEntry]:
+        return self._dump(get_fdb_entries(link), decode_fdb_entry)
+
+    def routes(self, table: int = MAIN_TABLE, *, link: int = 0) -> list[Route]:
+        """Return the routes of one table, IPv4 and IPv6: all, or those through `link`."""
+        # A kernel without IPv6 answers the question for that family with the routes of all others.
+        by_family = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
+        return list(dict.fromkeys(route for some in by_family for route in some if route.table == table))
+
+    def rules(self, family: int) -> list[Rule]:
+        return self._dump(get_rules(family), decode_rule)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def __enter__(self) -> "RtnetlinkSocket":
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def _one(self, name: str, decode: Callable[[bytes], T]) -> T | None:
+        kind, flags, body = get_link(name)
+        self._socket.send(netlink.message(kind, flags | netlink.REQUEST, 1, body))
+        ((kind, _, answer),) = netlink.messages(self._socket.recv(_ANSWER_BYTES))
+        if kind != netlink.ERROR:
+            return decode(answer)
+        if netlink.refusal(answer) != errno.ENODEV:
+            raise _error(f"for {name}", answer)
+        return None
+
+    def _refusals(self, requests: Sequence[Request], first: int) -> list[tuple[int, bytes]]:
+        """Return (number, answer) of those that are refused. Of the others only the last is acknowledged."""
+        last = first + len(requests) - 1
+        self._socket.send(
+            b"".join(
+                netlink.message(kind, flags | netlink.REQUEST | (netlink.ACK if number == last else 0), number, body)
+                for number, (kind, flags, body) in enumerate(requests, start=first)
+            )
+        )
+        errors = []
+        while True:
+            for kind, number, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind == netlink.ERROR and netlink.refusal(body):
+                    errors.append((number, body))
+                if kind == netlink.ERROR and number == last:
+                    return errors
+
+    def _dump(self, request: Request, decode: Callable[[bytes], T | None]) -> list[T]:
+        request_type, flags, body = request
+        self._socket.send(netlink.message(request_type, flags | netlink.REQUEST | netlink.DUMP, 1, body))
+        bodies: list[bytes] = []
+        while True:
+            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind not in (netlink.DONE, netlink.ERROR):
+                    bodies.append(answer)
+                elif netlink.refusal(answer) in (0, errno.ENOENT):  # a table without routes does not exist
+                    return [each for each in map(decode, bodies) if each is not None]
+                else:
+                    raise _error(f"for all of type {request_type}", answer)
+
+
+def _existing(link: T | None, name: str) -> T:
+    if link is None:
+        raise OSError(errno.ENODEV, f"rtnetlink request for {name}: {os.strerror(errno.ENODEV)}")
+    return link
+
+
+def _error(request: str, body: bytes) -> OSError:
+    code = netlink.refusal(body)
+    words = netlink.read_text(netlink.attributes(body[_WORDS_AT:]).get(_WORDS))
+    return OSError(code, f"rtnetlink request {request}: {os.strerror(code)}" + (f" ({words})" if words else ""))

@@ -1,0 +1,196 @@
+"""Create, update and remove the network sandbox of a standalone container. The caller serializes its calls."""
+
+import asyncio
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import NONE
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.dns.controller import DnsController
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.connected import dns_source_address, host_dns_servers
+from pyswarm.worker.network.host_network import NodeNetwork
+from pyswarm.worker.network.hostname_ports import redirect_ports_to
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.overlay.overlay import Overlay
+from pyswarm.worker.network.rtnetlink import GONE, Route, RtnetlinkSocket
+from pyswarm.worker.network.standalone.access_rules import ContainerAccess, access_of
+from pyswarm.worker.network.standalone.sandbox import (
+    Sandbox,
+    SandboxAttachment,
+    join_update,
+    leave_update,
+    with_attachments,
+)
+from pyswarm.worker.network.standalone.sandbox_files import SandboxFiles
+from pyswarm.worker.network.view_sync import ViewSync
+
+log = get_logger(__name__)
+
+
+class StandaloneSandboxes:
+    """`present` are those that have joined, by id; it begins with what the last worker left."""
+
+    def __init__(
+        self, paths: NodePaths, machine: NodeNetwork, overlay: Overlay, names: DnsController, view_sync: ViewSync
+    ) -> None:
+        self._files = SandboxFiles(paths)
+        self._machine = machine
+        self._overlay = overlay
+        self._dns = names
+        self._view_sync = view_sync
+        self.present: dict[str, Sandbox] = {}
+        for id, sandbox in self._files.read().items():
+            if _has_namespace(sandbox) and not namespaces.is_pinned(machine.namespace_of(id)):
+                self._files.remove(id)  # the machine was started since
+            else:
+                self.present[id] = sandbox
+
+    def with_namespace(self) -> Mapping[str, Sandbox]:
+        """Return those that have a namespace of their own."""
+        return {id: sandbox for id, sandbox in self.present.items() if _has_namespace(sandbox)}
+
+    async def repair(self) -> None:
+        """Remove links that a predecessor created but did not record, and recreate those that were deleted since."""
+        attached = await self._overlay.attached_networks()
+        for id in filter(is_standalone_id, sorted({*attached, *self.present})):
+            attachments = self.present[id].seats if id in self.present else ()
+            for network_id in set(attached.get(id, ())) - {attachment.network_id for attachment in attachments}:
+                await self._overlay.detach(id, network_id=network_id)
+            for attachment in attachments:
+                if attachment.network_id not in attached.get(id, ()):
+                    try:
+                        await self._attach(id, attachment)
+                    except (SwarmError, OSError) as error:  # one container's lack keeps no worker from starting
+                        log.warning("a container's link cannot be made again", container=id, reason=str(error))
+
+    async def put(self, wanted: Sandbox) -> Sandbox:
+        """Apply a container's desired sandbox, and return it with its address. A failure rolls it back."""
+        had = self.present.get(wanted.id)
+        try:
+            applied = await self._apply(had, wanted) if _has_namespace(wanted) else wanted
+            self._files.write(applied)
+        except BaseException:
+            if had is None:
+                await self._clear(wanted)
+            elif _has_namespace(had):
+                await self._roll_back(wanted, had)
+            raise
+        self.present[applied.id] = applied
+        return applied
+
+    async def remove(self, id: str) -> None:
+        """Take all of it away; does nothing for a container that has nothing."""
+        if (sandbox := self.present.get(id)) is not None:
+            await self._clear(sandbox)
+            self._files.remove(id)
+            del self.present[id]
+
+    async def leave_cluster(self) -> None:
+        """Take all containers off the cluster's networks."""
+        for sandbox in list(self.present.values()):
+            if (
+                attachments := tuple(attachment for attachment in sandbox.seats if attachment.is_of_node)
+            ) != sandbox.seats:
+                await self.put(with_attachments(sandbox, attachments, is_on_bridge=sandbox.is_on_bridge))
+
+    async def _roll_back(self, wanted: Sandbox, had: Sandbox) -> None:
+        restored = self.present[had.id] = await self._apply(wanted, had)
+        if restored != had:  # a link that had to be made again may have another address
+            self._files.write(restored)
+
+    async def _apply(self, had: Sandbox | None, wanted: Sandbox) -> Sandbox:
+        id, before = wanted.id, had.seats if had is not None else ()
+        is_relinked = had is not None and had.joining.link != wanted.joining.link
+        if is_relinked:
+            await self._machine.set_access(id, ContainerAccess())  # before its address is free for another container
+        attached = await self._machine.attach(id, wanted.joining)
+        applied = replace(wanted, address=attached.address, gateway=attached.gateway)
+        gone, come = [s for s in before if s not in applied.seats], [s for s in applied.seats if s not in before]
+        for attachment in gone:
+            await self._overlay.detach(id, network_id=attachment.network_id)
+        if before or applied.seats:
+            await self._view_sync.apply(leave_update(gone, self._view_sync.views))
+            await self._view_sync.apply(join_update([applied], self._view_sync.views))
+        for attachment in come:
+            await self._attach(id, attachment)
+        if gone or come or is_relinked:
+            dns_source = await asyncio.to_thread(_set_up_routes, applied, attached.namespace, gone)
+            await self._admit(applied, attached.namespace, dns_source)
+        if before or applied.seats or applied.ports:
+            await self._machine.set_access(id, access_of(applied))
+        return applied
+
+    async def _attach(self, id: str, attachment: SandboxAttachment) -> None:
+        await self._overlay.attach(
+            id,
+            self._machine.namespace_of(id),
+            network_id=attachment.network_id,
+            address=attachment.address,
+            link=attachment.link,
+            hardware_address=attachment.hardware_address,
+        )
+
+    async def _admit(self, sandbox: Sandbox, namespace: Path, dns_source: str) -> None:
+        if not sandbox.seats:
+            await self._dns.dismiss(sandbox.id)
+            return
+        given = sandbox.dns_servers or (sandbox.gateway, *host_dns_servers())
+        await self._dns.admit(
+            sandbox.id,
+            namespace,
+            address=dns_source,
+            dns_servers=sandbox.dns_servers,
+            dns_search=sandbox.dns_search,
+            redirects=None if sandbox.has_names else given,
+            links=[link for attachment in sandbox.seats for link in attachment.links],
+        )
+
+    async def _clear(self, sandbox: Sandbox) -> None:
+        if sandbox.seats or sandbox.ports:
+            await self._machine.set_access(sandbox.id, ContainerAccess())
+        if sandbox.seats:
+            await self._dns.dismiss(sandbox.id)
+            await self._overlay.detach(sandbox.id)
+            await self._view_sync.apply(leave_update(sandbox.seats, self._view_sync.views))
+        if _has_namespace(sandbox):
+            await self._machine.detach(sandbox.id)
+
+
+def _has_namespace(sandbox: Sandbox) -> bool:
+    return sandbox.alone_on in ("", NONE)
+
+
+def _set_up_routes(sandbox: Sandbox, namespace: Path, gone: Collection[SandboxAttachment]) -> str:
+    """Route the gateways of local networks to the host, and redirect the container's ports to its first address.
+
+    Return the source address of its DNS queries, "" if it is on no network with DNS.
+    """
+    if not sandbox.joining.link:
+        return ""  # the routes went with the link
+
+    def route() -> str:
+        with RtnetlinkSocket() as rtnl:
+            index = rtnl.existing_state(sandbox.joining.link).ifindex
+            old, new = (
+                [
+                    Route(attachment.network.gateway, 32, index, sandbox.gateway)
+                    for attachment in attachments
+                    if attachment.is_of_node
+                ]
+                for attachments in (gone, sandbox.seats)
+            )
+            rtnl.ask(list(map(rtnetlink.del_route, old)), accept=GONE)
+            rtnl.ask(list(map(rtnetlink.put_route, new)))
+        return dns_source_address() if sandbox.seats else ""
+
+    dns_source = namespaces.visit(namespace, route)
+    if sandbox.has_names:
+        first = sandbox.seats[0].address if sandbox.seats else sandbox.address
+        redirect_ports_to(first, namespace=namespace, link=sandbox.joining.link, on_link=sandbox.address)
+    return dns_source

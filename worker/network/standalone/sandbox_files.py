@@ -1,0 +1,39 @@
+"""One file per `Sandbox`, from which the next worker resumes. Never synced: containers last only until a boot."""
+
+from pathlib import Path
+
+from msgspec import DecodeError, json
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.standalone.sandbox import Sandbox
+
+log = get_logger(__name__)
+
+
+class SandboxFiles:
+    def __init__(self, paths: NodePaths) -> None:
+        self._directory = paths.own_networks
+
+    def read(self) -> dict[str, Sandbox]:
+        """Return them by id. One that is damaged is named in the log, and removed."""
+        sandboxes = {}
+        for file in sorted(self._directory.glob("*.json")):
+            try:
+                sandboxes[file.stem] = json.decode(file.read_bytes(), type=Sandbox)
+            except DecodeError as error:
+                log.warning("removing a container's damaged network sandbox file", file=file, error=error)
+                file.unlink()
+        return sandboxes
+
+    def write(self, sandbox: Sandbox) -> None:
+        self._directory.mkdir(parents=True, exist_ok=True)
+        temporary = self._file(sandbox.id).with_suffix(".new")
+        temporary.write_bytes(json.encode(sandbox))
+        temporary.rename(self._file(sandbox.id))
+
+    def remove(self, id: str) -> None:
+        self._file(id).unlink(missing_ok=True)
+
+    def _file(self, id: str) -> Path:
+        return self._directory / f"{id}.json"

@@ -1,0 +1,177 @@
+"""Apply network updates from the managers to the components of the node's network.
+
+Updates that arrive while the components are busy are applied as one batch. A component that fails gets no further
+incremental changes: it does a full resync against the views until that succeeds, while the others continue.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.worker.network.backend_filter import BackendFilter
+from pyswarm.worker.network.datapath.rounds import PeerPath
+from pyswarm.worker.network.subnet_overlap import SubnetOverlaps
+from pyswarm.worker.network.view_file import ViewFile
+from pyswarm.worker.network.views import Changes, Follower, NetworkUpdate, Views, apply_updates, as_update
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 2.0
+
+BROKEN_REMEDY = "This is a bug in pyswarm: please report it, with the log of the node's worker."
+
+PENDING_UPDATES_MAX = 1_000
+"""Beyond this many, pending updates are merged into one."""
+
+
+class ViewSync:
+    """`views` are those that the followers were last given, in their order. A node without a cluster has no `file`.
+
+    The followers get them through a `BackendFilter`; `views` and the file keep what the managers sent.
+    """
+
+    def __init__(self, file: ViewFile | None, followers: Sequence[Follower]) -> None:
+        self.views = Views()
+        self._file = file
+        self._followers = followers
+        self._failed: dict[Follower, NetworkTrouble] = {}
+        self._waiting: list[NetworkUpdate] = []
+        self._newest = self.views
+        """The views that the pending updates apply to."""
+        self._has_updates = asyncio.Event()
+        self._taken = self._followed = 0
+        self._progress = asyncio.Condition()
+        self._overlaps = SubnetOverlaps()
+        self._lock = asyncio.Lock()
+        self._was_interrupted = False
+        self._backend_filter = BackendFilter(self.views)
+        self._unreachable: frozenset[PeerPath] = frozenset()
+
+    async def start(self, own: NetworkUpdate | None = None) -> None:
+        """Resync the followers with the last stored views, and with the node's local networks in `own`."""
+        views = self._file.read() if self._file is not None else Views()
+        if own:
+            self._overlaps.admit(own, Views())
+            views, _ = apply_updates(Views(), [*self._overlaps.filter_updates([as_update(views)], views), own])
+        self.views = self._newest = views
+        self._backend_filter = BackendFilter(views)
+        for follower in self._followers:
+            await self._attempt(follower, follower.converge(self.views))
+
+    def take(self, update: NetworkUpdate) -> None:
+        self._waiting.append(update)
+        if len(self._waiting) > PENDING_UPDATES_MAX:
+            self._waiting = [as_update(apply_updates(self._newest, self._waiting)[0])]
+        self._taken += 1
+        self._has_updates.set()
+
+    def set_unreachable(self, ways: frozenset[PeerPath]) -> None:
+        """Have the followers skip the backends behind these paths, for services that have others."""
+        if ways != self._unreachable:
+            self._unreachable = ways
+            self._has_updates.set()
+
+    async def in_force(self) -> None:
+        """Return once all updates received so far have been applied, as far as possible."""
+        taken = self._taken
+        async with self._progress:
+            await self._progress.wait_for(lambda: self._followed >= taken)
+
+    async def until(self, holds: Callable[[Views], bool]) -> None:
+        """Return once the applied views satisfy a predicate."""
+        async with self._progress:
+            await self._progress.wait_for(lambda: holds(self.views))
+
+    async def apply(self, own: NetworkUpdate) -> None:
+        """Apply an update of the node's local networks now, whether or not `run` runs. Raises as
+        `SubnetOverlaps.admit`.
+        """
+        if not own:
+            return
+        async with self._lock:
+            freed = self._overlaps.admit(own, self._newest)
+            await self._follow([own, freed], kept=[freed] if freed else [])
+
+    async def forget_cluster(self) -> None:
+        """Keep only the node's local networks. `run` must not be running."""
+        async with self._lock:
+            self._waiting, self._file, self._was_interrupted = [], None, True
+            await self._follow(self._overlaps.filter_updates([as_update(Views())], self._newest), kept=[])
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        return (*self._failed.values(), *self._overlaps.problems().values())
+
+    def failures(self) -> tuple[NetworkTrouble, ...]:
+        """Return the error of each follower that currently cannot apply the views."""
+        return tuple(self._failed.values())
+
+    def why_held_back(self, network_id: str) -> NetworkTrouble | None:
+        return self._overlaps.problems().get(network_id)
+
+    async def run(self) -> None:
+        """Apply updates until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_SECONDS if self._failed else None):
+                    await self._has_updates.wait()
+            self._has_updates.clear()
+            async with self._lock:
+                updates, self._waiting, taken = (
+                    self._overlaps.filter_updates(self._waiting, self._newest),
+                    [],
+                    self._taken,
+                )
+                await self._follow(updates, kept=updates)
+            async with self._progress:
+                self._followed = taken
+                self._progress.notify_all()
+
+    async def _follow(self, updates: Sequence[NetworkUpdate], *, kept: Sequence[NetworkUpdate]) -> None:
+        views, changes = apply_updates(self._newest, updates)
+        has_changed = changes or views != self._newest
+        self._newest = views
+        if has_changed and kept and self._file is not None:
+            self._file.add(kept, views)
+        try:
+            await self._notify_followers(*self._backend_filter.apply(views, changes, self._unreachable))
+        except asyncio.CancelledError:
+            self._was_interrupted = True
+            raise
+        finally:
+            self.views = views
+            if self._was_interrupted or (self._failed and not kept and changes):
+                self._has_updates.set()  # `run` resyncs
+        self._was_interrupted = False
+
+    async def _notify_followers(self, views: Views, changes: Changes) -> None:
+        for follower in self._followers:
+            if follower in self._failed or self._was_interrupted:
+                await self._attempt(follower, follower.converge(views))
+            elif changes:
+                await self._attempt(follower, follower.follow(views, changes))
+
+    async def _attempt(self, follower: Follower, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except SwarmError as error:
+            self._record_failure(follower, NetworkTrouble(error.message, error.remedy))
+        except OSError as error:
+            self._record_failure(follower, NetworkTrouble(f"the node's network cannot be set up: {error}"))
+        except Exception as error:  # a worker that ended here at each start would cost the node its tasks
+            if follower not in self._failed:
+                log.exception("a part of the network is broken", part=type(follower).__name__)
+            self._record_failure(follower, NetworkTrouble(f"the node's network is broken: {error!r}", BROKEN_REMEDY))
+        else:
+            self._failed.pop(follower, None)
+
+    def _record_failure(self, follower: Follower, problem: NetworkTrouble) -> None:
+        if self._failed.get(follower) != problem:
+            log.error(
+                "a network component is out of sync with the managers",
+                part=type(follower).__name__,
+                reason=problem.what,
+            )
+        self._failed[follower] = problem

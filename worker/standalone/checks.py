@@ -1,0 +1,85 @@
+"""The health check of one run of a standalone container: probe it, and report to the runtime, which shows the status.
+
+As in Docker, a verdict triggers no action. `agent/healthcheck/state.py` interprets the probes.
+"""
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.spec import HealthConfig
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.healthcheck.checks import STATUS
+from pyswarm.worker.agent.healthcheck.probes import RETRY_SECONDS, SocketFactory, probe_container
+from pyswarm.worker.agent.healthcheck.state import Health, HealthState, after_probe, pause_before_probe
+from pyswarm.worker.runtime.port import RuntimePort
+from pyswarm.worker.standalone.lifecycle import ObservedState
+
+log = get_logger(__name__)
+
+PROBES_KEPT = 5
+"""As many as Docker shows."""
+
+_VERDICTS = {word: verdict for verdict, word in STATUS.items()}
+
+
+class Check:
+    """Resumes from the health status in the runtime, since a previous worker may have checked the container."""
+
+    def __init__(
+        self,
+        runtime: RuntimePort,
+        clock: Clock,
+        container_id: str,
+        config: HealthConfig,
+        observed: ObservedState,
+        open_socket: SocketFactory,
+    ) -> None:
+        self._runtime, self._clock, self._id, self._config, self._way = (
+            runtime,
+            clock,
+            container_id,
+            config,
+            open_socket,
+        )
+        started_at = asyncio.get_running_loop().time() - max(0.0, clock.now() - observed.started_at)
+        verdict = _VERDICTS.get(observed.health, HealthState.STARTING)
+        self._health = Health(verdict, started_at, started_at, observed.failing_streak)
+        self._probes: deque[pb.HealthProbe] = deque(maxlen=PROBES_KEPT)
+        self._reporting = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Probe until cancelled."""
+        while True:
+            began_at = self._clock.now()
+            result = None
+            # Its network may be taken away while it is probed.
+            with suppress(SwarmError):
+                result = await probe_container(self._runtime, self._id, self._config, self._way)
+            if result is None:
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            exit_code, output = result.as_executed or (0 if result.passed else 1, result.output)
+            self._probes.append(
+                pb.HealthProbe(started_at=began_at, finished_at=self._clock.now(), exit_code=exit_code, output=output)
+            )
+            now = asyncio.get_running_loop().time()
+            self._health = after_probe(self._health, self._config, passed=result.passed, output=result.output, now=now)
+            await self.report()
+            await asyncio.sleep(pause_before_probe(self._health, self._config))
+
+    async def report(self) -> None:
+        async with self._reporting:
+            health = self._health
+            message = pb.ContainerHealth(
+                status=STATUS[health.verdict], failing_streak=health.failures, output=health.output, probes=self._probes
+            )
+            try:
+                await self._runtime.report_health(self._id, message)
+            except SwarmError as error:
+                # It has just exited, or the runtime is down; a restarted runtime gets the status again once it is
+                # missed.
+                log.debug("the health of a container was not reported", container=self._id, reason=error.message)

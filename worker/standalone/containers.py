@@ -1,0 +1,320 @@
+"""User operations on standalone containers. Error messages begin with Docker's text.
+
+Each method must run to completion, even if its caller is gone (`service.py`). `controller.py` handles what happens
+automatically.
+"""
+
+import asyncio
+import math
+import os
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+
+from msgspec.structs import replace
+
+from pyswarm.common.entropy import Entropy
+from pyswarm.common.values.signals import is_signal
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.own_containers import OwnRestart, OwnSpec
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
+from pyswarm.worker.standalone import config, lifecycle
+from pyswarm.worker.standalone.controller import Controller, wake_waiters
+from pyswarm.worker.standalone.journal import ContainerRecord
+from pyswarm.worker.standalone.lifecycle import Phase
+from pyswarm.worker.standalone.names import checked_name, generate_name
+from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
+from pyswarm.worker.standalone.runtime_watch import observed_state_of, refresh
+from pyswarm.worker.standalone.shared_containers import resolve_shared, shares_anything
+from pyswarm.worker.standalone.table import Entry, Table, not_found
+
+CONDITIONS = ("not-running", "next-exit", "removed")
+
+_ALIVE = (Phase.UP, Phase.WAITING)
+
+
+class Containers:
+    """Methods that return a bool return whether there was anything to do. `exist` is set with the first container."""
+
+    def __init__(
+        self,
+        table: Table,
+        controller: Controller,
+        runtime: RuntimeClient,
+        networks: StandaloneNetworks,
+        entropy: Entropy,
+    ) -> None:
+        self._table, self._controller, self._networks, self._entropy = table, controller, networks, entropy
+        self._runtime = runtime
+        self.exist = asyncio.Event()
+
+    async def create(self, requested: OwnSpec) -> Entry:
+        name = requested.name and checked_name(requested.name)
+        _validate(requested)
+        await _check_sources(requested)
+        spec, of_owner = await self._networks.check(requested), ""
+        if shares_anything(spec):
+            listed = await self._runtime.stub.ListContainers(
+                pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
+            )
+            spec, of_owner = resolve_shared(spec, listed.containers)
+        container_id = self._entropy.bytes(32).hex()
+        hostname = config.hostname_of(container_id, spec, of_node=socket.gethostname(), of_owner=of_owner)
+        spec = replace(spec, name=name or generate_name(container_id, self._table.by_name))
+        request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
+        entry = self._table.add(ContainerRecord(container_id, hostname, spec))
+        self.exist.set()
+        async with entry.lock:
+            try:
+                # The journal first: a worker that dies in between leaves a record, which the next one drops.
+                await self._table.store(entry, spec)
+                created = await self._runtime.stub.CreateContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
+            except Unavailable:
+                # The runtime may have made it.
+                self._table.set_state(entry, lifecycle.removing(entry.state, with_volumes=True))
+                self._controller.schedule(entry)
+                raise
+            except SwarmError as error:
+                self._table.drop(entry)
+                if isinstance(error, NotFound) and "no such image" in error.message.lower():
+                    raise NotFound(f"No such image: {_with_tag(spec)}", remedy="Pull it first.") from error
+                raise
+            entry.observed, entry.is_created = observed_state_of(created), True
+        return entry
+
+    async def start(self, entry: Entry) -> bool:
+        async with self._locked(entry):
+            if entry.observed.runs:
+                container = await self._runtime.stub.GetContainer(pb.ContainerId(id=entry.id))
+                if container.state == pb.CONTAINER_PAUSED:
+                    raise FailedPrecondition("cannot start a paused container, try unpause instead", remedy="")
+            return await self._start(entry)
+
+    async def _start(self, entry: Entry) -> bool:
+        if entry.state.phase in _ALIVE:
+            return False
+        try:
+            await self._controller.start(entry, by_policy=False)
+        except SwarmError:
+            # With `auto_remove`, the container is gone by the time the caller gets the error. The rest is retried
+            # later.
+            with suppress(SwarmError):
+                await self._controller.settle(entry, may_start=False)
+            raise
+        # So that its health is already `starting` when the caller inspects it. An exit is not awaited.
+        if entry.observed.runs and (entry.news is None or entry.news.runs):
+            await self._controller.settle(entry, may_start=False)
+        return True
+
+    async def stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> bool:
+        _check_stop(grace_seconds, signal)
+        async with self._locked(entry):
+            if entry.state.phase not in _ALIVE:
+                return False
+            await self._table.set_state_durably(entry, lifecycle.stopped(entry.state))
+            if not entry.observed.runs:
+                wake_waiters(entry.exits, entry.observed.exit_code)
+                return True
+        await self._stop(entry, grace_seconds, signal)
+        return True
+
+    async def _stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
+        # Without the lock, so that the user can still kill or remove it during the grace period.
+        await self._controller.stop(entry, grace_seconds, signal)
+        async with entry.lock:
+            await self._controller.settle(entry, may_start=False)
+
+    async def restart(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
+        _check_stop(grace_seconds, signal)
+        async with self._locked(entry):
+            entry.pending_restarts += 1
+        try:
+            await self._stop(entry, grace_seconds, signal)
+        finally:
+            entry.pending_restarts -= 1
+        async with self._locked(entry):
+            if entry.state.phase is Phase.WAITING:
+                self._table.set_state(entry, lifecycle.stopped(entry.state))
+            await self._start(entry)
+            await self._runtime.stub.TellEvent(pb.ContainerEvent(action="restart", id=entry.id))
+
+    async def kill(self, entry: Entry, signal: str) -> None:
+        """SIGKILL returns when the container has exited. It and the container's stop signal suspend the
+        restart policy.
+        """
+        _check_stop(None, signal)
+        is_deadly = signal.upper().removeprefix("SIG") in ("", "KILL", "9")
+        async with self._locked(entry):
+            if entry.state.phase not in _ALIVE:
+                raise FailedPrecondition(
+                    f"Cannot kill container: {entry.spec.name}: Container {entry.id} is not running",
+                    remedy="Start it first.",
+                )
+            if is_deadly or not entry.observed.runs:
+                await self._table.set_state_durably(entry, lifecycle.stopped(entry.state))
+            if not entry.observed.runs:
+                wake_waiters(entry.exits, entry.observed.exit_code)
+                return
+            # It may end by itself meanwhile.
+            with suppress(FailedPrecondition):
+                await self._runtime.kill(entry.id, signal or "SIGKILL")
+            if is_deadly:
+                await self._runtime.stub.WaitContainer(pb.ContainerId(id=entry.id), timeout=CREATE_SECONDS)
+                entry.is_stale = True
+                await self._controller.settle(entry, may_start=False)
+
+    async def remove(self, entry: Entry, *, force: bool, with_volumes: bool) -> None:
+        async with entry.lock:
+            if entry.is_gone:
+                return  # it was there when the caller asked
+            await self._settle_for_a_caller(entry)
+            if entry.state.phase in _ALIVE and not force and not entry.is_gone:
+                raise FailedPrecondition(
+                    f"You cannot remove a {'running' if entry.observed.runs else 'restarting'} container {entry.id}. "
+                    "Stop the container before attempting removal or force remove",
+                    remedy="",
+                )
+            if not entry.is_gone:
+                with_volumes = with_volumes or entry.spec.auto_remove
+                self._table.set_state(entry, lifecycle.removing(entry.state, with_volumes=with_volumes))
+                await self._settle_for_a_caller(entry)
+
+    async def rename(self, entry: Entry, requested: str) -> None:
+        name = checked_name(requested)
+        async with self._locked(entry):
+            old = entry.spec
+            if name == old.name:
+                raise InvalidArgument(
+                    "Renaming a container with the same name as its current name", remedy="Give another name."
+                )
+            self._table.hold_name(entry, name)
+            try:
+                await self._runtime.stub.RenameContainer(pb.RenameContainerRequest(id=entry.id, name=name))
+                await self._table.store(entry, replace(old, name=name))
+            finally:
+                self._table.free_name(entry, old.name if entry.spec.name == name else name)
+            await self._networks.rename(entry.id, entry.spec)
+
+    async def update(
+        self, entry: Entry, limits: Resources, tuning: Tuning, restart: OwnRestart, *, without_swap: bool = False
+    ) -> None:
+        async with self._locked(entry):
+            spec = config.updated(entry.spec, limits, tuning, restart)
+            if without_swap:
+                spec = replace(spec, limits=replace(spec.limits, swap_bytes=0))
+            if spec.auto_remove and lifecycle.has_policy(spec):
+                raise FailedPrecondition(
+                    "Restart policy cannot be updated because AutoRemove is enabled for the container",
+                    remedy="Recreate it without --rm.",
+                )
+            _validate(spec)
+            request = pb.UpdateContainerRequest(
+                id=entry.id,
+                nano_cpus=limits.nano_cpus or None,
+                memory_bytes=limits.memory_bytes or None,
+                pids=limits.pids or None,
+                swap_bytes=0 if without_swap else limits.swap_bytes or None,
+                tuning=None if tuning == Tuning() else to_message(tuning, types_pb2.Tuning),
+            )
+            await self._runtime.stub.UpdateContainer(request)
+            was_waiting = entry.state.phase is Phase.WAITING
+            self._table.set_state(entry, lifecycle.after_update(entry.state, spec))
+            await self._table.store(entry, spec)
+            if was_waiting and entry.state.phase is Phase.RESTING:
+                wake_waiters(entry.exits, entry.observed.exit_code)
+
+    async def change(self, container: str, do: Callable[[str, OwnSpec], Awaitable[OwnSpec]]) -> str:
+        """Replace a container's spec with what `do` returns for its id and spec, under its lock; return its id."""
+        entry = self._table.find(container)
+        async with self._locked(entry):
+            await self._table.store(entry, await do(entry.id, entry.spec))
+        return entry.id
+
+    @asynccontextmanager
+    async def waiting(self, entry: Entry, condition: str) -> AsyncIterator[asyncio.Future[int]]:
+        """Yield a future that gets the container's exit code once the condition holds."""
+        if condition not in CONDITIONS:
+            raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of {', '.join(CONDITIONS)}.")
+        if entry.state.phase not in _ALIVE and entry.observed == lifecycle.ObservedState():
+            await self._until_known(entry)  # its exit code, after a restart of the worker
+        with _waiter(entry.removals if condition == "removed" else entry.exits) as end:
+            runs = entry.observed.runs or entry.state.phase in _ALIVE
+            if entry.is_gone or (condition == "not-running" and not runs):
+                end.set_result(entry.observed.exit_code)
+            yield end
+
+    async def _until_known(self, entry: Entry) -> None:
+        async with entry.lock:
+            await refresh(self._runtime, entry)
+
+    @asynccontextmanager
+    async def _locked(self, entry: Entry) -> AsyncIterator[None]:
+        """Hold a container's lock, after taking all pending steps except a start. Raises NotFound."""
+        async with entry.lock:
+            await self._settle_for_a_caller(entry)
+            if entry.is_gone:
+                raise not_found(entry.spec.name)
+            try:
+                yield
+            finally:
+                if lifecycle.next_step(entry.state, entry.observed, 0.0) not in (
+                    lifecycle.Step.REST,
+                    lifecycle.Step.WATCH,
+                ):
+                    self._controller.schedule(entry)
+
+    async def _settle_for_a_caller(self, entry: Entry) -> None:
+        if self._controller.is_ending:
+            raise Unavailable("the worker or the machine is shutting down", remedy="Try again when it is back.")
+        try:
+            await self._controller.settle(entry, may_start=False)
+        except (SwarmError, OSError):
+            self._controller.schedule(entry)
+            raise
+
+
+@contextmanager
+def _waiter(among: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
+    future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    among.add(future)
+    try:
+        yield future
+    finally:
+        among.discard(future)
+
+
+def _validate(spec: OwnSpec) -> None:
+    # Imported lazily: it costs half a MiB, which a node that runs only tasks saves.
+    from pyswarm.worker.standalone.validation import validate
+
+    validate(spec)
+
+
+async def _check_sources(spec: OwnSpec) -> None:
+    """Reject a missing bind source that is not to be created. In a thread, since its file server may be down."""
+    for mount in spec.container_spec.mounts:
+        is_needed = mount.type is MountType.BIND and not mount.create_source
+        if is_needed and not await asyncio.to_thread(os.path.exists, mount.source):
+            raise InvalidArgument(
+                f'invalid mount config for type "bind": bind source path does not exist: {mount.source}',
+                remedy="Make it first, or mount it with -v, which makes a directory.",
+            )
+
+
+def _check_stop(grace_seconds: float | None, signal: str) -> None:
+    if signal and not is_signal(signal):
+        raise InvalidArgument(f"Invalid signal: {signal}", remedy="Name one (SIGTERM), or give its number (15).")
+    if grace_seconds is not None and math.isnan(grace_seconds):
+        raise InvalidArgument("the grace period is no number", remedy="Give seconds, or -1 to wait without an end.")
+
+
+def _with_tag(spec: OwnSpec) -> str:
+    """Return the image as Docker names one that is missing."""
+    image = spec.container_spec.image
+    return image if ":" in image.rpartition("/")[2] else f"{image}:latest"

@@ -1,0 +1,142 @@
+"""The journal of standalone containers: one file each, persisted across worker restarts and reboots.
+
+Each line is a JSON object with the format's `version`. The first describes the whole container; each further one has
+its state (`standing`), and its `spec` if that changed. A line survives a process crash once it is written, and a power
+failure once `sync` has returned. A file that has grown is compacted through a temporary file. The file of a removed
+container is deleted, with any passwords in its environment.
+"""
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec import Struct, json
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.certificate_files import sync_directory
+from pyswarm.proto.model.own_containers import OwnSpec
+from pyswarm.worker.standalone.lifecycle import LifecycleState
+
+log = get_logger(__name__)
+
+VERSION = 1
+
+LINES_MAX = 100
+"""A file with this many lines is compacted."""
+
+
+class ContainerRecord(Struct, frozen=True):
+    id: str
+    hostname: str
+    spec: OwnSpec
+    standing: LifecycleState = LifecycleState()
+
+
+class _Version(Struct):
+    version: int
+
+
+class _Line(Struct, omit_defaults=True):
+    version: int
+    standing: LifecycleState
+    spec: OwnSpec | None = None
+    hostname: str = ""
+
+
+class Journal:
+    """The files `<id>.log` in `directory`, which is made with the first."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._written: dict[str, tuple[OwnSpec, int]] = {}
+        """By id: the spec in the file, and the number of lines."""
+
+    def load(self) -> list[ContainerRecord]:
+        """Return every container, sorted by id. A file that cannot be read is named in the log, and left as it is."""
+        records = []
+        for path in sorted(self.directory.glob("*.log")):
+            lines = path.read_bytes().split(b"\n")
+            if (record := _read(path, lines)) is not None:
+                self._written[record.id] = (record.spec, len(lines))
+                records.append(record)
+        return records
+
+    def write(self, record: ContainerRecord) -> None:
+        """Persist a container. Raises OSError if the write fails; the journal then keeps the previous version."""
+        spec, lines = self._written.get(record.id, (None, 0))
+        if spec is None:
+            self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        whole = _Line(VERSION, record.standing, record.spec, record.hostname)
+        if lines < LINES_MAX:
+            _append(self._path(record.id), _Line(VERSION, record.standing) if spec is record.spec else whole)
+        else:
+            self._compact(self._path(record.id), whole)
+        self._written[record.id] = (record.spec, lines + 1 if lines < LINES_MAX else 1)
+
+    async def sync(self, container_id: str) -> None:
+        """Wait until what was written of a container is on the disk. Raises OSError."""
+        await asyncio.to_thread(self._sync, self._path(container_id))
+
+    def remove(self, container_id: str) -> None:
+        """Delete a container's file. If that fails or is lost, the next worker finds that the runtime has no such
+        container.
+        """
+        self._written.pop(container_id, None)
+        try:
+            self._path(container_id).unlink(missing_ok=True)
+        except OSError as error:
+            log.warning("failed to delete a removed container's journal", container=container_id, reason=error)
+
+    def _path(self, container_id: str) -> Path:
+        return self.directory / f"{container_id}.log"
+
+    def _sync(self, path: Path) -> None:
+        _sync_file(path)
+        for directory in (self.directory, self.directory.parent, self.directory.parent.parent):
+            sync_directory(directory)
+
+    def _compact(self, path: Path, whole: _Line) -> None:
+        temporary = path.with_suffix(".new")
+        try:
+            temporary.unlink(missing_ok=True)
+            _append(temporary, whole)
+            _sync_file(temporary)
+            temporary.rename(path)
+        except OSError:
+            with suppress(OSError):
+                temporary.unlink()
+            raise
+
+
+def _append(path: Path, line: _Line) -> None:
+    with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        # The newline comes first, so that a line truncated by a full disk does not corrupt the next.
+        file.write(b"\n" + json.encode(line))
+
+
+def _sync_file(path: Path) -> None:
+    with path.open("rb") as file:
+        os.fdatasync(file.fileno())
+
+
+def _read(path: Path, lines: list[bytes]) -> ContainerRecord | None:
+    record: ContainerRecord | None = None
+    for text in filter(None, lines):
+        try:
+            if (version := json.decode(text, type=_Version).version) > VERSION:
+                log.error(
+                    "ignoring a container whose journal was written by a newer pyswarm", file=path, version=version
+                )
+                return None
+            line = json.decode(text, type=_Line)
+        except ValueError as error:
+            log.error("a line of the journal is damaged", file=path, error=error)
+            continue
+        if line.spec is not None:
+            record = ContainerRecord(path.stem, line.hostname, line.spec, line.standing)
+        elif record is not None:
+            record = ContainerRecord(record.id, record.hostname, record.spec, line.standing)
+    if not any(text.strip(b"\0") for text in lines):
+        path.unlink()  # a power cut came before its first line was on the disk
+    return record

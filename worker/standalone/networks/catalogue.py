@@ -1,0 +1,152 @@
+"""This node's local networks: `bridge`, `host`, `none`, and one file for each user-defined network.
+
+A network exists in the kernel only while it has containers; that is decided elsewhere.
+"""
+
+import asyncio
+import os
+from collections.abc import Iterable
+from ipaddress import IPv4Network, ip_address
+from pathlib import Path
+
+from msgspec import DecodeError, json
+from msgspec.structs import replace
+
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.common.pki.certificate_files import sync_directory
+from pyswarm.common.validation.network import validate_network
+from pyswarm.common.values.standalone_ids import STANDALONE_ID_CHARACTERS, built_in_id
+from pyswarm.common.values.subnets import AnySubnet, parse_subnet
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument
+from pyswarm.proto.model.networks import BRIDGE, HOST, MTU_OPTION, NONE, NetworkSpec, Subnet
+from pyswarm.proto.model.objects import Network
+from pyswarm.worker.network.host import ipam
+from pyswarm.worker.network.host.plan import BRIDGE as BRIDGE_LINK
+from pyswarm.worker.network.kernel.routes import routes
+from pyswarm.worker.standalone.networks.subnets import allocate_subnets
+
+log = get_logger(__name__)
+
+BINDING_OPTION = "com.docker.network.bridge.host_binding_ipv4"
+_ALWAYS_ON = ("com.docker.network.bridge.enable_icc", "com.docker.network.bridge.enable_ip_masquerade")
+
+_BUILT_IN = {
+    name: Network(built_in_id(name), spec=NetworkSpec(name, driver=driver))
+    for name, driver in ((BRIDGE, BRIDGE), (HOST, HOST), (NONE, "null"))
+}
+
+
+class Catalogue:
+    """`bridge_subnet` is from config.toml, if set. The caller creates and removes one network at a time."""
+
+    def __init__(self, directory: Path, bridge_subnet: str) -> None:
+        self._directory = directory
+        self._bridge_subnet = bridge_subnet
+        self._by_id = {network.id: network for network in (*_BUILT_IN.values(), *_read(directory))}
+        self._by_name = {network.spec.name.casefold(): network for network in self._by_id.values()}
+
+    def all(self) -> list[Network]:
+        """Return them by name, as they are shown."""
+        return [self.shown(network) for _, network in sorted(self._by_name.items())]
+
+    def shown(self, network: Network) -> Network:
+        """Return a network with its subnet: the kernel knows that of `bridge`."""
+        if network.spec.name != BRIDGE:
+            return network
+        subnet = self._subnet_of_bridge()
+        return replace(network, subnets=(Subnet(str(subnet), gateway=ipam.gateway_of(subnet)),))
+
+    def named(self, text: str) -> Network | None:
+        """Return the network with that id or name."""
+        return self._by_id.get(text) or self._by_name.get(text.casefold())
+
+    def find(self, text: str) -> Network | None:
+        """Like `named`, but also matches an id prefix. Raises InvalidArgument if several match."""
+        if (network := self.named(text)) is not None:
+            return network
+        matches = [network for id, network in self._by_id.items() if text and id.startswith(text)]
+        if len(matches) > 1:
+            raise InvalidArgument(
+                f"network {text} is ambiguous ({len(matches)} matches found based on ID prefix)",
+                remedy="Give more of its id, or its name.",
+            )
+        return matches[0] if matches else None
+
+    async def create(self, spec: NetworkSpec, of_cluster: Iterable[Network]) -> tuple[Network, list[str]]:
+        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, and as `allocate_subnets` does."""
+        spec = replace(spec, driver=spec.driver or BRIDGE)
+        _check(spec)
+        others = [*self.all(), *of_cluster]
+        if any(other.spec.name.casefold() == spec.name.casefold() for other in others):
+            raise AlreadyExists(
+                f"network with name {spec.name} already exists",
+                remedy=f"Choose another name, or remove it first: `pyswarm network rm {spec.name}`.",
+            )
+        taken: dict[AnySubnet, str] = {ipam.SUBNET6: BRIDGE}
+        taken |= {parse_subnet(each.subnet): other.spec.name for other in others for each in other.subnets}
+        id, now = os.urandom(STANDALONE_ID_CHARACTERS // 2).hex(), SYSTEM_CLOCK.now()
+        subnets = allocate_subnets(spec, id, taken=taken, routed=[route.network for route in routes()])
+        network = Network(id, created_at=now, updated_at=now, spec=spec, subnets=subnets)
+        await asyncio.to_thread(self._write, network)
+        self._by_id[id] = self._by_name[spec.name.casefold()] = network
+        ignored = sorted((spec.options.keys() - {MTU_OPTION, BINDING_OPTION, *_ALWAYS_ON}) | spec.ipam_options.keys())
+        warning = f"network {spec.name}: these options are kept, and have no effect: {', '.join(ignored)}"
+        return network, [warning] if ignored else []
+
+    async def remove(self, network: Network) -> None:
+        (self._directory / f"{network.id}.json").unlink(missing_ok=True)
+        del self._by_id[network.id], self._by_name[network.spec.name.casefold()]
+        await asyncio.to_thread(sync_directory, self._directory)
+
+    def _subnet_of_bridge(self) -> IPv4Network:
+        if self._bridge_subnet:
+            return IPv4Network(self._bridge_subnet)
+        present = routes()
+        own = next((route.network for route in present if route.link == BRIDGE_LINK), None)
+        return ipam.choose_subnet(own, [route.network for route in present])
+
+    def _write(self, network: Network) -> None:
+        self._directory.mkdir(parents=True, exist_ok=True)
+        temporary = self._directory / "network.new"
+        with temporary.open("wb") as file:
+            file.write(json.encode(network))
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.rename(self._directory / f"{network.id}.json")
+        for directory in (self._directory, self._directory.parent):
+            sync_directory(directory)
+
+
+def _check(spec: NetworkSpec) -> None:
+    if spec.driver != BRIDGE:
+        raise InvalidArgument(
+            f"the network driver {spec.driver!r} is not supported for a network of one node",
+            remedy="Use bridge, or overlay in a cluster.",
+        )
+    if spec.config_only or spec.config_from:
+        raise InvalidArgument(
+            "configuration networks are not supported for a network of one node",
+            remedy="Give subnets and options to the network itself.",
+        )
+    validate_network(spec)
+    for name in _ALWAYS_ON:
+        if spec.options.get(name, "true").lower() not in ("1", "t", "true"):
+            raise InvalidArgument(
+                f"the option {name}={spec.options[name]} is not supported",
+                remedy="Keep containers apart by networks of their own, and from the world by --internal.",
+            )
+    try:
+        ip_address(spec.options.get(BINDING_OPTION, "0.0.0.0"))
+    except ValueError as error:
+        raise InvalidArgument(f"the option {BINDING_OPTION}: {error}", remedy="Name one of this machine.") from error
+
+
+def _read(directory: Path) -> list[Network]:
+    networks = []
+    for file in sorted(directory.glob("*.json")):
+        try:
+            networks.append(json.decode(file.read_bytes(), type=Network))
+        except DecodeError as error:
+            log.error("a network's file is damaged: remove it, and create the network again", file=file, error=error)
+    return networks

@@ -1,0 +1,80 @@
+"""Describe the network links and ports of containers and tasks for clients (pure)."""
+
+from typing import TYPE_CHECKING
+
+from pyswarm.common.values.network_address import derive_ipv6
+from pyswarm.common.values.standalone_ids import built_in_id
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NONE
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.own_containers import OwnContainer, OwnEndpoint, OwnLink, PortBinding
+from pyswarm.worker.network.host.plan import hardware_address_of
+from pyswarm.worker.network.standalone.sandbox import Sandbox
+from pyswarm.worker.standalone.networks.ports import ANY
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.networks import Networks
+
+
+def on_network(
+    id: str, network: NetworkSettings, address: str, *, hardware_address: str = "", aliases: tuple[str, ...] = ()
+) -> OwnLink:
+    address6 = gateway6 = ""
+    if network.subnet6:
+        own, gateway6 = (
+            derive_ipv6(a, subnet=network.subnet, subnet6=network.subnet6) for a in (address, network.gateway)
+        )
+        address6 = f"{own}/{network.subnet6.partition('/')[2]}"
+    with_length = f"{address}/{network.subnet.partition('/')[2]}"
+    hardware_address = hardware_address or hardware_address_of(address)
+    return OwnLink(id, network.name, with_length, network.gateway, address6, gateway6, hardware_address, aliases)
+
+
+def on_bridge(id: str, network: "Networks") -> OwnLink:
+    if (endpoint := network.machine.bridge_address_of(id)) is None:
+        return OwnLink(built_in_id(BRIDGE), BRIDGE)
+    address, length, joining = endpoint
+    hardware_address = joining.hardware_address or hardware_address_of(address)
+    gateway = network.machine.gateway
+    return OwnLink(built_in_id(BRIDGE), BRIDGE, f"{address}/{length}", gateway, hardware_address=hardware_address)
+
+
+def tasks_of(network: "Networks") -> list[OwnContainer]:
+    """Return the links and ports of the tasks that have joined."""
+    tasks, views, published = [], network.views.networks, network.machine.published()
+    for id, request in network.requests.items():
+        links = tuple(
+            on_network(network_id, views[network_id].settings, address)
+            for network_id, address in network.addresses_of(id).items()
+            if network_id in views
+        )
+        if not request.addresses:
+            name = request.built_in or BRIDGE
+            links = (on_bridge(id, network) if name == BRIDGE else OwnLink(built_in_id(name), name), *links)
+        opened = published.get(id, ()) if request.built_in != NONE else ()
+        ports = tuple(PortBinding(protocol, inside, ANY, outside) for protocol, outside, inside in opened)
+        tasks.append(OwnContainer(id, links=links, ports=ports))
+    return tasks
+
+
+def link_of(id: str, endpoint: OwnEndpoint, known: Network | None, network: "Networks | None") -> OwnLink:
+    """Return a container's link on an endpoint's network, which is `known` if it is a local network."""
+    text, aliases = endpoint.network, endpoint.aliases
+    if network is not None and (sandbox := network.standalone.present.get(id)) is not None:
+        if text == BRIDGE and network.is_usable.is_set():
+            return on_bridge(id, network)
+        for attachment in sandbox.seats:
+            if text.casefold() in (attachment.network_id, attachment.network.name.casefold()):
+                own = attachment.hardware_address
+                return on_network(
+                    attachment.network_id, attachment.network, attachment.address, hardware_address=own, aliases=aliases
+                )
+    network_id, name = (known.id, known.spec.name) if known is not None else ("", text)
+    return OwnLink(network_id, name, hardware_address=endpoint.hardware_address, aliases=aliases)
+
+
+def networks_of(sandbox: Sandbox) -> list[tuple[str, str]]:
+    """Return id and name of each network that a container is on."""
+    built_in = BRIDGE if sandbox.is_on_bridge else sandbox.alone_on
+    attached = [(attachment.network_id, attachment.network.name) for attachment in sandbox.seats]
+    return [(built_in_id(built_in), built_in), *attached] if built_in in BUILT_IN else attached

@@ -1,0 +1,306 @@
+"""Network endpoints of standalone containers: check at create, join at each start, leave at each exit.
+
+Calls for one container are serialized. Managers are called outside the network lock, so that no container waits for
+another's response.
+"""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import BRIDGE, NONE, DataPath, NetworkSpec
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.own_containers import OwnContainer, OwnEndpoint, OwnLink, OwnSpec, PortBinding
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.worker.network.container_links import free_link
+from pyswarm.worker.network.host.joining import Joining
+from pyswarm.worker.network.periodic_repair import run_periodically
+from pyswarm.worker.network.standalone.sandbox import Sandbox, with_attachments
+from pyswarm.worker.standalone.networks import attachments as seating
+from pyswarm.worker.standalone.networks import describe, ports, validation
+from pyswarm.worker.standalone.networks.attachments import RequestedEndpoint
+from pyswarm.worker.standalone.networks.catalogue import Catalogue
+from pyswarm.worker.standalone.networks.cluster import ClusterNetworks
+from pyswarm.worker.standalone.networks.provider import NetworkProvider
+from pyswarm.worker.standalone.networks.starting import (
+    JoinResult,
+    PortAllocator,
+    joined_as,
+    no_network,
+    shared,
+    socket_into,
+    with_address,
+)
+from pyswarm.worker.standalone.networks.subnets import named_address
+from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
+from pyswarm.worker.standalone.shared_containers import joinable
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.networks import Networks
+
+__all__ = ["EmitEvent", "JoinResult", "StandaloneNetworks"]
+
+EmitEvent = Callable[[str, str, dict[str, str]], Awaitable[None]]
+"""Called with an event's action, its network's id, and its attributes."""
+
+RELEASE_SECONDS = 2.0
+
+
+class StandaloneNetworks:
+    """One per worker process. With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
+
+    def __init__(self, paths: NodePaths, settings: NodeSettings, *, tell: EmitEvent, is_in_cluster: bool) -> None:
+        self.catalogue = Catalogue(paths.local_networks, settings.subnet)
+        self.provider = NetworkProvider(paths, settings, is_in_cluster=is_in_cluster)
+        self.cluster: ClusterNetworks | None = None
+        self._emit = tell
+        self._ports = PortAllocator()
+        self._links: dict[str, tuple[Sandbox, OwnSpec, tuple[OwnLink, ...]]] = {}
+        """Cache of the links of joined containers, with their inputs: every container list needs them all."""
+
+    async def run(self) -> None:
+        """Maintain the network and release unused endpoints, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.provider.run(), name="own-network")
+            await run_periodically(
+                self._release_unused, seconds=RELEASE_SECONDS, at="containers' places in the cluster"
+            )
+
+    async def keep_only(self, running: Collection[str]) -> None:
+        """Release what the last worker allocated to containers that no longer run."""
+        if self.provider.has_sandbox_files:
+            async with self.provider.locked() as network:
+                ended = [id for id in network.standalone.present if id not in running]
+            for id in ended:
+                await self.leave(id)
+
+    async def enter_cluster(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
+        """Return the network for a cluster's agent, which starts and runs it but does not close it."""
+        network = await self.provider.enter_cluster(data_path)
+        self.cluster = ClusterNetworks(pool, network)
+        return network
+
+    async def leave_cluster(self) -> None:
+        """Go on without a cluster, once the agent has ended."""
+        self.cluster = None
+        await self.provider.leave_cluster()
+
+    async def close(self) -> None:
+        await self.provider.close()
+
+    # -- containers
+
+    async def check(self, spec: OwnSpec) -> OwnSpec:
+        """Return a new container's spec with normalized endpoints and ports. Raises if they are invalid."""
+        endpoints, names = validation.endpoints_of(spec), []
+        for endpoint in endpoints:
+            try:
+                is_shared = endpoint.network.startswith(OF_CONTAINER)
+                names.append(endpoint.network if is_shared else (await self._wanted(endpoint)).network.spec.name)
+            except NotFound as error:
+                # `docker run` takes any NotFound from a create to mean the image, and pulls it.
+                raise InvalidArgument(error.message, remedy=error.remedy) from error
+            validation.check_on_built_in(endpoint, names[-1])
+        validation.check_together(names)
+        ports.requested_ports(spec, ())
+        named = (replace(e, network=n) for e, n in zip(endpoints, names, strict=True))
+        return replace(spec, endpoints=tuple(named), ports=tuple(map(ports.checked, spec.ports)))
+
+    async def join(self, id: str, spec: OwnSpec, *, exposed: Iterable[str] = ()) -> JoinResult:
+        """Give a container that starts its namespace, links, names and ports; after a failure it has none."""
+        await self.leave(id)
+        if spec.endpoints and validation.is_alone(spec.endpoints[0].network):
+            return await self._join_alone(id, spec)
+        with self._joining(id):
+            wanted = [await self._attached(id, spec, await self._wanted(each)) for each in spec.endpoints]
+            async with self.provider.locked() as network:
+                wanted = [with_address(each, network, self.catalogue) for each in wanted]
+                present = network.standalone.present.values()
+                linked = tuple(each for w in wanted if w.is_bridge for each in seating.linked_by(w.endpoint, present))
+                chosen = await self._ports.allocate(spec, exposed, wanted, network)
+                created = await network.standalone.put(replace(seating.at_start(id, spec, wanted), ports=chosen))
+        for each in wanted:
+            await self.emit_event("connect", each.network, container=id)
+        return joined_as(created, network, linked=linked)
+
+    async def leave(self, id: str) -> None:
+        """Take all of it away; does nothing for a container that has nothing."""
+        if self.provider.is_settled and self._sandbox(id) is None:
+            return
+        async with self.provider.locked() as network:
+            sandbox = network.standalone.present.get(id)
+            await network.standalone.remove(id)
+            self._links.pop(id, None)
+        for network_id, name in describe.networks_of(sandbox) if sandbox is not None else ():
+            await self._left(id, network_id, name)
+
+    async def rename(self, id: str, spec: OwnSpec) -> None:
+        """Give a running container the DNS name in `spec` instead of its old one."""
+        if (sandbox := self._sandbox(id)) is None:
+            return
+        for attachment in sandbox.seats:
+            if not attachment.is_of_node and self.cluster is not None:
+                await self.cluster.attach(
+                    id, attachment.network_id, name=spec.name, aliases=attachment.aliases, address=attachment.address
+                )
+        async with self.provider.locked() as network:
+            await network.standalone.put(replace(network.standalone.present[id], name=spec.name))
+
+    async def connect(self, id: str, spec: OwnSpec, endpoint: OwnEndpoint) -> OwnSpec:
+        """Return the spec with one more endpoint, which a container that runs has at once."""
+        wanted = await self._wanted(validation.checked(endpoint))
+        name = wanted.network.spec.name
+        sandbox = self._sandbox(id)
+        seating.check_connectable(spec, self.links_of(id, spec), wanted, sandbox)
+        if sandbox is not None:
+            await self._connect(id, spec, wanted)
+        return replace(spec, endpoints=(*spec.endpoints, replace(wanted.endpoint, network=name)))
+
+    async def disconnect(self, id: str, spec: OwnSpec, text: str) -> OwnSpec:
+        """Return the spec without a network, which may be gone already. A container that runs loses its link."""
+        links = self.links_of(id, spec)
+        if (number := await self._index_of(text, links)) is None:
+            raise FailedPrecondition(
+                f"container {spec.name} is not connected to network {text}",
+                remedy=f"`pyswarm network inspect {text}` lists those that are.",
+            )
+        link = links[number]
+        if (sandbox := self._sandbox(id)) is not None:
+            if sandbox.alone_on not in ("", NONE):
+                raise FailedPrecondition(
+                    f"container cannot be disconnected from {sandbox.alone_on} network", remedy="Stop it first."
+                )
+            async with self.provider.locked() as network:
+                sandbox = network.standalone.present[id]
+                attachments = tuple(
+                    attachment for attachment in sandbox.seats if attachment.network_id != link.network_id
+                )
+                is_on_bridge = sandbox.is_on_bridge and link.network_name != BRIDGE
+                await network.standalone.put(
+                    with_attachments(replace(sandbox, alone_on=""), attachments, is_on_bridge=is_on_bridge)
+                )
+            await self._left(id, link.network_id, link.network_name)
+        return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
+
+    async def probe_socket(self, id: str) -> tuple[str, socket.socket]:
+        """Return the address for a container's health probes, and a TCP socket that reaches it."""
+        async with self.provider.locked() as network:
+            return await socket_into(shared(id, joinable(network)), network)
+
+    # -- queries
+
+    def links_of(self, id: str, spec: OwnSpec) -> tuple[OwnLink, ...]:
+        """Return a link for each endpoint; none for one that shares another's namespace."""
+        network, sandbox = self.provider.current, self._sandbox(id)
+        if (known := self._links.get(id)) is not None and known[0] is sandbox and known[1] is spec:
+            return known[2]
+        endpoints = (each for each in spec.endpoints if not each.network.startswith(OF_CONTAINER))
+        links = tuple(describe.link_of(id, e, self.catalogue.named(e.network), network) for e in endpoints)
+        if sandbox is not None and network is not None and network.is_usable.is_set():
+            self._links[id] = sandbox, spec, links
+        return links
+
+    def sources_of(self, id: str, spec: OwnSpec) -> tuple[object, ...]:
+        """Return the inputs of `links_of` and `ports_of` besides the spec, as a cheap cache key."""
+        network, named = self.provider.current, [self.catalogue.named(each.network) for each in spec.endpoints]
+        if network is None or (sandbox := network.standalone.present.get(id)) is None:
+            return (named,)
+        return named, network, sandbox, network.is_usable.is_set()
+
+    def ports_of(self, id: str) -> tuple[PortBinding, ...]:
+        sandbox = self._sandbox(id)
+        return sandbox.open_ports if sandbox is not None else ()
+
+    def tasks(self) -> list[OwnContainer]:
+        network = self.provider.current
+        return describe.tasks_of(network) if network is not None and network.is_usable.is_set() else []
+
+    def used_ids(self) -> set[str]:
+        """Return the ids of the networks that standalone containers run on."""
+        present = self.provider.current.standalone.present.values() if self.provider.current is not None else ()
+        return {id for sandbox in present for id, _ in describe.networks_of(sandbox)}
+
+    async def emit_event(self, action: str, network: Network, **more: str) -> None:
+        await self._emit(
+            action, network.id, {"name": network.spec.name, "type": network.spec.driver or "overlay", **more}
+        )
+
+    # -- steps
+
+    def _sandbox(self, id: str) -> Sandbox | None:
+        return self.provider.current.standalone.present.get(id) if self.provider.current is not None else None
+
+    def _joining(self, id: str) -> AbstractContextManager[None]:
+        return self.cluster.joining(id) if self.cluster is not None else nullcontext()
+
+    async def _wanted(self, endpoint: OwnEndpoint) -> RequestedEndpoint:
+        network = self.catalogue.named(endpoint.network)
+        if network is None and self.cluster is not None:
+            network = await self.cluster.find(endpoint.network)
+        if (network := network or self.catalogue.find(endpoint.network)) is None:
+            raise no_network(endpoint.network, is_in_cluster=self.cluster is not None)
+        return RequestedEndpoint(endpoint, network, named_address(network, endpoint) if network.subnets else "")
+
+    async def _index_of(self, text: str, links: Sequence[OwnLink]) -> int | None:
+        """Return which link is on the network that `text` names, None if none is. Raises NotFound."""
+        if (number := seating.link_index(links, "", text)) is not None:
+            return number
+        if (network := self.catalogue.find(text)) is None:
+            if (number := seating.link_index(links, text, text)) is not None:
+                return number
+            # A stopped container knows a network of the cluster by name only.
+            if self.cluster is None or (network := await self.cluster.find(text)) is None:
+                raise no_network(text)
+        return seating.link_index(links, network.id, network.spec.name)
+
+    async def _attached(self, id: str, spec: OwnSpec, wanted: RequestedEndpoint) -> RequestedEndpoint:
+        if is_standalone_id(wanted.network.id):
+            return wanted
+        if self.cluster is None:
+            raise no_network(wanted.endpoint.network)
+        aliases = seating.names_of(spec, wanted.endpoint)
+        address = await self.cluster.attach(
+            id, wanted.network.id, name=spec.name, aliases=aliases, address=wanted.address
+        )
+        return wanted._replace(address=address)
+
+    async def _join_alone(self, id: str, spec: OwnSpec) -> JoinResult:
+        text = spec.endpoints[0].network
+        async with self.provider.locked() as network:
+            if text.startswith(OF_CONTAINER):
+                other = shared(text, joinable(network))
+                await network.standalone.put(Sandbox(id, spec.name, alone_on=OF_CONTAINER + other.id))
+                return replace(joined_as(other, network), shares_with=other.id)
+            created = await network.standalone.put(Sandbox(id, spec.name, alone_on=text, joining=Joining(link="")))
+        await self.emit_event("connect", (await self._wanted(spec.endpoints[0])).network, container=id)
+        return joined_as(created, network)
+
+    async def _connect(self, id: str, spec: OwnSpec, wanted: RequestedEndpoint) -> None:
+        with self._joining(id):
+            wanted = await self._attached(id, spec, wanted)
+            async with self.provider.locked() as network:
+                sandbox = network.standalone.present[id]
+                attachments, is_on_bridge = sandbox.seats, sandbox.is_on_bridge or wanted.is_bridge
+                if not wanted.is_bridge:
+                    link = free_link([sandbox.joining.link, *(attachment.link for attachment in attachments)])
+                    attachments += (seating.attachment_of(spec, with_address(wanted, network, self.catalogue), link),)
+                await network.standalone.put(with_attachments(sandbox, attachments, is_on_bridge=is_on_bridge))
+        await self.emit_event("connect", wanted.network, container=id)
+
+    async def _left(self, id: str, network_id: str, name: str) -> None:
+        if not is_standalone_id(network_id) and self.cluster is not None:
+            await self.cluster.release(id, network_id)
+        network = self.catalogue.named(network_id) or Network(network_id, spec=NetworkSpec(name))
+        await self.emit_event("disconnect", network, container=id)
+
+    async def _release_unused(self) -> None:
+        if self.cluster is not None:
+            await self.cluster.release_unused()

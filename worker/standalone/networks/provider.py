@@ -1,0 +1,133 @@
+"""Provide the node's `Networks`, with or without a cluster, to one caller at a time.
+
+In a cluster the agent starts and runs it. Otherwise it is created when a container needs it, and maintained by `run`.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from pyswarm.common.node_config.schema import NodeSettings
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.paths import NodePaths
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.networks import Networks
+
+READY_SECONDS = 60.0
+"""How long a container waits for the agent to start the network, or to have left the cluster."""
+
+
+class NetworkProvider:
+    def __init__(self, paths: NodePaths, settings: NodeSettings, *, is_in_cluster: bool) -> None:
+        self._paths = paths
+        self._settings = settings
+        self._is_in_cluster = is_in_cluster
+        self.current: Networks | None = None
+        self._changing = asyncio.Lock()
+        self._is_usable = asyncio.Event()
+        """Shared by successive networks, because the one that a caller waits for may be replaced."""
+        self._waiting = 0
+        self._run_task: asyncio.Task[None] | None = None
+        self._to_run: asyncio.Queue[Networks] = asyncio.Queue(maxsize=1)
+
+    @property
+    def has_sandbox_files(self) -> bool:
+        """Whether there are files of containers that hold network resources."""
+        return any(self._paths.own_networks.glob("*.json"))
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether `current` knows all containers that hold network resources, or there are none."""
+        return self.current is not None or not self.has_sandbox_files
+
+    async def run(self) -> None:
+        """Maintain the network of a node without a cluster, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                network = await self._to_run.get()
+                self._run_task = group.create_task(network.run(), name="keep-own-network")
+
+    @asynccontextmanager
+    async def locked(self) -> AsyncIterator["Networks"]:
+        """Yield the network once it is started, to one caller at a time. Raises Unavailable."""
+        try:
+            async with asyncio.timeout(READY_SECONDS):
+                network = await self._acquire()
+        except TimeoutError as error:
+            raise Unavailable("the node's network is not ready", remedy="See the worker's log.") from error
+        try:
+            yield network
+        finally:
+            network.standalone_lock.release()
+
+    async def enter_cluster(self, data_path: DataPath) -> "Networks":
+        """Return the network of a cluster's node, which its agent starts."""
+        async with self._changing:
+            await self._close()
+            self._is_in_cluster = True
+            self.current = self._create(data_path)
+            return self.current
+
+    async def leave_cluster(self) -> None:
+        """Go on without a cluster, once the agent has ended."""
+        async with self._changing:
+            is_needed = self.current is not None and bool(self.current.standalone.present)
+            await self._close()
+            self._is_in_cluster = False
+            if is_needed or self._waiting:
+                await self._start_without_cluster()
+
+    async def close(self) -> None:
+        async with self._changing:
+            await self._close()
+
+    async def _acquire(self) -> "Networks":
+        while True:
+            async with self._changing:
+                if self.current is None and not self._is_in_cluster:
+                    await self._start_without_cluster()
+                network = self.current
+            if network is None or not network.is_usable.is_set():
+                self._waiting += 1
+                try:
+                    await self._is_usable.wait()
+                finally:
+                    self._waiting -= 1
+                continue
+            await network.standalone_lock.acquire()
+            if network is self.current and network.is_usable.is_set():
+                return network
+            network.standalone_lock.release()
+
+    def _create(self, data_path: DataPath) -> "Networks":
+        from pyswarm.worker.network.networks import Networks  # a node without containers pays nothing
+
+        return Networks(
+            self._paths, self._settings, data_path, is_in_cluster=self._is_in_cluster, is_usable=self._is_usable
+        )
+
+    async def _start_without_cluster(self) -> None:
+        network = self._create(DataPath())
+        try:
+            await network.start({})
+        except BaseException:
+            await network.close()
+            raise
+        self.current = network
+        self._to_run.put_nowait(network)
+
+    async def _close(self) -> None:
+        if (network := self.current) is None:
+            return
+        async with network.standalone_lock:
+            network.is_usable.clear()
+            if not self._to_run.empty():
+                self._to_run.get_nowait()
+            if self._run_task is not None:
+                self._run_task.cancel()
+                await asyncio.wait({self._run_task})
+            self.current = self._run_task = None
+            await network.close()

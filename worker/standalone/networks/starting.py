@@ -1,0 +1,120 @@
+"""Allocate what a starting container gets under the network lock: addresses, ports, or another container's
+namespace.
+"""
+
+import asyncio
+import socket
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from pyswarm.common.values.standalone_ids import is_standalone_id
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.own_containers import OwnSpec, PortBinding
+from pyswarm.worker.network.kernel import namespaces
+from pyswarm.worker.network.standalone.sandbox import Sandbox
+from pyswarm.worker.standalone.networks import ports
+from pyswarm.worker.standalone.networks.attachments import Linked, RequestedEndpoint, find_running
+from pyswarm.worker.standalone.networks.catalogue import BINDING_OPTION, Catalogue
+from pyswarm.worker.standalone.networks.subnets import address_on
+from pyswarm.worker.standalone.networks.validation import OF_CONTAINER
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.networks import Networks
+
+_LOOPBACK = "127.0.0.1"
+
+
+class JoinResult(Struct, frozen=True):
+    """As `networks.Joined`. It `shares_with` the container of "container:X"."""
+
+    namespace: str
+    address: str = ""
+    gateway: str = ""
+    has_names: bool = False
+    linked: tuple[Linked, ...] = ()
+    shares_with: str = ""
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """Return "name:address" for its links."""
+        return tuple(line for each in self.linked for line in each.hosts)
+
+
+def joined_as(sandbox: Sandbox, network: "Networks", *, linked: tuple[Linked, ...] = ()) -> JoinResult:
+    if sandbox.alone_on == HOST:
+        return JoinResult(HOST, gateway=_LOOPBACK)
+    address = sandbox.seats[0].address if sandbox.seats and sandbox.has_names else sandbox.address
+    # One that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
+    gateway = sandbox.gateway or ("" if sandbox.alone_on else network.machine.gateway)
+    return JoinResult(str(network.machine.namespace_of(sandbox.id)), address, gateway, sandbox.has_names, linked)
+
+
+async def socket_into(sandbox: Sandbox, network: "Networks") -> tuple[str, socket.socket]:
+    """Return a container's first address, and a TCP socket in its namespace."""
+    namespace = joined_as(sandbox, network).namespace
+    if namespace == HOST:
+        return _LOOPBACK, socket.socket()
+    sock = await asyncio.to_thread(namespaces.within, Path(namespace), socket.socket)
+    return sandbox.seats[0].address if sandbox.seats else sandbox.address or _LOOPBACK, sock
+
+
+def with_address(wanted: RequestedEndpoint, network: "Networks", catalogue: Catalogue) -> RequestedEndpoint:
+    """Return an endpoint with an address on a network of this node. Raises NotFound, and as `address_on` does."""
+    if wanted.is_bridge or not is_standalone_id(wanted.network.id):
+        return wanted
+    if catalogue.named(wanted.network.id) is None:
+        raise no_network(wanted.endpoint.network)
+    view = network.views.networks.get(wanted.network.id)
+    return wanted._replace(address=address_on(wanted.network, wanted.endpoint, view.endpoints if view else ()))
+
+
+def no_network(text: str, *, is_in_cluster: bool = False) -> NotFound:
+    """Managers do not reveal to a node whether a network exists that it may not join."""
+    doubt = ", or it is not manually attachable" if is_in_cluster else ""
+    return NotFound(f"network {text} not found{doubt}", remedy="`pyswarm network ls` lists those that there are.")
+
+
+def shared(text: str, present: Iterable[Sandbox]) -> Sandbox:
+    """Return the container whose namespace "container:NAME" means. Raises FailedPrecondition."""
+    name = text.removeprefix(OF_CONTAINER)
+    other = find_running(name, present)
+    if other is not None and other.alone_on.startswith(OF_CONTAINER):
+        other = find_running(other.alone_on.removeprefix(OF_CONTAINER), present)
+    if other is None:
+        raise FailedPrecondition(
+            f"cannot join network of a non running container: {name}", remedy="Start that one first."
+        )
+    return other
+
+
+class PortAllocator:
+    def __init__(self) -> None:
+        self._next_free = ports.FREE_PORTS.start
+
+    async def allocate(
+        self, spec: OwnSpec, exposed: Iterable[str], wanted: Sequence[RequestedEndpoint], network: "Networks"
+    ) -> tuple[PortBinding, ...]:
+        """Return the ports of a container that starts. Raises as `PortChooser.choose` does."""
+        if not (requested := ports.requested_ports(spec, exposed)):
+            return ()
+        from pyswarm.worker.network.host.listeners import why_not_bound  # late, as `Networks`
+
+        chooser = ports.PortChooser(_taken(network), why_not_bound, next_free=self._next_free)
+        default_address = wanted[0].network.spec.options.get(BINDING_OPTION, "") if wanted else ""
+        default_address = ports.checked(PortBinding(target_port=1, host_address=default_address)).host_address
+        has_ipv6 = any(len(each.network.subnets) > 1 for each in wanted)
+        chosen = await asyncio.to_thread(chooser.choose, requested, default_address=default_address, has_ipv6=has_ipv6)
+        self._next_free = chooser.next_free
+        return chosen
+
+
+def _taken(network: "Networks") -> Iterator[tuple[str, str, int]]:
+    for sandbox in network.standalone.present.values():
+        yield from ((port.protocol, port.host_address, port.host_port) for port in sandbox.ports)
+    of_tasks = [port for opened in network.machine.published().values() for port in opened]
+    for protocol, number, _ in (*of_tasks, *network.views.mesh.shares):
+        yield from ((protocol, address, number) for address in (ports.ANY, ports.ANY6))

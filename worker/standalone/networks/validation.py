@@ -1,0 +1,116 @@
+"""Validate and normalize the endpoints in a container's spec, without looking up their networks (pure)."""
+
+import re
+from collections.abc import Sequence
+from ipaddress import ip_address
+
+from msgspec.structs import replace
+
+from pyswarm.common.validation.network_attachments import alias_problems
+from pyswarm.common.validation.problems import raise_if_any
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE
+from pyswarm.proto.model.own_containers import OwnEndpoint, OwnSpec
+
+OF_CONTAINER = "container:"
+NETWORKS_MAX = 64
+
+_HARDWARE_ADDRESS = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
+
+
+def is_alone(network: str) -> bool:
+    """Whether a container on that network can be on no other."""
+    return network in (HOST, NONE) or network.startswith(OF_CONTAINER)
+
+
+def endpoints_of(spec: OwnSpec) -> tuple[OwnEndpoint, ...]:
+    """Return the normalized endpoints of a new container. Raises InvalidArgument."""
+    endpoints = tuple(map(checked, spec.endpoints or (OwnEndpoint(),)))
+    if len(endpoints) > NETWORKS_MAX:
+        raise InvalidArgument(f"the container is on {len(endpoints)} networks", remedy=f"Name {NETWORKS_MAX} at most.")
+    if endpoints[0].network.startswith(OF_CONTAINER) and (spec.ports or spec.publish_all):
+        raise InvalidArgument(
+            "conflicting options: port publishing and the container type network mode",
+            remedy="Publish the ports of the container whose network it shares.",
+        )
+    return endpoints
+
+
+def check_together(names: Sequence[str]) -> None:
+    """Raise InvalidArgument unless one container can be on all these networks."""
+    if len(names) > 1 and (alone := next(filter(is_alone, names), "")):
+        raise InvalidArgument(
+            f"container cannot be connected to multiple networks with one of them being {alone}",
+            remedy="Name that one alone.",
+        )
+    if twice := next((name for name in names if names.count(name) > 1), ""):
+        raise InvalidArgument(f"network {twice} is specified multiple times", remedy="Name it once.")
+
+
+def checked(endpoint: OwnEndpoint) -> OwnEndpoint:
+    """Return a normalized endpoint. Raises InvalidArgument."""
+    if endpoint.network == OF_CONTAINER:
+        raise InvalidArgument(
+            "invalid container format container:<name|id>", remedy="Name a container behind the colon."
+        )
+    if endpoint.options:
+        raise InvalidArgument(
+            f"the driver options of an endpoint are not supported: {', '.join(sorted(endpoint.options))}",
+            remedy="Leave them out.",
+        )
+    raise_if_any("container", alias_problems(endpoint.aliases))
+    raise_if_any("link", alias_problems([name for link in links_of(endpoint) for name in link]))
+    return replace(
+        endpoint,
+        network=BRIDGE if endpoint.network in ("", "default") else endpoint.network,
+        aliases=tuple(dict.fromkeys(endpoint.aliases)),
+        address=_address(endpoint.address, 4),
+        address6=_address(endpoint.address6, 6),
+        hardware_address=_hardware_address(endpoint.hardware_address),
+    )
+
+
+def check_on_built_in(endpoint: OwnEndpoint, name: str) -> None:
+    """Raise InvalidArgument for options that only a user-defined network supports."""
+    if name not in BUILT_IN and not is_alone(name):
+        return
+    remedy = "Make one: `pyswarm network create NAME`."
+    if endpoint.address or endpoint.address6:
+        raise InvalidArgument("user specified IP address is supported on user defined networks only", remedy=remedy)
+    if endpoint.aliases:
+        raise InvalidArgument(
+            "network-scoped alias is supported only for containers in user defined networks", remedy=remedy
+        )
+    if name != BRIDGE and (endpoint.links or endpoint.hardware_address):
+        raise InvalidArgument(
+            f"conflicting options: network {name} goes with neither links nor a mac-address", remedy="Leave them out."
+        )
+
+
+def links_of(endpoint: OwnEndpoint) -> tuple[tuple[str, str], ...]:
+    """Return (alias, name) of each link. Docker's inspect writes one as "/name:/container/alias"."""
+    parts = (link.partition(":") for link in endpoint.links)
+    return tuple(((alias or name).rpartition("/")[2], name.removeprefix("/")) for name, _, alias in parts)
+
+
+def _address(text: str, version: int) -> str:
+    if not text:
+        return ""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        address = None
+    if address is None or address.version != version or "%" in text:
+        raise InvalidArgument(f"invalid IPv{version} address: {text}", remedy="Write it without a prefix's length.")
+    return str(address)
+
+
+def _hardware_address(text: str) -> str:
+    normalized = text.lower().replace("-", ":")
+    if text and (
+        not _HARDWARE_ADDRESS.fullmatch(normalized) or int(normalized[:2], 16) & 1 or not normalized.strip("0:")
+    ):
+        raise InvalidArgument(
+            f"invalid MAC address {text}", remedy="Give six bytes, the first of them even, as 02:42:ac:11:00:02."
+        )
+    return normalized

@@ -1,0 +1,150 @@
+"""The `Local` gRPC servicer on the worker's socket. A call runs to completion even if its caller disconnects."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from pyswarm.proto.codec.messages import check_understood, from_message, to_message
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.own_containers import OwnContainer, OwnRestart, OwnSpec
+from pyswarm.proto.model.resources import Resources
+from pyswarm.proto.v1 import local_pb2 as pb
+from pyswarm.proto.v1 import local_pb2_grpc
+from pyswarm.worker.standalone.containers import Containers
+from pyswarm.worker.standalone.lifecycle import Phase
+from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
+from pyswarm.worker.standalone.table import Entry, Table
+
+T = TypeVar("T")
+
+
+class LocalServicer(local_pb2_grpc.LocalServicer):
+    """`tasks` owns the work of all calls."""
+
+    def __init__(
+        self, table: Table, containers: Containers, networks: StandaloneNetworks, tasks: asyncio.TaskGroup
+    ) -> None:
+        self._table, self._containers, self._networks, self._tasks = table, containers, networks, tasks
+        self._listed: dict[bool, dict[str, tuple[object, bytes]]] = {False: {}, True: {}}
+        """Cache of the last list, with and without `as_sent`: each encoded record with the inputs it was built from."""
+
+    async def CreateOwnContainer(
+        self, request: pb.CreateOwnContainerRequest, context: Any
+    ) -> pb.CreateOwnContainerResponse:
+        check_understood(request)
+        entry = await self._run_to_completion(self._containers.create(from_message(request.spec, OwnSpec)))
+        return pb.CreateOwnContainerResponse(container=to_message(self._describe(entry), pb.OwnContainer))
+
+    async def StartOwnContainer(self, request: pb.OwnContainerName, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        return pb.OwnChange(id=entry.id, nothing_to_do=not await self._run_to_completion(self._containers.start(entry)))
+
+    async def StopOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        is_done = await self._run_to_completion(self._containers.stop(entry, _grace_of(request), request.signal))
+        return pb.OwnChange(id=entry.id, nothing_to_do=not is_done)
+
+    async def RestartOwnContainer(self, request: pb.StopOwnContainerRequest, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        await self._run_to_completion(self._containers.restart(entry, _grace_of(request), request.signal))
+        return pb.OwnChange(id=entry.id)
+
+    async def KillOwnContainer(self, request: pb.KillOwnContainerRequest, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        await self._run_to_completion(self._containers.kill(entry, request.signal))
+        return pb.OwnChange(id=entry.id)
+
+    async def RenameOwnContainer(self, request: pb.RenameOwnContainerRequest, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        await self._run_to_completion(self._containers.rename(entry, request.name))
+        return pb.OwnChange(id=entry.id)
+
+    async def UpdateOwnContainer(self, request: pb.UpdateOwnContainerRequest, context: Any) -> pb.OwnChange:
+        check_understood(request)
+        entry = self._table.find(request.container)
+        limits, tuning = from_message(request.limits, Resources), from_message(request.tuning, Tuning)
+        restart = from_message(request.restart, OwnRestart)
+        await self._run_to_completion(
+            self._containers.update(entry, limits, tuning, restart, without_swap=request.without_swap)
+        )
+        return pb.OwnChange(id=entry.id)
+
+    async def RemoveOwnContainer(self, request: pb.RemoveOwnContainerRequest, context: Any) -> pb.OwnChange:
+        entry = self._table.find(request.container)
+        await self._run_to_completion(
+            self._containers.remove(entry, force=request.force, with_volumes=request.with_volumes)
+        )
+        return pb.OwnChange(id=entry.id)
+
+    async def GetOwnContainer(self, request: pb.OwnContainerName, context: Any) -> pb.OwnContainer:
+        return to_message(self._describe(self._table.find(request.container)), pb.OwnContainer)
+
+    async def ListOwnContainers(
+        self, request: pb.ListOwnContainersRequest, context: Any
+    ) -> pb.ListOwnContainersResponse:
+        response = pb.ListOwnContainersResponse(tasks=[to_message(t, pb.OwnContainer) for t in self._networks.tasks()])
+        before = self._listed[request.without_as_sent]
+        now: dict[str, tuple[object, bytes]] = {}
+        for entry in self._table:
+            sources = entry.record, entry.is_restarting, self._networks.sources_of(entry.id, entry.spec)
+            known, encoded = before.get(entry.id, (None, b""))
+            if known != sources:
+                described = self._describe(entry)
+                sent = (
+                    replace(described, spec=replace(described.spec, as_sent=""))
+                    if request.without_as_sent
+                    else described
+                )
+                encoded = to_message(sent, pb.OwnContainer).SerializeToString()
+            now[entry.id] = (sources, encoded)
+            response.containers.add().MergeFromString(encoded)
+        self._listed[request.without_as_sent] = now
+        return response
+
+    async def WaitOwnContainer(self, request: pb.WaitOwnContainerRequest, context: Any) -> AsyncIterator[pb.OwnEnd]:
+        entry = self._table.find(request.container)
+        async with self._containers.waiting(entry, request.condition or "not-running") as end:
+            yield pb.OwnEnd()
+            exit_code = await end
+        yield pb.OwnEnd(has_ended=True, exit_code=exit_code)
+
+    async def change(self, container: str, do: Callable[[str, OwnSpec], Awaitable[OwnSpec]]) -> str:
+        """For `LocalNetworks`: see `Containers.change`."""
+        return await self._run_to_completion(self._containers.change(container, do))
+
+    def _describe(self, entry: Entry) -> OwnContainer:
+        state = entry.state
+        return OwnContainer(
+            id=entry.id,
+            spec=entry.spec,
+            links=self._networks.links_of(entry.id, entry.spec),
+            ports=self._networks.ports_of(entry.id),
+            restart_count=state.restart_count,
+            is_restarting=entry.is_restarting,
+            is_removing=state.phase is Phase.REMOVING,
+        )
+
+    async def _run_to_completion(self, work: Coroutine[Any, Any, T]) -> T:
+        outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        async def to_its_end() -> None:
+            try:
+                result = await work
+                if not outcome.done():
+                    outcome.set_result(result)
+            except Exception as error:  # noqa: BLE001 - raised again to the caller, if it is still there
+                if not outcome.done():
+                    outcome.set_exception(error)
+            finally:
+                if not outcome.done():
+                    outcome.set_exception(Unavailable("the worker ends", remedy="Try again when it is back."))
+
+        self._tasks.create_task(to_its_end(), name="own-call")
+        return await outcome
+
+
+def _grace_of(request: pb.StopOwnContainerRequest) -> float | None:
+    return request.grace_seconds if request.HasField("grace_seconds") else None

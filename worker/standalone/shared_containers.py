@@ -1,0 +1,55 @@
+"""The containers whose namespaces or volumes a standalone container shares: other standalone ones, or tasks'."""
+
+import socket
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.reference_resolution import container_candidate, resolve
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.own_containers import OwnSpec
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.network.standalone.sandbox import Sandbox
+from pyswarm.worker.standalone import config
+
+if TYPE_CHECKING:
+    from pyswarm.worker.network.networks import Networks
+
+
+def shares_anything(spec: OwnSpec) -> bool:
+    return config.with_ids(spec, lambda reference: f"/{reference}") != spec
+
+
+def resolve_shared(spec: OwnSpec, containers: Sequence[pb.Container]) -> tuple[OwnSpec, str]:
+    """Return the spec with ids for names, and the hostname that goes with a shared network. Raises InvalidArgument."""
+    candidates = [container_candidate(container, hostname=socket.gethostname()) for container in containers]
+
+    def id_of(reference: str) -> str:
+        match = resolve(reference, candidates)
+        if match is None:
+            # Not NotFound: `docker run` would take that to mean the image, and pull it.
+            raise InvalidArgument(
+                f"No such container: {reference}",
+                remedy="It must be on this node: `pyswarm service ps SERVICE` shows where a task runs.",
+            )
+        return match.id
+
+    spec = config.with_ids(spec, id_of)
+    owner = next((each.config for each in containers if each.id == config.network_owner(spec)), pb.ContainerConfig())
+    if owner.network_namespace == HOST and not owner.restartable:
+        # The node's network keeps no record of a task that is on the host's.
+        spec = replace(spec, endpoints=(replace(spec.endpoints[0], network=HOST),))
+    return spec, owner.hostname
+
+
+def joinable(network: "Networks") -> list[Sandbox]:
+    """Return the containers whose network namespace `--network container:` can join."""
+    sandboxes = list(network.standalone.present.values())
+    for task_id, request in network.requests.items():
+        on_bridge = network.machine.bridge_address_of(task_id)
+        address = request.addresses[0].address if request.addresses else on_bridge[0] if on_bridge else ""
+        gateway = network.machine.gateway if on_bridge else ""
+        sandboxes.append(Sandbox(task_id, task_id, address=address, gateway=gateway, has_names=bool(request.addresses)))
+    return sandboxes

@@ -1,0 +1,152 @@
+"""The index of this node's standalone containers by id and name, backed by the journal."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from pyswarm.common.log import get_logger
+from pyswarm.common.rules.reference_resolution import (
+    Candidate,
+    resolve,
+)
+from pyswarm.proto.errors import MAKE_ROOM, AlreadyExists, NotFound, ResourceExhausted
+from pyswarm.proto.model.own_containers import OwnSpec
+from pyswarm.worker.standalone.journal import ContainerRecord, Journal
+from pyswarm.worker.standalone.lifecycle import LifecycleState, ObservedState, Phase, has_policy
+
+log = get_logger(__name__)
+
+
+@dataclass(eq=False, slots=True)
+class Entry:
+    """One container. Hold its `lock` to change it, or to call the runtime or the network about it."""
+
+    record: ContainerRecord
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    observed: ObservedState = field(default_factory=ObservedState)
+    news: ObservedState | None = None
+    """The latest event from the runtime's watch. It may be older than `observed`, which may come from a response."""
+    is_stale: bool = True
+    """`observed` may be out of date: the runtime has to be queried."""
+    may_be_starting: bool = True
+    """The runtime may be executing a start whose response is lost: the last worker's, or one that timed out."""
+    is_created: bool = True
+    is_lost: bool = False
+    """The runtime does not have it any more."""
+    is_gone: bool = False
+    is_due: bool = False
+    """A reconciliation is scheduled."""
+    is_started_by_policy: bool = False
+    """A start by the restart policy is in progress."""
+    pending_restarts: int = 0
+    timer: asyncio.TimerHandle | None = None
+    exits: set[asyncio.Future[int]] = field(default_factory=set)
+    removals: set[asyncio.Future[int]] = field(default_factory=set)
+    """Callers waiting for its next exit, and for its removal; they get its exit code."""
+
+    @property
+    def id(self) -> str:
+        return self.record.id
+
+    @property
+    def spec(self) -> OwnSpec:
+        return self.record.spec
+
+    @property
+    def state(self) -> LifecycleState:
+        return self.record.standing
+
+    @property
+    def is_restarting(self) -> bool:
+        """True until it runs again: a client that saw `exited` in between would assume that it will not be
+        restarted.
+        """
+        return self.state.phase is Phase.WAITING or self.is_started_by_policy
+
+
+class Table:
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self.by_id = {record.id: Entry(record) for record in journal.load()}
+        self.by_name = {entry.spec.name: entry for entry in self.by_id.values()}
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter([entry for entry in self.by_id.values() if entry.is_created])
+
+    def find(self, container: str) -> Entry:
+        """Return the container with this id, else with this name, else with this id prefix."""
+        entry = self.by_id.get(container) or self.by_name.get(container.removeprefix("/"))
+        if entry is None:
+            match = resolve(container, [Candidate(id, each.spec.name) for id, each in self.by_id.items()])
+            entry = self.by_id[match.id] if match else None
+        if entry is None or not entry.is_created:
+            raise not_found(container)
+        return entry
+
+    def add(self, record: ContainerRecord) -> Entry:
+        """Add a container that is about to be created, and reserve its name. Raises AlreadyExists."""
+        entry = Entry(record, is_stale=False, may_be_starting=False, is_created=False)
+        self.hold_name(entry, record.spec.name)
+        self.by_id[record.id] = entry
+        return entry
+
+    def hold_name(self, entry: Entry, name: str) -> None:
+        if (other := self.by_name.get(name)) is not None:
+            raise AlreadyExists(
+                f'Conflict. The container name "/{name}" is already in use by container "{other.id}". '
+                "You have to remove (or rename) that container to be able to reuse that name.",
+                remedy="",
+            )
+        self.by_name[name] = entry
+
+    def free_name(self, entry: Entry, name: str) -> None:
+        if self.by_name.get(name) is entry:
+            del self.by_name[name]
+
+    def drop(self, entry: Entry) -> None:
+        entry.is_gone = True
+        del self.by_id[entry.id]
+        self.free_name(entry, entry.spec.name)
+        self._journal.remove(entry.id)
+
+    async def store(self, entry: Entry, spec: OwnSpec) -> None:
+        """Persist a new spec, and sync it unless the container has `auto_remove`. Raises ResourceExhausted."""
+        record = replace(entry.record, spec=spec)
+        try:
+            self._journal.write(record)
+            entry.record = record
+            if not spec.auto_remove:
+                await self._journal.sync(entry.id)
+        except OSError as error:
+            raise ResourceExhausted(
+                f"container {spec.name} cannot be remembered in {self._journal.directory}: {error.strerror}",
+                remedy=MAKE_ROOM,
+            ) from error
+
+    def set_state(self, entry: Entry, state: LifecycleState) -> None:
+        """Set a container's state even if the write fails: on a full disk it must still be stopped and removed."""
+        if state != entry.state:
+            entry.record = replace(entry.record, standing=state)
+            try:
+                self._journal.write(entry.record)
+            except OSError as error:
+                log.warning("failed to write container state to the journal", container=entry.id, reason=error)
+
+    async def set_state_durably(self, entry: Entry, state: LifecycleState) -> None:
+        """Like `set_state`, but also sync it if the container has a restart policy; for others it makes no
+        difference.
+        """
+        self.set_state(entry, state)
+        try:
+            if has_policy(entry.spec):
+                await self._journal.sync(entry.id)
+        except OSError as error:
+            log.warning(
+                "failed to sync container state; it may be lost on power failure", container=entry.id, reason=error
+            )
+
+
+def not_found(container: str) -> NotFound:
+    return NotFound(f"No such container: {container}", remedy="`pyswarm container ls --all` lists them.")

@@ -1,0 +1,102 @@
+"""Validate a standalone container's spec, with Docker's error messages (pure).
+
+`networks/` validates its networks and ports, and `names.py` its name.
+"""
+
+import re
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.log_settings import log_driver_problems
+from pyswarm.common.validation.confinement import tuning_problems
+from pyswarm.common.validation.container import container_problems
+from pyswarm.common.validation.problems import Problem, raise_if_any
+from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.own_containers import RESTART_POLICIES, OwnSpec
+from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
+from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, Mount
+from pyswarm.worker.standalone.lifecycle import has_policy
+
+_WHOLE_ID = re.compile(r"[0-9a-f]{64}")
+_NANO_CPUS_MIN = 1_000_000
+
+
+def validate(spec: OwnSpec) -> None:
+    """Raise InvalidArgument that lists every problem of `spec`."""
+    raise_if_any("invalid container", _problems(spec))
+
+
+def _problems(spec: OwnSpec) -> Iterator[Problem]:
+    container = spec.container_spec
+    yield from container_problems(_as_task_spec(container))
+    yield from log_driver_problems(spec.log_driver)
+    yield from _restart_problems(spec)
+    yield from _limit_problems(spec.limits)
+    yield from tuning_problems(container.tuning or Tuning(), spec.limits)
+    for what, is_asked in (
+        ("secrets", container.secrets),
+        ("configs", container.configs),
+        ("readiness checks", container.readiness != HealthConfig()),
+        ("pre-stop hooks", container.pre_stop),
+        ("drain delays", container.drain_delay_seconds),
+        ("generic resources", spec.limits.generic),
+    ):
+        if is_asked:
+            yield Problem(f"{what} are for services alone", "Leave them out, or create a service.")
+    if len(spec.console_size) not in (0, 2) or not all(0 <= count <= 0xFFFF for count in spec.console_size):
+        yield Problem("the terminal's size is none", "Give its rows and columns.")
+    for source in spec.volumes_from:
+        name, colon, mode = source.partition(":")
+        if not name:
+            yield Problem("volumes-from specification cannot be an empty string", "Write CONTAINER[:ro|rw].")
+        elif colon and mode not in ("ro", "rw"):
+            yield Problem(f"invalid mode: {mode}", "Write CONTAINER[:ro|rw].")
+
+
+def _as_task_spec(spec: ContainerSpec) -> ContainerSpec:
+    """Return the spec without what Docker lets a container have and a task may not.
+
+    An image may be named by its id, a hostname may have underscores.
+    Braces are text here, a variable without a value is not set, a grace period below 0 has no end, and the settings
+    of a health check that is turned off mean nothing.
+    """
+    return replace(
+        spec,
+        env=tuple(_plain(variable if "=" in variable else f"{variable}=") for variable in spec.env),
+        image=f"sha256:{spec.image}" if _WHOLE_ID.fullmatch(spec.image) else spec.image,
+        hostname=spec.hostname.replace("{", "(").replace("_", "x"),
+        mounts=tuple(map(_plain_mount, spec.mounts)),
+        stop_grace_period_seconds=max(spec.stop_grace_period_seconds, 0.0),
+        healthcheck=HealthConfig() if spec.healthcheck.test[:1] == ("NONE",) else spec.healthcheck,
+    )
+
+
+def _plain_mount(mount: Mount) -> Mount:
+    volume = mount.volume and replace(mount.volume, labels={})
+    return replace(mount, source=_plain(mount.source), target=_plain(mount.target), volume=volume)
+
+
+def _plain(text: str) -> str:
+    return text.replace("{{", "((")
+
+
+def _restart_problems(spec: OwnSpec) -> Iterator[Problem]:
+    name, attempts = spec.restart.name or "no", spec.restart.max_attempts
+    if name not in RESTART_POLICIES:
+        yield Problem(f"invalid restart policy '{name}'", f"Use one of {', '.join(RESTART_POLICIES)}.")
+    elif attempts < 0:
+        yield Problem("maximum retry count cannot be negative", "Give 0 for no limit.")
+    elif attempts and name != "on-failure":
+        yield Problem(f"maximum retry count cannot be used with restart policy '{name}'", "Use on-failure.")
+    if spec.auto_remove and has_policy(spec):
+        yield Problem("can't create 'AutoRemove' container with restart policy", "Leave out either.")
+
+
+def _limit_problems(limits: Resources) -> Iterator[Problem]:
+    if limits.memory_bytes and limits.memory_bytes < MEMORY_LIMIT_MIN_BYTES:
+        yield Problem("Minimum memory limit allowed is 6MB", "Give more, or no limit.")
+    if limits.nano_cpus and limits.nano_cpus < _NANO_CPUS_MIN:
+        yield Problem(f"the CPU limit is {limits.nano_cpus / 1e9:g}", "Give at least 0.001 CPUs, or no limit.")
+    if not 0 <= limits.pids <= PIDS_MAX:
+        yield Problem(f"the pids limit is {limits.pids}", f"Give at most {PIDS_MAX}: no kernel has more.")

@@ -1,0 +1,140 @@
+"""Supervise the DNS server `pyswarm-names`: it runs only while the node has a network, on sockets that outlive it.
+
+Containers depend on it, so like them it keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and
+then replaces it, so an upgrade loses no query.
+"""
+
+import asyncio
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.supervisor.daemons import Daemon
+from pyswarm.worker.supervisor.dns_sockets import DnsSockets
+from pyswarm.worker.supervisor.processes import Process, readable
+
+log = get_logger(__name__)
+
+HAND_OVER_SECONDS = 5.0
+LISTEN_SECONDS = 10.0
+STOP_SECONDS = 2.0
+
+
+class DnsDaemon(Daemon):
+    def __init__(self, paths: NodePaths) -> None:
+        super().__init__("pyswarm-names", paths)
+        self._sockets: DnsSockets | None = None
+        self._lock = asyncio.Lock()
+
+    async def sync(self) -> None:
+        """Run the server if the worker has written DNS records and created the namespace; otherwise stop it.
+
+        Raises Unavailable if its sockets cannot be created.
+        """
+        async with self._lock:
+            namespace = self._namespace_to_serve()
+            if namespace is None:
+                await self._end()
+                return
+            if self._sockets is None:
+                self._sockets = await self._take_over_sockets()
+                if self._sockets is not None and Process.read(self.pid_file) is None:
+                    await self.stop(seconds=STOP_SECONDS)  # `leave_running` has left it
+            if self._sockets is None or self._sockets.namespace() != namespace:
+                await self._end()
+                self._sockets = await self._create_sockets()
+            self.start()
+
+    async def leave_running(self) -> None:
+        """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
+        the server.
+        """
+        async with self._lock:
+            await self.stop_supervising()
+            try:
+                if self._sockets is not None and self._find_process() is None:
+                    self._spawn()  # it has just exited, and no other process would hold the sockets
+            except OSError as error:
+                log.error("containers have no DNS server", reason=error)
+            self.pid_file.unlink(missing_ok=True)
+            self._close()
+
+    async def end(self) -> None:
+        """Stop the server and remove its files, because the node has no containers any more."""
+        async with self._lock:
+            self._paths.names_file.unlink(missing_ok=True)
+            await self._end()
+
+    def _skips_backoff(self, status: int | None) -> bool:
+        """Restart at once after SIGKILL: queries are waiting, and being killed does not indicate a fault."""
+        return status == -signal.SIGKILL
+
+    @contextmanager
+    def _standard_input(self) -> Iterator[int]:
+        assert self._sockets is not None, "it is started only with them"
+        parent_end, child_end = socket.socketpair()
+        with parent_end, child_end:
+            self._sockets.send(parent_end)
+            yield child_end.fileno()
+
+    def _namespace_to_serve(self) -> int | None:
+        """Return the inode of the overlay namespace. A boot leaves a plain file in its place, or nothing."""
+        try:
+            status = self._paths.overlay_namespace.stat()
+        except FileNotFoundError:
+            return None
+        is_pinned = status.st_dev != self._paths.run.stat().st_dev
+        return status.st_ino if is_pinned and self._paths.names_file.exists() else None
+
+    async def _end(self) -> None:
+        # A running server always has a handover socket, so most nodes skip the scan of all processes.
+        if self.is_supervised or self._paths.names_socket.exists() or self.pid_file.exists():
+            await self.stop(seconds=STOP_SECONDS)
+        self._close()
+        self.pid_file.unlink(missing_ok=True)
+        self._paths.names_socket.unlink(missing_ok=True)
+
+    def _close(self) -> None:
+        sockets, self._sockets = self._sockets, None
+        if sockets is not None:
+            sockets.close()
+
+    async def _take_over_sockets(self) -> DnsSockets | None:
+        """Return the sockets of a server started by an earlier pyswarmd, or None if none responds."""
+        with socket.socket(socket.AF_UNIX) as caller:
+            caller.setblocking(False)
+            try:
+                caller.connect(str(self._paths.names_socket))
+                async with asyncio.timeout(HAND_OVER_SECONDS):
+                    await readable(caller.fileno())
+                return DnsSockets.receive(caller)
+            except OSError as error:
+                log.debug("no DNS server hands over its sockets", reason=repr(error))
+                return None
+
+    async def _create_sockets(self) -> DnsSockets:
+        command = [sys.executable, "-m", "pyswarm.worker.dns.listen", str(self._paths.root)]
+        parent_end, child_end = socket.socketpair()
+        with parent_end, child_end:
+            parent_end.setblocking(False)
+            try:
+                done = await asyncio.to_thread(
+                    lambda: subprocess.run(
+                        command, stdin=child_end.fileno(), capture_output=True, cwd="/", timeout=LISTEN_SECONDS
+                    )
+                )
+                if done.returncode == 0:
+                    return DnsSockets.receive(parent_end)
+                reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+            except (OSError, subprocess.TimeoutExpired) as error:
+                reason = str(error)
+        raise Unavailable(
+            f"pyswarm-names cannot listen: {reason}",
+            remedy=f"`nsenter --net={self._paths.overlay_namespace} ss -lntup` shows who has port 53 there.",
+        )

@@ -1,0 +1,47 @@
+"""pyswarmd's timeout for a daemon to come up, and the progress messages that it sends meanwhile.
+
+A slow or throttled machine needs minutes for what takes others a second. The timeout therefore counts only the time in
+which all daemons are idle, which means that they are waiting for something such as a manager behind a firewall.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS, STARTUP_SECONDS_MAX
+
+LOOK_SECONDS = 0.25
+
+REMINDER_SECONDS = 15.0
+"""CLI commands give up on a pyswarmd that sends nothing for several times as long."""
+
+
+async def until_idle_timeout(is_busy: Callable[[], bool]) -> float:
+    """Return the elapsed seconds once the idle timeout or the overall limit is reached."""
+    now = asyncio.get_running_loop().time
+    began, idle_seconds = now(), 0.0
+    while idle_seconds < FIRST_SESSION_SECONDS and now() - began < STARTUP_SECONDS_MAX:
+        await asyncio.sleep(LOOK_SECONDS)
+        # Count polls, not clock time: if this process is starved of CPU, so are the daemons.
+        idle_seconds += 0.0 if is_busy() else LOOK_SECONDS
+    return now() - began
+
+
+class Progress:
+    """Forwards an operation's progress messages, and repeats the last one periodically."""
+
+    def __init__(self, send: Callable[[str], Awaitable[None]], problem: Callable[[], str]) -> None:
+        self._send, self._problem = send, problem
+        self._step = "waiting for this node's other operations"
+
+    async def report(self, step: str) -> None:
+        self._step = step
+        await self._send(step)
+
+    async def remind(self) -> None:
+        """Run until cancelled."""
+        now = asyncio.get_running_loop().time
+        began = now()
+        while True:
+            await asyncio.sleep(REMINDER_SECONDS)
+            problem = self._problem()
+            await self._send(f"still {self._step} ({now() - began:.0f} s){': ' if problem else ''}{problem}")
