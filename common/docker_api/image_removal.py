@@ -17,7 +17,8 @@ def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, 
         is_last = len(image.references) <= 1 and ("@" not in name or not names_of(image)[0])
         if containers and is_last and not force:
             raise FailedPrecondition(
-                f'conflict: unable to remove repository reference "{name}" (must force) - container {containers[0].id[:12]} '
+                f'conflict: unable to remove repository reference "{name}" (must force) - '
+                f"container {containers[0].id[:12]} "
                 f"is using its referenced image {short}",
                 remedy="",
             )

@@ -1,1 +1,1 @@
-"""Certificates, keys and tokens: node identity, signing requests, renewal, join tokens, unlock keys and image tickets."""
+"""Certificates, keys and tokens: node identity, signing requests, renewal, join tokens, unlock keys, image tickets."""

@@ -1,1 +1,1 @@
-"""Decision rules that several components must apply identically, such as name resolution and fault attribution (pure)."""
+"""Rules that several components must apply identically, such as name resolution and fault attribution (pure)."""

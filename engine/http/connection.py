@@ -1,4 +1,7 @@
-"""Serve one HTTP connection: read a request, dispatch it to its route, repeat. response_writer.py writes the responses."""
+"""Serve one HTTP connection: read a request, dispatch it to its route, repeat.
+
+response_writer.py writes the responses.
+"""
 
 import asyncio
 from contextlib import suppress

@@ -112,7 +112,8 @@ class NodePolicies:
 
 def _advice(privileges: Sequence[Privilege], group: list[Node]) -> str:
     description = group[0].description
-    return f"{denial_reason(privileges, description)} on {_names([group])}. {remedy_for(privileges, description, node_name(group[0]))}"
+    remedy = remedy_for(privileges, description, node_name(group[0]))
+    return f"{denial_reason(privileges, description)} on {_names([group])}. {remedy}"
 
 
 def _names(groups: Collection[list[Node]]) -> str:

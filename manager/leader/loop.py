@@ -64,7 +64,7 @@ REST_SECONDS_MIN = 0.01
 
 
 class LeaderLoop:
-    """Reconciles and reaps while this manager leads. Placing tasks is scheduler_loop.py's, changing roles roles.py's."""
+    """Reconciles and reaps while this manager leads. scheduler_loop.py places tasks; roles.py changes roles."""
 
     def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, offload: Offload) -> None:
         self._store = store

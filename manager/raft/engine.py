@@ -209,7 +209,8 @@ class RaftEngine:
             settings=settings, participation=self._participation,
         )  # fmt: skip
         self._conf_changer = ConfChanger(
-            self._leader_operations, own_id=member.raft_id, members=state.members, guard=guard, core=core, transport=transport,
+            self._leader_operations, own_id=member.raft_id, members=state.members, guard=guard, core=core,
+            transport=transport,
             rules=settings.rules,
         )  # fmt: skip
         guard.attach(core, needs_first_snapshot=state.header is None)

@@ -49,7 +49,8 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
         def one(id: str, address: str, namespace: str = "/ns", pid: int = 0, state: Any = pb.CONTAINER_RUNNING) -> Any:
             config = pb.ContainerConfig(
                 hostname="h", extra_hosts=[f"h:{address}"] * bool(address), network_namespace=namespace,
-                dns_servers=[EMBEDDED_DNS_ADDRESS] * address.startswith("10."), labels={"pyswarm.task.name": f"web.1.{id}"},
+                dns_servers=[EMBEDDED_DNS_ADDRESS] * address.startswith("10."),
+                labels={"pyswarm.task.name": f"web.1.{id}"},
             )  # fmt: skip
             return pb.Container(id=id, config=config, state=state, pid=pid)
 

@@ -31,7 +31,9 @@ def upgrade(
     if loss := next((each for each in warnings if isinstance(each, DataLossWarning)), None):
         raise DeployError(
             f"{desired.name} cannot be upgraded as it is: at any change, {loss}",
-            remedy=f"Make a backup. Then `pyswarm deploy up {before.provider} --name {desired.name}` asks, and does so.",
+            remedy=(
+                f"Make a backup. Then `pyswarm deploy up {before.provider} --name {desired.name}` asks, and does so."
+            ),
         )
     for warning in warnings:
         report(f"Warning: {warning}")

@@ -137,7 +137,7 @@ async def _write(
 ) -> types_pb2.Service:
     validate_service_spec(spec)
     rpc_request.spec.CopyFrom(to_message(spec, types_pb2.ServiceSpec))
-    rpc_request.as_sent.CopyFrom(to_message(as_sent_of(body.said, spec), types_pb2.AsSent))
+    rpc_request.as_sent.CopyFrom(to_message(as_sent_of(body.recorded, spec), types_pb2.AsSent))
     try:
         return await call(rpc_request)
     except InvalidArgument as error:

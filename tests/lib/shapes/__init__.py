@@ -32,11 +32,11 @@ __all__ = [
     "network_views",
     "networks",
     "old_images",
-    "own_containers",
-    "own_networks",
     "reading",
     "requests",
     "scheduling",
     "services",
+    "standalone_containers",
+    "standalone_networks",
     "updates",
 ]

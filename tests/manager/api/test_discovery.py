@@ -74,7 +74,7 @@ async def test_a_worker_learns_nothing_of_what_others_run_with(method: str) -> N
 @pytest.mark.parametrize("method", LISTS)
 @pytest.mark.parametrize("cluster", [{"is_hidden": True}, {"format": 1}])
 async def test_listing_is_denied_when_disabled_or_before_the_upgrade(method: str, cluster: dict[str, Any]) -> None:
-    with pytest.raises(PermissionDenied, match="workers (cannot|are not allowed to) list services"):
+    with pytest.raises(PermissionDenied, match=r"workers (cannot|are not allowed to) list services"):
         await getattr(await discovery(**cluster), method)(LISTS[method](), None)
 
 

@@ -74,7 +74,7 @@ class Catalogue:
         return matches[0] if matches else None
 
     async def create(self, spec: NetworkSpec, of_cluster: Iterable[Network]) -> tuple[Network, list[str]]:
-        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, and as `allocate_subnets` does."""
+        """Return the new network and warnings. Raises InvalidArgument, AlreadyExists, as `allocate_subnets` does."""
         spec = replace(spec, driver=spec.driver or BRIDGE)
         _check(spec)
         others = [*self.all(), *of_cluster]
