@@ -56,7 +56,7 @@ def _fail_over(ours: Group) -> float:
                     ours.leading = process
                     return float(response["acknowledged_at"]) - at
         time.sleep(0.002)
-    raise TimeoutError("nobody took over")
+    raise TimeoutError("no member became the leader")
 
 
 def _next_leader(ours: Group) -> Process:
@@ -66,5 +66,5 @@ def _next_leader(ours: Group) -> Process:
         while time.monotonic() < end and ours.leading is None:
             ours.leading = next((p for p in ours.processes if not p.answers.empty()), None)
             time.sleep(0.01)
-    assert ours.leading is not None, "nobody leads"
+    assert ours.leading is not None, "the group has no leader"
     return ours.leading

@@ -1,17 +1,17 @@
-"""A whole cluster of many nodes on this machine: three real managers, simulated agents on the real protocol.
+"""Benchmark a large cluster on this machine: three real managers, and simulated agents on the real protocol.
 
     python tests/bench/scale.py                                  # 100, 1,000 and 5,000 agents, 30 tasks on each
     python tests/bench/scale.py --agents 100 --tasks 3000        # one size
     python tests/bench/scale.py --agents 1000 --networks 400 --replicas 50   # each service on a network of its own
 
-Every agent has a certificate of the cluster's CA, a connection of its own under mutual TLS and the product's own
-session; only its containers are simulated. While agents join, services are created, a big service is updated and nodes
-die (1 % a minute), calls of every kind are made at all three managers.
+Every agent has a certificate of the cluster's CA, its own mutual TLS connection and the product's real session; only
+its containers are simulated. While agents join, services are created, a big service is updated and nodes die (1 % a
+minute), calls of every kind are made at all three managers.
 
-A row for each phase: entries the group committed, statuses that agents reported, how long API calls took (seconds), the
-processor time of each manager and of all simulated agents (1.00: a whole core), and the managers' memory. A phase that
-does not come through in time says so and is the last of its size. The last line is one JSON object: figures of the last
-size, and how they grew.
+Prints a row for each phase: entries the group committed, statuses that agents reported, how long API calls took
+(seconds), the CPU time of each manager and of all simulated agents (1.00: a whole core), and the managers' memory. A
+phase that times out is reported as such and is the last of its size. The last line is one JSON object: figures of the
+last size, and how they grew.
 """
 
 import argparse

@@ -43,7 +43,10 @@ class Cloud:
         wanted = {name: "manager" if name.startswith("m") else "worker" for name in names}
         addresses = {f"{self.lab.host(name).address}:2377" for name in names if name.startswith("m")}
         until(f"the nodes are {names}", lambda: self.nodes() == wanted)
-        until("the board says so", lambda: (self.folder / "managers").exists() and self.addresses() == addresses)
+        until(
+            "the board lists the managers' addresses",
+            lambda: (self.folder / "managers").exists() and self.addresses() == addresses,
+        )
 
     def addresses(self) -> set[str]:
         return set(json.loads((self.folder / "managers").read_text())["addresses"])

@@ -126,7 +126,7 @@ def _run_chunk(options: NemesisOptions, save: Path, is_verbose: bool) -> Outcome
     with tempfile.TemporaryDirectory(prefix="nemesis-") as directory:
         try:
             report = run_nemesis(options, Path(directory), echo=print if is_verbose else lambda _: None)
-        except Exception:  # noqa: BLE001 - whatever it was is told, with what repeats it
+        except Exception:  # noqa: BLE001 - any failure is reported, with how to reproduce it
             return f"{traceback.format_exc()}\n{_save_failure(Path(directory), save, options)}"
         if report.violation is not None or report.unexpected:
             repeat_hint = _save_failure(Path(directory), save, options)

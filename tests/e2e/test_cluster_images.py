@@ -39,7 +39,7 @@ def test_an_image_of_one_node_runs_on_all_and_survives_its_loss(cluster: Cluster
 
     cluster.lab.kill(first)
     others = set(cluster.lab.hosts) - {first}
-    cluster.until(lambda: len(holders()) == 3 and set(holders()) <= others, "another keeper in its place")
+    cluster.until(lambda: len(holders()) == 3 and set(holders()) <= others, "a replacement image holder")
     cluster.pyswarm("service", "scale", "-d", "own=4")
     cluster.until(lambda: set(by_host(cluster.running("own"))) == others, "a replica on every other node")
 

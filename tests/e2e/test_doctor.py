@@ -145,4 +145,6 @@ def test_a_node_finds_its_managers_by_itself(two: Cluster) -> None:
 def test_a_removed_node_reports_its_removal(two: Cluster) -> None:
     two.pyswarm("node", "rm", "--force", "w1", on="m1")
     assert "removed" in messages_of(doctor(two), "node", "error")
-    two.until(lambda: "was removed from the cluster" in two.pyswarm("info", on="w1"), "`info` to say so, too")
+    two.until(
+        lambda: "was removed from the cluster" in two.pyswarm("info", on="w1"), "`info` to report the removal too"
+    )

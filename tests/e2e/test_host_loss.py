@@ -50,7 +50,7 @@ def test_a_clean_shutdown_moves_replicas_before_the_heartbeat_timeout(web: Clust
     web.recover()
     web.until(
         lambda: {r.current.split()[0] for r in web.replicas() if r.id in lost} == {"Shutdown"},
-        "the replicas it had to be told as stopped",
+        "its replicas to be reported as stopped",
     )
 
 

@@ -33,7 +33,9 @@ def test_a_stack_gets_what_a_node_allows(cluster: Cluster, tmp_path: Path):
 
     def restart(*, allows: bool) -> None:
         host.run("kill", str(daemon_pid(host, "pyswarm-worker")))
-        cluster.until(lambda: ("GPU-1" in cluster.pyswarm("node", "inspect", "w1")) is allows, "w1 to say so")
+        cluster.until(
+            lambda: ("GPU-1" in cluster.pyswarm("node", "inspect", "w1")) is allows, "w1 to report its policy"
+        )
 
     def run_in_task(service: str, script: str) -> list[str]:
         names = host.run("pyswarm", "container", "ls", "--quiet", "--filter", f"name={service}").stdout.split()

@@ -41,7 +41,9 @@ class Database:
         return self.cluster.running("db")[0].host
 
     def wait_until_shown(self, text: str) -> None:
-        self.cluster.until(lambda: text in self.run("service", "ps", "--no-trunc", "db"), f"`service ps` to say {text}")
+        self.cluster.until(
+            lambda: text in self.run("service", "ps", "--no-trunc", "db"), f"`service ps` to show {text}"
+        )
 
     def check(self, volume: Path) -> None:
         assert not (volume / "overlaps").exists(), "two servers had the files at once"

@@ -71,7 +71,7 @@ def test_containers_keep_serving_while_every_nodes_daemons_restart(web: Cluster)
 
 
 def _restart(web: Cluster, host: LabHost) -> None:
-    """Do what `systemctl restart pyswarmd` does, and wait as the operators' guide says."""
+    """Do what `systemctl restart pyswarmd` does, and wait as the operators' guide describes."""
     pids = [daemon_pid(host, daemon) for daemon in ("pyswarm-runtime", "pyswarm-worker")]
     host.run("kill", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
 

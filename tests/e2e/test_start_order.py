@@ -29,7 +29,7 @@ def test_a_service_starts_after_its_dependency_across_a_leader_change(cluster: C
         output = cluster.pyswarm("stack", "ps", "--no-trunc", "order")
         return "waits until order_first has completed" in output and "waits until order_db is healthy" in output
 
-    cluster.until(waits, "both to say what they wait for")
+    cluster.until(waits, "both to report what they wait for")
     cluster.until(lambda: any(r.current.startswith("Starting") for r in cluster.replicas("order_db")), "the first")
     leader = cluster.leader()
     cluster.lab.kill(leader)

@@ -61,7 +61,7 @@ class UpgradeScenario:
         return self.typed(command_line, "stack", "deploy", "-q", "-c", "-", "web", on=on, input=WEB)
 
     def upgrade(self, name: str) -> None:
-        """Do what the operators' guide says."""
+        """Upgrade a host by the steps in the operators' guide."""
         host = self.cluster.lab.host(name)
         daemons = ["pyswarm-runtime", "pyswarm-worker", *(["pyswarm-manager"] if host.plan.is_manager else [])]
         before = {daemon_pid(host, daemon) for daemon in daemons}

@@ -209,7 +209,7 @@ def test_machines_come_back_with_other_addresses(site: Callable[..., Site]):
     here.until(lambda: "none is known" in here.pyswarm("info", on="m1"), "m1 to run without m2")
     here.do("m1", "init", "--force-new-cluster", "--advertise-addr", address)
     here.until_ready("m1")
-    here.until(lambda: "not renewed yet: cannot reach" in here.pyswarm("info", on="w1"), "w1 to tell the cause")
+    here.until(lambda: "not renewed yet: cannot reach" in here.pyswarm("info", on="w1"), "w1 to report the cause")
     here.do("w1", "leave", "--force")
     here.do("w1", "join", "--token", here.pyswarm("join-token", "-q", "worker").strip(), f"{address}:{API_PORT}")
 
@@ -251,7 +251,7 @@ def test_a_manager_whose_journal_is_gone_gets_the_state_again(site: Callable[...
     shutil.rmtree(here.lab.host("m3").state / "var/lib/pyswarm/manager/raft")
     here.switch_on("m1", "m2", "m3", day=120)
     here.until_ready("m1", "m2", "m3")
-    here.until(lambda: "journal is gone" in here.pyswarm("info", on="m3"), "m3 to tell the cause")
+    here.until(lambda: "journal is gone" in here.pyswarm("info", on="m3"), "m3 to report the cause")
     here.do("m1", "node", "demote", "m3")
     here.do("m1", "node", "promote", "m3")
     here.until(lambda: "3 of 3 managers in reach" in here.pyswarm("raft", "status", on="m3"), "m3 to take part")
@@ -359,7 +359,7 @@ def test_each_procedure_reports_a_full_disk_and_works_once_space_is_freed(site: 
     here.restart("w1")
     with here.full_disk("w1"):
         here.type("w1", "unlock", input=key)
-    here.until(lambda: bool(here.nodes(on="w1")), "w1 to answer once there is room")
+    here.until(lambda: bool(here.nodes(on="w1")), "w1 to answer once there is free space")
 
 
 def test_managers_are_locked_renewed_and_replaced_while_one_has_a_full_disk(site: Callable[..., Site]):

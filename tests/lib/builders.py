@@ -230,7 +230,7 @@ def a_service(
 
 
 def a_revision(service: Service, *, spec_version: int | None = None, version: int = 1) -> Revision:
-    """Return the revision holding the service's present task template."""
+    """Return the revision with the service's current task template."""
     number = service.spec_version if spec_version is None else spec_version
     return Revision(
         id=revision_id(service.id, number),

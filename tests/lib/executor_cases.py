@@ -208,7 +208,7 @@ def descriptors_of_others_are_not_copied_for_one_that_waits() -> None:
     assert os.readlink(f"/proc/self/fd/{other}").startswith("pipe:"), "ours is as it was"
     child = waiting_once_more(others_from=others_from)
     os.close(child.gate)
-    assert FAILURE.unpack(reported(child)) == (1, errno.EPIPE), "nobody else holds its gate"
+    assert FAILURE.unpack(reported(child)) == (1, errno.EPIPE), "no other process holds its gate"
     assert ended(child) == 127
 
 

@@ -45,7 +45,7 @@ def main(port: int, addresses: list[str]) -> None:
 
 
 def _page(address: str, port: int) -> str:
-    """Fetch the page that says which version answered. Raises OSError or HTTPException."""
+    """Fetch the page that shows which version answered. Raises OSError or HTTPException."""
     connection = http.client.HTTPConnection(address, port, timeout=2)
     try:
         connection.request("GET", "/version")

@@ -99,7 +99,8 @@ class RuntimeHost:
         """Return the pid of the living spawner of this root, if any."""
         scratch = str(self.paths.run / "runtime/scratch")
         found = [pid for pid, words in _command_lines() if words and words[-1] == scratch]
-        # What waits for its start in Python looks the same, and may have a lower number: those begin anew at times.
+        # A process that waits in Python for its start has the same command line, and may have a lower pid: pids wrap
+        # around.
         return min(found, key=lambda pid: start_ticks(pid) or math.inf, default=None)
 
     async def kill_spawner(self) -> None:

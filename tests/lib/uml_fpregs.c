@@ -64,13 +64,13 @@ static int is_paused(int status)
 
 pid_t waitpid(pid_t pid, int *status, int options)
 {
-    int told = 0;
-    pid_t found = syscall(SYS_wait4, pid, &told, options, 0);
-    while (found > 0 && found == let_go && is_paused(told)) {
+    int wait_status = 0;
+    pid_t found = syscall(SYS_wait4, pid, &wait_status, options, 0);
+    while (found > 0 && found == let_go && is_paused(wait_status)) {
         syscall(SYS_ptrace, let_go_by, found, 0, 0);
-        found = syscall(SYS_wait4, pid, &told, options, 0);
+        found = syscall(SYS_wait4, pid, &wait_status, options, 0);
     }
     if (status)
-        *status = told;
+        *status = wait_status;
     return found;
 }

@@ -166,7 +166,7 @@ def _make_image(folder: Path) -> None:
 def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str, str]]:
     """Run bats with the arguments that choose tests; return each test's name and outcome.
 
-    Prints what unexpected failures say, as bats does.
+    Prints the output of unexpected failures, as bats does.
     """
     for name in ("containers", "tmp"):
         (folder / name).mkdir()

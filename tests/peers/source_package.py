@@ -15,7 +15,7 @@ def source(package: str) -> Path:
     """Return the folder with the unpacked source of `package`, in the version that this distribution has.
 
     Raises:
-        subprocess.CalledProcessError: apt cannot fetch it; it has said why.
+        subprocess.CalledProcessError: apt cannot fetch it; apt has printed the reason.
     """
     held = PEERS / package
     if not held.exists():

@@ -56,7 +56,7 @@ def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_repor
     services = {"vault": web_server(SECRET_WORD, on=cluster.worker), "teller": web_server("", on=cluster.manager)}
     cluster.deploy("bank", {"services": services, "networks": {"default": {"driver_opts": {"encrypted": ""}}}})
     waiting = ("pyswarm", "service", "ps", "--no-trunc", "bank_vault")
-    until("the task says why it waits", lambda: "cannot encrypt (no WireGuard)" in cluster.manager.check(*waiting))
+    until("the task reports why it waits", lambda: "cannot encrypt (no WireGuard)" in cluster.manager.check(*waiting))
     assert "WireGuard" in cluster.manager.run("pyswarm", "why", "bank_vault").output
     assert "bank_vault" not in cluster.worker.check("pyswarm", "container", "ls")
 

@@ -201,7 +201,7 @@ class SimAgent:
         await asyncio.sleep(self._rng.uniform(*LATENCY_SECONDS))
         edge = self._edge()
         if edge is None:
-            raise Unavailable("nobody leads")
+            raise Unavailable("there is no leader")
         return edge
 
     async def _session(self) -> None:

@@ -69,7 +69,7 @@ class InvariantChecker:
         begun = self._begun.setdefault(service.id, {})
         begun[service.job_status.iteration] = service.job_status.scheduled_at
         if len(set(begun.values())) < len(begun):
-            raise InvariantBroken(f"a moment of {service.spec.name} has two runs: {begun}")
+            raise InvariantBroken(f"a scheduled time of {service.spec.name} has two runs: {begun}")
         self.runs = sum(map(len, self._begun.values()))
         active = [run.iteration for run in (*service.runs, service.job_status) if run.is_active]
         if service.spec.schedule.concurrency is not Concurrency.ALLOW and len(active) > 1:

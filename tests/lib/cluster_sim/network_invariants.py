@@ -62,7 +62,7 @@ class NetworkChecker:
                 view = agent.views.networks.get(network_id)
                 endpoint = view.endpoints.get(address) if view is not None else None
                 if endpoint is not None and endpoint.is_serving and _is_waited_for(agent, network_id, stopped_at):
-                    raise InvariantBroken(f"task {task.id} is told to stop, and {agent.node_id} sends it connections")
+                    raise InvariantBroken(f"task {task.id} was asked to stop, but {agent.node_id} sends it connections")
 
     def stale_views(self, snapshot: Snapshot) -> str:
         """Return the nodes whose network views differ from the store."""

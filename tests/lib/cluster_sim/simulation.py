@@ -253,7 +253,7 @@ class Simulation:
         self._check(lambda: self.network_checker.started(agent, held, self.store.view))
 
     def _on_stop_requested(self, held: AgentTask) -> None:
-        self._trace(f"{held.assigned.task.id[:6]} is told to stop")
+        self._trace(f"{held.assigned.task.id[:6]} is asked to stop")
         self._check(lambda: self.network_checker.stop_requested(held, self.clock.now()))
 
     def _check(self, check: Any) -> None:

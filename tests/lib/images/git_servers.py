@@ -24,7 +24,7 @@ git -C top commit -qm b
 git -C top tag -am one v1
 for name in sub top; do git clone -q --bare $name $name.git; git -C $name.git update-server-info; done
 """
-# The account is in a file that this server alone sees. Nobody listens but the test: `-i` serves one connection.
+# The account is in a file that this server alone sees. Only the test listens: `-i` serves one connection.
 _SERVE = f"""mount --bind "$1/passwd" /etc/passwd
 exec setpriv --reuid={_NOBODY} --regid={_NOBODY} --clear-groups "$0" -i -e -f /dev/null -h "$1/host" \
   -o StrictModes=no -o "AuthorizedKeysFile=$1/key.pub"

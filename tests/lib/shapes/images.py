@@ -41,7 +41,7 @@ def _(size: int) -> Work:
     return partial(image_needs, seen, "n", assignments_of(seen, "n").tasks.values())
 
 
-@shape(cluster_images.reconcile_images, "many former images in use that have lost their keepers, on as many nodes")
+@shape(cluster_images.reconcile_images, "many former images in use that have lost their holders, on as many nodes")
 def _(size: int) -> Work:
     images, places = [_image(n, "gone", former_since=1.0) for n in range(size)], nodes(size)
     seen = snapshot_of(images, places, (a_service(f"s{n}", image=image.id) for n, image in enumerate(images)))
@@ -58,7 +58,7 @@ def _(size: int) -> Work:
     )
 
 
-@shape(cluster_images.confirm_image, "a keeper of many")
+@shape(cluster_images.confirm_image, "a holder of many images")
 def _(size: int) -> Work:
     seen = snapshot_of(_image(n, "n") for n in range(size))
     return partial(cluster_images.confirm_image, seen, _image(0).digest, "n", has_it=True)

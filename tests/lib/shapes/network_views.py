@@ -74,7 +74,7 @@ def _(size: int) -> Work:
     return partial(full_network_update, _many_services(size), NETWORK)
 
 
-@shape(NetworkTable, "all tasks of a service with a port are told to stop")
+@shape(NetworkTable, "all tasks of a service with a port are asked to stop")
 def _(size: int) -> Work:
     snapshot = _one_service(size)
     return _followed(snapshot, [Update(replace(task, desired_state=TaskState.REMOVE)) for task in snapshot.tasks()])

@@ -46,7 +46,7 @@ FIRST = IPv4Address("10.0.0.2")
 WIDE = "10.0.0.0/13"
 WEB = a_service(networks=("net",))
 SMALL = 26
-"""The length of a prefix with which 10.0.0.0/8 has room for 150,000 networks."""
+"""The prefix length at which 10.0.0.0/8 fits 150,000 networks."""
 OF_SHOP = {STACK_LABEL: "shop"}
 
 

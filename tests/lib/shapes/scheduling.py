@@ -95,13 +95,13 @@ def _(size: int) -> Work:
     return placed([cache, web], [*replicas(cache, 30, places), *replicas(web, size)], places)
 
 
-@shape(schedule, "one service with pieces of its own")
+@shape(schedule, "one service that reserves named generic resources")
 def _(size: int) -> Work:
     places = nodes_for(size, generic=tuple(f"gpu=GPU-{n}" for n in range(30)))
     return one_service(size, places, reserve_generic={"gpu": 1})
 
 
-@shape(schedule, "one node with as many pieces as tasks")
+@shape(schedule, "one node with as many named generic resources as tasks")
 def _(size: int) -> Work:
     return one_service(size, nodes(1, generic=tuple(f"gpu=GPU-{n}" for n in range(size))), reserve_generic={"gpu": 1})
 
@@ -132,7 +132,7 @@ def _(size: int) -> Work:
     return one_service(30, nodes(30), ports=tuple(a_port(n, n) for n in range(1, size + 1)))
 
 
-@shape(schedule, "many services without wishes")
+@shape(schedule, "many services without placement rules")
 def _(size: int) -> Work:
     return many_services(size, nodes_for(size), lambda _: {})
 
@@ -249,7 +249,7 @@ def _(size: int) -> Work:
     return partial(evict_overcommitted, snapshot, places[0], now=NOW)
 
 
-@shape(evict_overcommitted, "a node that has lost pieces")
+@shape(evict_overcommitted, "a node that has lost named generic resources")
 def _(size: int) -> Work:
     service = a_service(replicas=size, reserve_generic={"gpu": 1})
     has = tuple(f"gpu=GPU-{n}" for n in range(size))

@@ -47,12 +47,12 @@ def _(size: int) -> Work:
     return reconciled(after, [a_revision(before)], places, old[size // 10 :], new[: size // 10])
 
 
-@shape(reconcile, "start-first: the new tasks have room nowhere")
+@shape(reconcile, "start-first: no node has capacity for the new tasks")
 def _(size: int) -> Work:
     return without_capacity(size, nodes_for(size))
 
 
-@shape(reconcile, "start-first: the new tasks have no room on the only node")
+@shape(reconcile, "start-first: the only node has no capacity for the new tasks")
 def _(size: int) -> Work:
     return without_capacity(size, nodes(1))
 

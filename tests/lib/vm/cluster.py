@@ -87,4 +87,4 @@ class Cluster:
         return "\n".join(each["What"] for node in nodes for each in node["Status"].get("NetworkTroubles") or ())
 
     def await_no_problems(self) -> None:
-        until("no node has a trouble", lambda: not self.problems())
+        until("no node has a network problem", lambda: not self.problems())

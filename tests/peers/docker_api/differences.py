@@ -32,11 +32,13 @@ DIFFERENCES = (
     Difference(
         "Path}}",
         r"^\| .*",
-        "hosts, hostname and resolv.conf lie in the container's own layer, where it can make them links to the node's "
-        "files: their paths are not told to tools that run as root",
+        (
+            "hosts, hostname and resolv.conf are in the container's own layer, where it can make them links to "
+            "the node's files: their paths are not reported to tools that run as root"
+        ),
     ),
     Difference("inspect", r"^\| HostConfig.CgroupnsMode.*", "a cgroup namespace is private also with cgroup v1"),
-    Difference(r"^show \. inspect", r"^\| \S*bridge.NetworkID.*", "a network's id is told before the first start"),
+    Difference(r"^show \. inspect", r"^\| \S*bridge.NetworkID.*", "a network's id is reported before the first start"),
     Difference("docker diff", r"^\| A /data", "the place that was made for a mount is no change of the container's"),
     Difference("events", r"^\| exec_start: (/etc/passwd|nosuch|true)$", "an exec that has failed has not started"),
     Difference("exec one true", r"(?<=Container )(one|ID)(?= is paused)", "errors name a container by its id"),
@@ -47,21 +49,21 @@ DIFFERENCES = (
     ),
     Difference("-u nosuch|run --rm .I /", r"(?<=no matching entr).*|(?<=or directory).*", _WORDS),
     # -- networks
-    Difference("--mac-address", ".+", "this client will not say it to an engine below API 1.44", "28"),
-    Difference("--mac-address", ".+", "this client says it in a form of API 1.44, which dockerd 20.10 ignores", "29"),
+    Difference("--mac-address", ".+", "this client does not send it to an engine below API 1.44", "28"),
+    Difference("--mac-address", ".+", "this client sends it in a form of API 1.44, which dockerd 20.10 ignores", "29"),
     Difference(
         "--network (nosuch|container:nobody)|--ip 192.168.78",
         r"^! See 'docker run.*",
         "create refuses, as from API 1.44 on",
     ),
     Difference(
-        "port|ps", r"^\| \S+ -> (\[::\]|:::).*|, \[::\]:\d+->\d+/\w+|, :::\d+->\d+/\w+", "ports are told for IPv4"
+        "port|ps", r"^\| \S+ -> (\[::\]|:::).*|, \[::\]:\d+->\d+/\w+|, :::\d+->\d+/\w+", "ports are reported for IPv4"
     ),
     Difference("--name second", r"driver failed programming .*\(ID\): ", "clients look for what follows"),
     Difference(
         "ip route|/sys/class/net$|docker_py",
         r"^\| default via.*|^\| eth2|, 'eth1'",
-        "a container on networks of one's own has one more link, its way out, as on Docker's overlays",
+        "a container on standalone networks has one more link, for outbound traffic, as on Docker's overlays",
     ),
     Difference("network disconnect", r"(?<=container )(web|ID)", "the container is named as it was asked for"),
     Difference(
@@ -70,7 +72,7 @@ DIFFERENCES = (
         "published ports need no network: `ingress` is only listed, and nothing has an address in it",
     ),
     # -- images
-    Difference("pull", r"^\| ID: Extracting$", "unpacking is told once, without a bar"),
+    Difference("pull", r"^\| ID: Extracting$", "extraction is reported once, without a progress bar"),
     Difference("pull .*nosuch|run .*/nosuch", r"(?<=not found: manifest unknown).*", "our remedy follows"),
     Difference(
         "build ",
