@@ -142,7 +142,7 @@ async def test_a_follow_stream_gets_what_a_reconnected_node_wrote_meanwhile(
     second = await anext(again)
     assert (second.options.tail, second.options.since, second.options.follow) == (-1, 2.0, True)
     await publish(broker, second, (2.0, b"b\nc\nd"), (3.0, b"e"))
-    assert [piece.data for piece in (await anext(stream)).pieces] == [b"d", b"e"], "nothing is told twice"
+    assert [piece.data for piece in (await anext(stream)).pieces] == [b"d", b"e"], "nothing is sent twice"
     await again.aclose()
     await stream.aclose()
 

@@ -50,7 +50,7 @@ async def get_status(others: Others, own: MemberReport | None = None, *, agrees:
             raise Unavailable("no majority of the managers is in reach")
 
     async def rotate_key() -> int:
-        raise AssertionError("nobody rotates a key")
+        raise AssertionError("unexpected key rotation")
 
     report = own or a_report(A)
     servicer = RaftOperationsServicer(

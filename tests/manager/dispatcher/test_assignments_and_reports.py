@@ -147,7 +147,7 @@ def test_the_last_report_of_one_state_counts():
     [
         (Report("n2", "t", TaskStatus(state=TaskState.RUNNING)), "another node's"),
         (Report("n1", "t", TaskStatus(state=TaskState.ACCEPTED)), "a step back"),
-        (Report("n1", "t", TaskStatus(state=TaskState.ORPHANED)), "not the agent's to say"),
+        (Report("n1", "t", TaskStatus(state=TaskState.ORPHANED)), "the agent may not set this state"),
         (Report("n1", "gone", TaskStatus(state=TaskState.RUNNING)), "of no task"),
         (Report("n1", "t", TaskStatus(state=TaskState.STARTING)), "nothing new"),
     ],

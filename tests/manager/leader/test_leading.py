@@ -195,7 +195,9 @@ async def test_a_new_leader_carries_on_where_the_old_one_stopped(led: Led):
 
 
 async def test_a_service_that_is_rolled_back_and_its_revision_are_one_write_however_large(led: Led):
-    """Between two, a leader that fell would leave tasks that name a revision which nobody writes any more."""
+    """With two writes, a leader that failed between them would leave tasks that name a revision that is
+    never written.
+    """
     fits_just = ContainerSpec("web:1", env=(f"A={'x' * (ENTRY_BYTES_MAX // 2 - 10_000)}",))
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     leading = led.lead()

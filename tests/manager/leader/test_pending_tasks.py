@@ -98,7 +98,7 @@ def test_a_waiting_task_would_not_be_placed_if_it_were_retried(steps: list[tuple
             if task.state is TaskState.PENDING:
                 (change,) = schedule(world.seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
                 assert isinstance(change, Update)
-                assert change.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} has room"  # type: ignore[union-attr]
+                assert change.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} would fit"  # type: ignore[union-attr]
                 assert task.status.err.startswith("no suitable node")
 
 

@@ -42,7 +42,7 @@ class Managers:
             raise Unreachable(f"cannot reach {address}")
 
         async def unused(*_: object) -> pb.RaftMemberReport:
-            raise AssertionError("nobody asks for reports")
+            raise AssertionError("unexpected request for a member report")
 
         servicer = RaftOperationsServicer(
             report=unused,  # type: ignore[arg-type]

@@ -86,7 +86,7 @@ def test_a_node_that_is_up_is_not_removed_without_force():
         pytest.param(NodeState.READY, False, id="it is there"),
         pytest.param(NodeState.UNKNOWN, False, id="a new leader has not heard of it yet"),  # swarm mistake 46
         pytest.param(NodeState.DOWN, True, id="it is down"),
-        pytest.param(NodeState.DISCONNECTED, True, id="it said goodbye"),
+        pytest.param(NodeState.DISCONNECTED, True, id="it disconnected gracefully"),
     ],
 )
 def test_only_a_node_that_is_known_to_be_lost_loses_its_tasks(state: NodeState, is_moved: bool):
@@ -110,7 +110,7 @@ def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_le
 
 
 def test_nothing_is_waited_for_of_a_node_that_has_left():
-    """Its tasks said that they run for a day."""
+    """Regression: its tasks were reported as running for a day."""
     web = a_service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     node = a_node("n1", state=NodeState.DOWN)
     node = replace(node, status=replace(node.status, changed_at=NOW, has_left=True))

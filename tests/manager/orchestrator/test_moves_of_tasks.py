@@ -134,7 +134,7 @@ def test_a_replacement_that_cannot_start_leaves_the_old_one_running():
     for _ in range(20):
         world.round()
     assert len(world.running("web")) == 2
-    # The one that breaks is tried again as the restart policy says, not without end.
+    # The failing replacement is retried according to the restart policy, not forever.
     assert sum(t.state is TaskState.FAILED for t in world.tasks("web")) <= 5
 
 
@@ -288,7 +288,7 @@ def test_moves_never_disturb_more_slots_than_the_budget(script, replicas, parall
         tasks = at.tasks("web")
         for slot in range(1, replicas + 1):
             here = [t for t in tasks if t.slot == slot and t.state is TaskState.RUNNING and t.node_id not in at.dead]
-            # One of them may be one that was told to stop already.
+            # One of them may already be stopping.
             assert len(here) <= 2
             if move is STOP_FIRST:
                 assert len([t for t in here if t.desired_state <= TaskState.RUNNING]) <= 1

@@ -528,7 +528,7 @@ def test_a_placement_that_still_fits_restarts_nothing_and_is_complete_at_once():
     world.update(replace(spec, task_template=replace(spec.task_template, placement=Placement(max_replicas=5))))
     world.settle()
     assert {t.id for t in world.running("web")} == before
-    assert state(world) is UpdateState.COMPLETED, "or whoever waits for it would wait for ever"
+    assert state(world) is UpdateState.COMPLETED, "or a client that waits for the update would hang"
 
 
 def test_a_canary_whose_node_is_lost_proves_nothing_and_another_takes_its_place():

@@ -53,14 +53,20 @@ LEADER = a_report(A, RaftRole.LEADER, in_reach=(A, B, C), peers=(a_peer(B, 100),
         pytest.param(
             [a_report(A, RaftRole.LEADER, in_reach=(A, B)), a_report(B)], Quorum.HELD, 2, 0, id="the last majority"
         ),
-        pytest.param([LEADER], Quorum.HELD, 3, 1, id="whom the leader hears counts, whoever answers this one"),
+        pytest.param(
+            [LEADER],
+            Quorum.HELD,
+            3,
+            1,
+            id="members that the leader reaches count, even if this manager cannot reach them",
+        ),
         pytest.param([a_report(B), a_report(C)], Quorum.ELECTING, 2, 0, id="a majority without a leader elects"),
         pytest.param(
             [a_report(A, RaftRole.LEADER, in_reach=(A,)), a_report(B)],
             Quorum.ELECTING,
             2,
             0,
-            id="a leader that no majority answers leads nobody",
+            id="a leader without a majority has no quorum",
         ),
         pytest.param([a_report(A, RaftRole.LEADER, in_reach=(A,))], Quorum.LOST, 1, 0, id="one of three is lost"),
     ],

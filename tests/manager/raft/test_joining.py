@@ -20,7 +20,8 @@ async def test_who_joins_names_and_answers_a_leader_that_its_snapshot_does_not_k
             await founder.engine.transfer_leadership()
         newcomer = LabMember(lab, "3")
         lab.members.append(newcomer)
-        # A manager asks the others for the list before it starts; one of an older list may be told nobody.
+        # A manager asks the others for the member list before it starts; one with an older list may be given no
+        # members.
         await newcomer.start((founder.member, second.member, newcomer.member) if is_told else ())
         named: list[str] = []
 

@@ -91,7 +91,7 @@ async def test_a_read_waits_for_a_round_begun_after_it_and_for_its_index() -> No
     reads.begin(rounds)
     reads.settle(confirmed=1, applied=9)
     assert early.outcome.done()
-    assert not late.outcome.done(), "an answer to an older heartbeat says nothing about now"
+    assert not late.outcome.done(), "a reply to an older heartbeat does not confirm a later read"
     reads.settle(confirmed=2, applied=9)
     assert late.outcome.result() == 6
 

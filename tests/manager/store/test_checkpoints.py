@@ -85,7 +85,7 @@ def at(**digests: str) -> list[Checkpoint]:
             at(v10="a"),
             {"m2": at(v10="z"), "m3": []},
             Disagreement(10, ("m2",), is_outvoted=False),
-            id="one of two differs, and nobody can tell which",
+            id="one of two differs, and there is no majority to decide which",
         ),
         pytest.param(
             at(v10="a"),

@@ -44,7 +44,7 @@ def _set_up() -> Iterator[None]:
 
 
 class Held:
-    """Something that weak references can tell the end of."""
+    """An object whose deallocation a weak reference can detect."""
 
 
 def _walked() -> set[str]:

@@ -1,4 +1,4 @@
-"""A kind of object is one descriptor: whoever adds one changes no other file of the store."""
+"""A kind of object is defined by one descriptor: adding a kind changes no other file of the store."""
 
 import subprocess
 import sys

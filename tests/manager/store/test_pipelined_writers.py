@@ -82,7 +82,7 @@ def a_change(data: st.DataObject, id: str, seen: Model) -> Change:
 
 
 def follow(mirror: dict[str, Task], events: tuple[Event, ...]) -> None:
-    """Do to a follower's copy what the events say; they must fit it."""
+    """Apply the events to a follower's copy; they must be consistent with it."""
     for event in events:
         assert isinstance(event.object, Task)
         assert mirror.get(event.object.id) == event.old
@@ -144,7 +144,7 @@ def test_pipelined_writers_end_where_the_model_does(data: st.DataObject) -> None
         outcomes[key] = outcome
         follow(mirror, events)
         check(state, model, mirror)
-        # The digest is made of what was told, whenever somebody finds the time.
+        # The digest is computed from the recorded events, at arbitrary times.
         running.record(events, state if data.draw(st.booleans()) else None)
         found += running.count(data.draw(st.integers(0, 6)))
     found += running.count(running.behind)

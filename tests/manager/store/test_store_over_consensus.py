@@ -53,7 +53,7 @@ async def test_without_consensus_nothing_is_written(
 
 
 async def test_a_reconciler_that_follows_the_store_converges(store: Store, writer: Writer) -> None:
-    """Events say where to look; the plan is decided on a view and decided again when overtaken."""
+    """Events mark what to reconcile; the plan is decided on a view and decided again after a conflict."""
 
     def fill_slots(snapshot: Snapshot) -> Plan:
         web = snapshot.service("web")

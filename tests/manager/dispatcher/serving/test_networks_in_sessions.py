@@ -182,7 +182,7 @@ async def test_a_task_is_stopped_once_all_nodes_have_confirmed_that_they_send_it
         own, other, apart = [await connected(leader, node_id) for node_id in ("n1", "n2", "n3")]
         await change(leader, stopped(T1), a_task("p", service=PLAIN, node="n1", state=TaskState.ASSIGNED))
         assert not other.views.networks["net"].endpoints["10.0.0.1"].is_serving
-        assert "p" in own.desired, "all else is told meanwhile"
+        assert "p" in own.desired, "other assignments are sent meanwhile"
         await other.send_receipt()
         assert not own.must_stop("t1")
         assert not any(message.withdrawn for message in own.messages), "it keeps its secret"
@@ -247,7 +247,7 @@ async def test_a_flood_of_network_updates_is_throttled_but_no_task_and_no_stop_i
             return agent.views == expected_views(leader.store.view, "n2")
 
         await change(leader, more[0])
-        assert is_up_to_date(), "after a calm nobody waits"
+        assert is_up_to_date(), "the first update after a quiet period is not throttled"
         for task in more[1:3]:
             await change(leader, task)
         assert not is_up_to_date()

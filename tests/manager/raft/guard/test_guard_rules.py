@@ -467,7 +467,7 @@ def test_followers_that_lack_the_same_are_sent_the_same_append() -> None:
     b, c = FollowerProgress(0.0), FollowerProgress(0.0)
     first = b.next_append(1, 0, (1, 0), ((b"x", 2, 1),), now=0.0)
     assert c.next_append(1, 0, (1, 0), ((b"x", 2, 1),), now=0.0, latest=first) is first
-    # Never twice to one member: an answer says which append it answers.
+    # Never twice to one member: a reply identifies the append that it answers.
     again = b.next_append(1, 2, (2, 1), (), now=0.0, latest=first)
     assert again.sequence > first.sequence
     late = c.next_append(1, 2, (2, 1), ((b"y", 3, 1),), now=0.0, latest=again)
@@ -589,4 +589,4 @@ def test_the_commit_index_is_sent_with_the_next_entry_or_shortly_after(member: M
     a.guard.tell_news(a.now)
     last_append = a.appends("b")[-1]
     assert (last_append.commit, len(last_append.entries)) == (index + 1, 1)
-    assert len(a.appends("b")) == 2, "an entry has told of it: it needs no message of its own"
+    assert len(a.appends("b")) == 2, "an entry carried the commit index: it needs no separate message"

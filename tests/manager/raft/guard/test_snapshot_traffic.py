@@ -61,7 +61,7 @@ def test_a_follower_whose_installed_reply_was_lost_is_probed(leader: ScriptedMem
     assert [p.number for p in sent] == [0, 1, 2, 3]
     leader.hear("b", SnapshotReply(2, sent[0].stream, len(sent)))
     asked = [chunk for _ in heartbeats(leader, 3.0) for chunk in chunks(leader)]
-    assert {(p.stream, p.number) for p in asked} == {(sent[0].stream, 0)}, "asked, and not sent to anew"
+    assert {(p.stream, p.number) for p in asked} == {(sent[0].stream, 0)}, "probed, without resending the snapshot"
     assert 2 <= len(asked) <= 3
     leader.hear("b", SnapshotReply(2, 0, 0, installed_index=1))
     leader.wait(0.2)
