@@ -14,7 +14,7 @@ from pyswarm.worker.agent.logs import LogPublisher
 
 async def test_it_listens_on_whenever_the_session_moves_on_to_another_manager(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0)
-    # Nobody listens there.
+    # Nothing listens on these ports.
     pool = ManagerPool(["127.0.0.1:1", "127.0.0.1:2"], grpc.local_channel_credentials)
     has_contact = asyncio.Event()
     has_contact.set()
@@ -37,7 +37,7 @@ async def test_it_ends_when_it_is_cancelled_just_as_the_connection_is_lost(monke
             pass
 
         def ListenSubscriptions(self, _request):
-            raise Unreachable("nobody is there")
+            raise Unreachable("no manager is reachable")
 
     monkeypatch.setattr(module.logs_pb2_grpc, "LogBrokerStub", Lost)
     pool, has_contact = ManagerPool(["127.0.0.1:1"], grpc.local_channel_credentials), asyncio.Event()

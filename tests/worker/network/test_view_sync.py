@@ -18,7 +18,7 @@ from pyswarm.worker.network.views import Changes, NetworkUpdate, Views
 
 
 class Part:
-    """Writes down what it is asked, and fails while `failure` is there."""
+    """Records the calls that it receives, and fails while `failure` is set."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []

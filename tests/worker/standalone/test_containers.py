@@ -224,7 +224,7 @@ async def test_volumes_and_namespaces_are_shared_with_a_container_whatever_it_is
     volume = {"mounts": (Mount(MountType.VOLUME, target="/data"),)}
     await own.run(a_spec(f"echo kept > /data/file; {STAYS}", container=volume, name="owner"))
     shares = {"confinement": Confinement(pid_namespace="container:owner")}
-    script = "cat /data/file && until pidof sleep; do :; done"  # the owner says that it is up before it sleeps
+    script = "cat /data/file && until pidof sleep; do :; done"  # the owner reports that it is up before it sleeps
     id = await own.create(a_spec(script, container=shares, volumes_from=("owner:ro",)))
     await own.local.RenameOwnContainer(pb.RenameOwnContainerRequest(container="owner", name="former"))
     assert (await ended(own, id), (await own.output(id))[0]) == (0, "kept")

@@ -232,7 +232,7 @@ async def test_a_node_that_was_removed_asks_ever_more_rarely(node: Node, monkeyp
 async def test_a_node_whose_reports_are_answered_need_not_beat(node: Node):
     node.dispatcher.period = 1.0
     async with asyncio.timeout(TIMEOUT_SECONDS):
-        await node.dispatcher.beats.get()  # tells the period of a second
+        await node.dispatcher.beats.get()  # its response sets a period of one second
         while not node.dispatcher.beats.empty():
             node.dispatcher.beats.get_nowait()
         now = asyncio.get_running_loop().time

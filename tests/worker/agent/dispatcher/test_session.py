@@ -212,7 +212,7 @@ class World:
 async def world(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> AsyncIterator[World]:
-    """Its runtime is up from the beginning, unless the test's parameter says otherwise."""
+    """Its runtime is up from the start, unless the test's parameter overrides that."""
     monkeypatch.setattr(module, "reconnect_backoff", lambda period: Backoff(first_seconds=0.01, cap_seconds=0.4))
     dispatcher = Dispatcher()
     server = grpc.aio.server()
@@ -411,7 +411,7 @@ async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world
     world.dispatcher.say[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     world.sessions.stop_reconnecting()
-    world.dispatcher.say[1].put_nowait(None)  # what the managers do when a node has said goodbye
+    world.dispatcher.say[1].put_nowait(None)  # what the managers do when a node has announced that it leaves
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await world.running
         await world.agent.remove_everything()
@@ -431,7 +431,7 @@ async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_an
     other = a_task("t2", service=WEB, node="n1", state=TaskState.ASSIGNED)
     world.agent.assign(Accepted(task=other, spec=WEB.spec.task_template, status=other.status))
     assert [(each.task.id, each.status.state) for each in world.journal.load()] == [("t1", TaskState.SHUTDOWN)]
-    # A new session begins with every status: this one had none left to tell.
+    # A new session begins with every status: this one had none left to report.
     world.dispatcher.say[1].put_nowait(None)
     await world.dispatcher.until(lambda: bool(world.dispatcher.reports))
     assert world.dispatcher.reports == [{"t1": TaskState.SHUTDOWN}]
@@ -485,7 +485,7 @@ async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: Wor
     async def fail(message: pb.SessionMessage) -> None:
         if message.desired_role:
             is_failing.set()
-            raise Unreachable("nobody is there")
+            raise Unreachable("no manager is reachable")
 
     world.sessions._on_message = fail
     world.dispatcher.say[1].put_nowait(pb.SessionMessage(session_id="1", desired_role=1))

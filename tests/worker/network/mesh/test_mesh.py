@@ -170,7 +170,7 @@ def test_large_answers_arrive_where_an_uplink_takes_less(mesh: Machines, entry: 
             assert echoes(connection, 60_000)
     if entry == 0:  # the client does not know what the third takes
         with socket_in(mesh.client, CLIENT, UDP) as client:
-            client.setsockopt(socket.IPPROTO_IP, 10, 0)  # IP_MTU_DISCOVER: routers may cut it into pieces
+            client.setsockopt(socket.IPPROTO_IP, 10, 0)  # IP_MTU_DISCOVER: routers may fragment it
             client.sendto(b"x" * 1300, (mesh.nodes[entry].address, 8008))
             assert client.recv(2000).endswith(b"x" * 1300)
 
