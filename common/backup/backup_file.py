@@ -99,7 +99,7 @@ class BackupWriter:
         self._temporary.unlink(missing_ok=True)
 
     def _add(self, frame: bytes) -> None:
-        assert len(frame) <= FRAME_BYTES_MAX, "pieces are small"
+        assert len(frame) <= FRAME_BYTES_MAX, "the frame exceeds FRAME_BYTES_MAX"
         sealed = self._aead.encrypt(self._number.to_bytes(_NONCE_BYTES, "big"), frame, self._preamble)
         self._file.write(len(sealed).to_bytes(_LENGTH_BYTES, "big") + sealed)
         self._number += 1

@@ -34,7 +34,7 @@ class TaskNotHere(NotFound):
     def __init__(self, reference: str, match: "TaskMatch") -> None:
         state = match.task.state.name.lower()
         if not match.node_name:
-            remedy = f"Task {match.name} is {state} and has no node: `pyswarm why {match.task.id}` says why."
+            remedy = f"Task {match.name} is {state} and has no node: `pyswarm why {match.task.id}` shows the reason."
         else:
             remedy = (
                 f"Task {match.name} is {state} on node {match.node_name}, and has no container here. Run the command "

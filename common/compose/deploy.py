@@ -186,7 +186,7 @@ def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> R
 
 
 def _restart(service: Section) -> RestartPolicy:
-    """Return what `restart` says: `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`."""
+    """Parse `restart`: `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`."""
     node = service.get("restart")
     if node is None:
         return RestartPolicy()

@@ -39,7 +39,7 @@ def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn
         response = _error_response(error)
     except OSError as error:
         response = _error_response(_write_error(error, paths))
-    except Exception as error:  # noqa: BLE001 - told to whoever asked, with its traceback on standard error
+    except Exception as error:  # noqa: BLE001 - returned to the caller, with its traceback on standard error
         traceback.print_exc()
         response = _error_response(Internal(f"{type(error).__name__}: {error}"))
     print(json.dumps(response))
@@ -60,7 +60,7 @@ def _write_error(error: OSError, paths: NodePaths) -> SwarmError:
     is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     return ResourceExhausted(
         f"the node's files cannot be written: {error.filename or paths.state}: {error.strerror or error}",
-        remedy=MAKE_ROOM if is_full else "Look at the permissions there, and at the disk.",
+        remedy=MAKE_ROOM if is_full else "Check the permissions on that path, and the health of the disk.",
     )
 
 

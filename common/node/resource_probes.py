@@ -65,7 +65,7 @@ def _with_write_test(sample: DiskSample) -> DiskSample:
             return replace(sample, is_out_of_space=True)
         if error.errno in _WRITE_FAILURES:
             return replace(sample, write_error=_describe(error.errno))
-        # Other errors, such as a file system without O_TMPFILE, say nothing about the disk.
+        # Other errors, such as a file system without O_TMPFILE, do not indicate a disk problem.
     return sample
 
 
@@ -122,7 +122,7 @@ def _scope(cgroup: Path) -> str:
 
 
 def _number(file: Path, *, default: int = 0) -> int:
-    """Return the number in a kernel file; `default` if it says "max" or does not exist."""
+    """Return the number in a kernel file; `default` if it contains "max" or does not exist."""
     try:
         text = file.read_bytes().strip()
     except _NOT_THERE:

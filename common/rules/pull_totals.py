@@ -19,7 +19,7 @@ class PullTotals:
         """Count a message about one layer and return a copy that has the image's totals."""
         if progress.status == "Downloading":
             self._received[position] = progress.current_bytes
-            # Another node compresses a layer in its own way, so it can be larger than the manifest says.
+            # Another node may compress a layer differently, so it can be larger than its size in the manifest.
             self._sizes[position] = max(self._sizes[position], progress.current_bytes)
         else:
             self.mark_received(position)

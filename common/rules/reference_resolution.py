@@ -92,9 +92,10 @@ def may_be_shown_id(reference: str) -> bool:
 def task_candidate(
     task: "Task", service: "Service | None", node: "Node | None", *, former_name: str = "", docker_slots: bool = False
 ) -> Candidate:
-    """`former_name` is that of a service that has been removed.
+    """`former_name` is the name of a service that has been removed.
 
-    Docker's API numbers the slots of a replicated job from 0, and pyswarm from 1: `docker_slots` says which is meant.
+    Docker's API numbers the slots of a replicated job from 0, and pyswarm from 1: `docker_slots` selects Docker's
+    numbering.
     """
     service_name = service.spec.name if service is not None else former_name or task.service_id
     node_names = (task.node_id, node.description.hostname, node.spec.name) if node is not None else (task.node_id,)

@@ -30,7 +30,7 @@ _UNPACKING: Final = re.compile(r"preparing: unpacking \S+: layer (\d+)")
 
 
 def wait_reason(task: Task, *, with_detail: bool = False) -> str:
-    """Return what a task is waiting for; "" if for nothing, or if its error already says so."""
+    """Return what a task is waiting for; "" if it is not waiting, or if its error already gives the reason."""
     status = task.status
     if task.state.is_terminal or status.err:
         return ""
@@ -88,7 +88,7 @@ def pulling_reason(image: str, current_bytes: int, total_bytes: int) -> str:
 
 
 def pulled_bytes(message: str) -> int:
-    """Return how many bytes of its image a task has according to its status message; 0 if that does not say."""
+    """Return how many bytes of its image a task has pulled, from its status message; 0 if the message has no count."""
     match = _PULLING.match(message)
     return int(match[1]) * _UNITS[match[2]] if match else 0
 

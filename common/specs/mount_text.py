@@ -80,7 +80,7 @@ def with_service_propagation(mount: Mount, propagation: str) -> Mount:
 
 
 def with_recursion(mount: Mount, recursive: str) -> Mount:
-    """Return the bind mount as `bind-recursive` says. Raises InvalidArgument."""
+    """Return the bind mount with the `bind-recursive` option applied. Raises InvalidArgument."""
     if recursive not in ("enabled", "disabled", "writable", "readonly"):
         raise InvalidArgument(
             f"invalid value for bind-recursive: {recursive}", remedy="Use enabled, disabled, writable or readonly."

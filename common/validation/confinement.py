@@ -1,7 +1,7 @@
 """Validate a container's isolation settings and cgroup tuning (pure).
 
-The manager, the worker, the runtime and the CLI all use this. Messages are Docker's where Docker has one. powers.py
-checks the node's policy for services, and the runtime checks what the kernel supports.
+The manager, the worker, the runtime and the CLI all use this. Messages are Docker's where Docker has one.
+common/specs/privileges.py checks the node's policy for services, and the runtime checks what the kernel supports.
 """
 
 import re

@@ -51,7 +51,7 @@ class Solver:
         self._exported: IO[bytes] | None = None
 
     async def run(self, frontend_request: kit.Wish) -> pb.BuildResult:
-        """Raises Failed."""
+        """Raises SolveFailed."""
         try:
             session = await self._node.buildkit.sessions.find(self._order.session)
             options = parse_solve_request(self._order, frontend_request, session.key)

@@ -71,7 +71,7 @@ class _Issuer:
     def _cluster(self) -> Cluster:
         cluster = self._store.view.cluster
         if cluster is None:
-            raise NoLeader("the cluster is still being initialized", remedy="Try again in a moment.")
+            raise NoLeader("the cluster is still being initialized", remedy="Try again shortly.")
         return cluster
 
     def _issue(

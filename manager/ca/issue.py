@@ -81,8 +81,10 @@ def check_clock(client_time: float, *, now: float, expiry_seconds: float) -> Non
     # This form of the comparison also rejects NaN.
     if not now - BACKDATE_SECONDS <= client_time <= now + expiry_seconds:
         raise FailedPrecondition(
-            f"the joining machine's clock says {_format_time(client_time)}, the cluster's {_format_time(now)}: "
-            "its certificate would not be valid there",
+            (
+                f"the joining machine's clock reads {_format_time(client_time)}, the cluster's "
+                f"{_format_time(now)}: its certificate would not be valid there"
+            ),
             remedy="Set the clock right (for example with chrony or systemd-timesyncd) and join again.",
         )
 

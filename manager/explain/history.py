@@ -18,7 +18,7 @@ Commits = Sequence[tuple[int, tuple[Event, ...]]]
 
 
 class StoryStep(Struct, frozen=True):
-    """`what` happened, at which index of the store and moment (seconds since the epoch), and why."""
+    """One change to an object: `what` happened, at which store index and time (seconds since the epoch), and why."""
 
     index: int
     at: float

@@ -105,7 +105,7 @@ def required_paths(spec: ServiceSpec) -> tuple[RequiredPath, ...]:
     template = spec.task_template
     wanted = template.container_spec.confinement
     devices = (
-        RequiredPath((each.source,), "a device", "Plug it in, or correct the path.")
+        RequiredPath((each.source,), "a device", "Attach the device, or correct the path.")
         for each in (wanted.devices if wanted else ())
     )
     candidates = (*map(_of_mount, template.container_spec.mounts), *devices, _of_log(template.log_driver))

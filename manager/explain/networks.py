@@ -111,7 +111,9 @@ def _holders(snapshot: Snapshot, network: Network) -> Findings:
     by_hand = f", {_counted(connected, 'container')} connected by hand" if connected else ""
     holders = f"{_counted(len(tasks_with_address), 'task')}{by_hand} and {_counted(services, 'service')}"
     facts = [f"network {network.spec.name} is full: {holders} are on it"]
-    remedies = [f"Make room on network {network.spec.name}: the tasks then start by themselves. {NETWORK_FULL_REMEDY}"]
+    remedies = [
+        f"Free addresses on network {network.spec.name}: the tasks then start automatically. {NETWORK_FULL_REMEDY}"
+    ]
     down = [node for task in tasks_with_address if (node := snapshot.node(task.node_id)) is not None and is_lost(node)]
     if down:
         facts.append(f"{len(down)} of those tasks are on nodes that are down, and keep their addresses: they may run")

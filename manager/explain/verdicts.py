@@ -87,7 +87,7 @@ def node_groups(snapshot: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]
 def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:
     """Return remedies for the nodes that the fewest filters reject, one for each such filter."""
     if not groups:
-        return ("Join a node to the cluster: `pyswarm join-token worker` tells how.",)
+        return ("Join a node to the cluster: `pyswarm join-token worker` prints the command.",)
     if not groups[0].refusals:
         return ()
     by_name = {node_name(node): node for node in snapshot.nodes()}

@@ -42,9 +42,10 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Iterable
     """Return how the tasks get to their data, and how they start without it."""
     service = revision.service_name
     advice = [
-        f"If node {volume_node.name or volume_node.node_id} has joined again, or its volumes were copied, say where "
-        "they are: "
-        f"`{reattach_command(volume_node.node_id, 'NODE')}`."
+        (
+            f"If node {volume_node.name or volume_node.node_id} has joined again, or its volumes were copied, "
+            f"label the node that has them: `{reattach_command(volume_node.node_id, 'NODE')}`."
+        )
         for volume_node in volume_nodes
         if snapshot.node(volume_node.node_id) is None
     ]

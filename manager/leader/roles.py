@@ -135,4 +135,4 @@ def _with_role(snapshot: Snapshot, node_id: str, role: Role) -> Plan:
         if role is Role.MANAGER
         else replace(node, role=role, manager_status=None)
     )
-    return Plan((Update(changed),), why=f"its spec says {role.name.lower()}")
+    return Plan((Update(changed),), why=f"the role in its spec is {role.name.lower()}")

@@ -80,6 +80,6 @@ class CorruptionChecker:
 
 async def checkpoints_of(store: Store) -> tuple[Checkpoint, ...]:
     """Return the store's checkpoints, yielding to the event loop while the digests are computed."""
-    while store.prepare_checkpoints():  # noqa: ASYNC110 - it is the loop that does the work, and nobody is waited for
+    while store.prepare_checkpoints():  # noqa: ASYNC110 - each iteration does work; this is not polling
         await asyncio.sleep(0)
     return store.checkpoints()

@@ -13,7 +13,7 @@ from pyswarm.proto.paths import NodePaths
 def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> list[dict[str, Any]]:
     """Return, for each removed node, the services that wait for it, their volumes, and the command that ends the wait.
 
-    `is_here` says that this machine has all those volumes; the command then names this node. Only the operator knows
+    `is_here` is true if this machine has all those volumes; the command then names this node. Only the operator knows
     whether they are the same data, so nothing is reattached here.
     """
     hostnames: dict[str, str] = {}

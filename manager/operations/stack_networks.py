@@ -45,7 +45,10 @@ def check_keeps_networks(snapshot: Snapshot, stack: str, requested: Sequence[Ser
     present = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
     if losing := [s.spec.name for s in present if s and s.stack == stack and s.spec.task_template.networks]:
         raise FailedPrecondition(
-            f"this deploy would take {listed('service', losing)} off all networks, and does not say that it means to",
+            (
+                f"this deploy would take {listed('service', losing)} off all networks, and the client did not "
+                "request that explicitly"
+            ),
             remedy="Upgrade the command line: one from before networks cannot deploy a stack that has them.",
         )
 
@@ -65,8 +68,9 @@ def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> Ne
     if not (fields := differing_fields(present, desired)):
         return NetworkStep(network, "unchanged")
     warning = (
-        f"network {network.spec.name} exists, and stays as it is, although the stack says otherwise of: "
-        f"{', '.join(fields)}. To have that, give it another name, or remove it with its services and deploy again."
+        f"network {network.spec.name} exists, and stays as it is, although the stack file differs in: "
+        f"{', '.join(fields)}. To apply the change, give it another name, or remove it with its services and "
+        "deploy again."
     )
     if desired.is_encrypted and not present.is_encrypted:
         warning += " Until then it is not encrypted."

@@ -94,7 +94,8 @@ def drained_by(node: Node) -> float:
 def starts_first(service: Service) -> bool:
     """Whether a slot's new task runs before the old one stops.
 
-    Tasks that write a volume or a host path overlap only if the move order says so, and never if it is exclusive.
+    Tasks that write a volume or a host path overlap only if the move order is explicitly start-first, and never if the
+    mount is exclusive.
     """
     order, template = service.spec.move_config.order, service.spec.task_template
     if order is not UpdateOrder.UNSET:

@@ -94,7 +94,7 @@ def check_can_be_rebalanced(service: Service) -> None:
     if keeps_data(service.spec.task_template):
         raise FailedPrecondition(
             f"service {name} keeps data in volumes of its nodes, which would stay behind",
-            remedy="Copy the data to another node, then say where the service belongs: `--constraint-add`.",
+            remedy="Copy the data to another node, then constrain the service to that node with `--constraint-add`.",
         )
     if not can_be_rebalanced(service):
         raise FailedPrecondition(

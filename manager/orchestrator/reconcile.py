@@ -291,7 +291,7 @@ class _Pass:
             for task in superseded(self.snapshot, self.service, slot):
                 self._desire(task, TaskState.SHUTDOWN, f"the task of spec version {self.service.spec_version} runs")
             for task in capacity.blocking_tasks(slot):
-                self._desire(task, TaskState.SHUTDOWN, "its slot's new task has room nowhere else")
+                self._desire(task, TaskState.SHUTDOWN, "no other node has capacity for its slot's new task")
         for slot in step.replace:
             stops_first = not updates_start_first(self.snapshot, self.service, slot)
             # Start-first keeps what runs; a task that does not has nothing to bridge.

@@ -136,7 +136,7 @@ class ConfChanger:
             yield
             return
         if member.raft_id in self._learner_events:
-            raise Unavailable(f"node {member.node_id} is being added already", remedy="Try again in a moment.")
+            raise Unavailable(f"node {member.node_id} is being added already", remedy="Try again shortly.")
         self._learner_events[member.raft_id] = asyncio.Event()
         try:
             await self._connect(member)
@@ -238,7 +238,7 @@ class ConfChanger:
                 is_changing = self._members.last_change_index() > self._guard.committed
                 if is_changing and self._rules.one_change_at_a_time:
                     raise FailedPrecondition(
-                        "another change of members is not committed yet", remedy="Try again in a moment."
+                        "another change of members is not committed yet", remedy="Try again shortly."
                     )
                 self._core.submit_change(change, done)
                 is_submitted = True

@@ -140,7 +140,7 @@ def data_node(snapshot: Snapshot, node_id: str) -> Node | None:
 
 
 def reattach_command(removed_node_id: str, node: str) -> str:
-    """Return the command that tells the cluster that `node` has the volumes of a removed node."""
+    """Return the command that records that `node` has the volumes of a removed node."""
     return f"pyswarm node update --label-add {VOLUMES_OF_LABEL}{removed_node_id}=true {node}"
 
 

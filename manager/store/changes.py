@@ -49,8 +49,8 @@ Change = Create | Update | Delete | Expect
 class Plan(Struct, frozen=True):
     """A decision's outcome: a value that can be logged, compared and shown.
 
-    `recheck_at` is a time (seconds since the epoch) at which the same decision may give a different result without any
-    write; None if only a write can change it.
+    `look_again_at` is a time (seconds since the epoch) at which the same decision may give a different result without
+    any write; None if only a write can change it.
     """
 
     changes: tuple[Change, ...] = ()

@@ -104,5 +104,5 @@ _ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}
 
 
 def normal_architecture(name: str) -> str:
-    """Return one name for an architecture: uname says x86_64 and aarch64 where images say amd64 and arm64."""
+    """Normalize an architecture name: uname reports x86_64 and aarch64 where images use amd64 and arm64."""
     return _ARCHITECTURES.get(name.lower(), name.lower())

@@ -38,10 +38,10 @@ class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`source` is a directory of the node, or a volume's name; a volume without one goes with its container.
+    """`source` is a directory of the node, or a volume's name; an anonymous volume is removed with its container.
 
-    A new volume begins with what the image has at `target`, unless `no_copy` says otherwise. What the node mounts below
-    a directory later is seen in the container if the mount is `rslave`.
+    A new volume is populated with what the image has at `target`, unless `no_copy` is set. What the node mounts below a
+    directory later is visible in the container if the mount is `rslave`.
     """
 
     type: MountType = MountType.BIND
@@ -113,8 +113,8 @@ class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     """A probe of a running container; a 0 is the image's value, or else Docker's default
     (worker/agent/healthcheck/state.py).
 
-    `test` is as in Docker: nothing (what the image says), ("NONE",), ("CMD", word, ...), ("CMD-SHELL", line); and
-    besides ("HTTP", "port/path") and ("TCP", "port").
+    `test` is as in Docker: empty (inherit from the image), ("NONE",), ("CMD", word, ...) or ("CMD-SHELL", line).
+    pyswarm adds ("HTTP", "port/path") and ("TCP", "port").
     """
 
     test: tuple[str, ...] = ()
@@ -424,7 +424,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     default_address_pools: tuple[str, ...] = ()
     subnet_size: int = 0
     data_path_port: int = 0
-    """These three are set at the cluster's birth; networks.py says what holds without them."""
+    """These three are set when the cluster is created; networks.py has their defaults."""
     mesh_nodes: tuple[str, ...] = ()
     """Constraints that a node meets to take connections for the published ports of others; without any, all do."""
     hidden_from_workers: bool = False

@@ -197,7 +197,7 @@ def _describe_caller(caller: Caller | None) -> str:
 
 
 async def _no_such_method(_request: Any, _context: Any) -> None:
-    raise AssertionError("the gate admits nobody to an unknown method")
+    raise AssertionError("the gate rejects every call to an unknown method")
 
 
 _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)

@@ -86,7 +86,7 @@ async def _read(node: Node, method: str, rpc_request: object) -> Any:
     except (PermissionDenied, FailedPrecondition) as error:
         # Clients continue only on exactly this message. Managers of the first release do not have this method.
         raise NotAManager(
-            WORKER_NOT_MANAGER_MESSAGE, remedy=f"The managers say: {error.message}. {error.remedy}".strip()
+            WORKER_NOT_MANAGER_MESSAGE, remedy=f"The managers responded: {error.message}. {error.remedy}".strip()
         ) from error
 
 

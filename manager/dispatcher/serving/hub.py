@@ -98,7 +98,7 @@ class Dispatcher:
                 group.create_task(self.nodes.run(), name="node-watch")
                 group.create_task(self.reports.run(), name="report-writer")
                 group.create_task(self._route(), name="assignment-router")
-                group.create_task(self._notify_all(), name="news")
+                group.create_task(self._notify_all(), name="session-notifier")
                 group.create_task(self.networks.run(), name="network-watch")
                 group.create_task(self.images.run(), name="image-watch")
         finally:

@@ -68,8 +68,8 @@ class ImageWatch:
     async def run(self) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._reassign_sources(), name="deal-again")
-            group.create_task(self._reconcile_holders(), name="keepers")
+            group.create_task(self._reassign_sources(), name="reassign-image-sources")
+            group.create_task(self._reconcile_holders(), name="reconcile-image-holders")
 
     @property
     def serving(self) -> list[str]:

@@ -306,7 +306,7 @@ class NodeWatch:
         left = self._in_state(node, NodeState.DOWN, "the node has left the cluster")
         if snapshot.cluster is not None and snapshot.cluster.format >= SINCE["NodeStatus.has_left"]:
             left = replace(left, status=replace(left.status, has_left=True, conditions=()))
-        return Plan((Update(left),), why="it said so")
+        return Plan((Update(left),), why="the node reported that it has left")
 
     def pause(self, node_id: str, session_id: str) -> None:
         """The node's agent is being restarted, and its tasks run on: wait for it. Raises SessionOver."""

@@ -33,7 +33,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     def _dispatcher(self) -> Dispatcher:
         dispatcher = self._current()
         if dispatcher is None:
-            raise Unavailable("this manager does not lead at the moment", remedy="The agent tries again by itself.")
+            raise Unavailable("this manager is not currently the leader", remedy="The agent tries again by itself.")
         return dispatcher
 
     async def Session(
