@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 kernel = pytest.mark.kernel
 
-# Speaks before and after it is told to go on, then ends with a code of its own.
+# Prints before and after it receives SIGUSR1, then exits with a distinctive code.
 PATIENT = "trap 'echo after; exit 7' USR1; echo before; while :; do sleep 1000 & wait; done"
 
 
@@ -110,7 +110,7 @@ async def test_a_talkative_container_is_neither_killed_nor_stopped_by_the_loss_o
     await host.start_daemon()
     await host.follow_until("talk", "done")
     lines = await host.lines("talk")
-    # The line being read at the moment of the kill may be cut; the order holds, and nothing comes twice.
+    # The line being read at the time of the kill may be truncated; the order is preserved, and no line is repeated.
     numbers = [int(line.removeprefix("line-")) for line in lines if line.startswith("line-") and line[5:].isdigit()]
     assert numbers == sorted(set(numbers))
     assert len(numbers) > 19000

@@ -322,7 +322,7 @@ def test_resources_are_the_cgroups(oci: OciCommand) -> None:
     done = oci.run("a", "/bin/sh", "-ec", script, edit=edit)
     *found, reservation = done.stdout.split()
     assert found == [str(64 << 20), "512", "50000", "0", "33", "read-only"]
-    # Linux 7.3 takes a reservation for cgroup v1 and ignores it: then we say so.
+    # Linux 7.3 accepts a reservation for cgroup v1 and ignores it; the runtime then prints a warning.
     is_ignored = "linux.resources.memory.reservation has no effect" in done.stderr
     assert reservation == (_NO_LIMIT if is_ignored else str(32 << 20))
 

@@ -66,7 +66,7 @@ async def test_several_are_attached_at_once_and_one_that_leaves_takes_nothing_wi
         assert await one.until(b"out second\n") == b"out first\nout second\n"
     async with attached(box, "talks") as late:
         late.write_stdin(b"third\n")
-        assert await late.until(b"out third\n") == b"out third\n", "only what is said from now on"
+        assert await late.until(b"out third\n") == b"out third\n", "only output written after attaching"
 
 
 @kernel

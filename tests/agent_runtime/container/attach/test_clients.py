@@ -67,7 +67,7 @@ async def test_a_container_waits_for_a_client_that_does_not_read_until_it_discon
         await shared_host.start_in("c")
         await shared_host.start_in("unheard")
         assert (await shared_host.wait("unheard")).exit_code == 0
-        assert (await shared_host.get("c")).state == pb.CONTAINER_RUNNING, "it began first, with half as much to say"
+        assert (await shared_host.get("c")).state == pb.CONTAINER_RUNNING, "it started first, with half as much output"
     assert (await shared_host.wait("c")).exit_code == 0
 
 

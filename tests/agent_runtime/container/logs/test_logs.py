@@ -137,7 +137,7 @@ async def test_what_a_killed_daemon_moved_without_an_entry_is_still_there(tmp_pa
 async def test_a_new_daemon_on_a_full_disk_leaks_no_descriptors(disk: Path) -> None:
     log = opened(disk / "log")
     for _ in range(os.statvfs(disk).f_bsize // ENTRY.size):
-        log.append(b".\n", "stdout", 0.0)  # until the next entry needs room that is not there
+        log.append(b".\n", "stdout", 0.0)  # until the next entry needs more space than is free
     log.close()
     with (disk / "log/000001.stdout").open("ab") as data:
         data.write(b"without an entry\n")

@@ -77,7 +77,7 @@ async def test_waiting_for_a_processor_shows_as_pressure(host: RuntimeHost) -> N
                      limits=limits)  # fmt: skip
     await host.follow_until("box", "up")
     (used,) = await stats(host, "box")
-    assert not used.HasField("cpu_pressure"), "nobody asked"
+    assert not used.HasField("cpu_pressure"), "pressure was not requested"
     (used,) = await stats(host, "box", pressure=True)
     assert used.throttled_periods > 0
     assert used.cpu_pressure.some_total_us > 0
@@ -94,7 +94,7 @@ async def test_one_that_does_not_run_has_used_nothing(host: RuntimeHost) -> None
 
 async def test_top_shows_its_processes_and_no_others(host: RuntimeHost) -> None:
     container = await host.start("box", "sh", "-c", "echo up > /tmp/said; tail -f /tmp/said & wait", user="web")
-    # Said by `tail` itself, so it has been executed.
+    # `tail` itself prints the line, so it has been executed.
     await host.follow_until("box", "up")
     rows = (await host.stub.TopContainer(pb.ContainerId(id="box"))).processes
     assert [(row.command.split()[0], row.uid, row.terminal) for row in rows] == [

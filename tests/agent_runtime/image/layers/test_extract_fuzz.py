@@ -37,7 +37,7 @@ def damages() -> st.SearchStrategy[list[Damage]]:
 
 
 def damaged(archive: bytes, changes: list[Damage], cut: int | None, *, mend: bool) -> bytes:
-    """Return the archive with bytes overwritten; `mend` makes the checksums of its headers right again."""
+    """Return the archive with bytes overwritten; `repair` recomputes the checksums of its headers."""
     data = bytearray(archive)
     for place, what in changes:
         data[place : place + len(what)] = what
