@@ -128,7 +128,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         gc.collect()
         gc.freeze()
         heap_trimmer = tasks.create_task(trim_heap_when_idle(trim_heap), name="memory")
-        monitors = [tasks.create_task(image_gc.run(), name="room")] if image_gc else []
+        monitors = [tasks.create_task(image_gc.run(), name="image-gc")] if image_gc else []
         monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         await stopping.wait()
         for task in (heap_trimmer, *monitors):

@@ -94,7 +94,7 @@ class ContainerStopper:
             ) from None
 
     def _record_stop_request(self, entry: Entry) -> None:
-        """Record that the stop was requested, so that restart policies can tell; not during a host shutdown."""
+        """Record that the stop was requested, which restart policies check; not during a host shutdown."""
         if entry.record.config.restartable and not entry.record.was_stopped and not entry.stop_reason:
             try:
                 write_was_stopped(entry.directory)

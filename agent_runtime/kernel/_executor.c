@@ -174,7 +174,7 @@ static uint32_t run_operations(const struct job *job, uint32_t *error)
             argument[place] = op->kind[place] == KIND_SLOT ? job->slot[op->argument[place]] : op->argument[place];
         long result = call(op->number, argument[0], argument[1], argument[2], argument[3], argument[4], argument[5]);
         if (result == -EAGAIN && op->number == SYS_openat2 && ++tries < OPENING_TRIES)
-            continue; /* program.py says why */
+            continue; /* see program.py for the reason */
         tries = 0;
         if (result >= 0 && result < op->least)
             result = -EPIPE;
@@ -311,7 +311,7 @@ static void *clone_in_thread(void *given)
         job->error = (int)-pid;
         announce(job, FAILED);
     } else {
-        announce(job, CLONED); /* a child that was killed at once had no time to say so */
+        announce(job, CLONED); /* a child that was killed at once had no time to announce itself */
     }
     let_go(job);
     return NULL;

@@ -56,7 +56,7 @@ static int empty(int parent, const char *name, int depth)
     return error;
 }
 
-/* Remove a file or a tree. `is_directory` is what it most likely is: some file systems do not say. */
+/* Remove a file or a tree. `is_directory` is only a hint: some file systems do not report the type. */
 static int remove_named(int parent, const char *name, int is_directory, int depth)
 {
     if (!is_directory) {

@@ -22,7 +22,7 @@ _NO_PROCESS = (errno.ESRCH, errno.ENOENT, errno.EINVAL)
 
 @dataclass(frozen=True)
 class ProcessId:
-    """A process, told apart from any later one with the same pid. `start_ticks` is field 22 of its stat file."""
+    """A process, distinguished from any later one with the same pid. `start_ticks` is field 22 of its stat file."""
 
     pid: int
     start_ticks: int

@@ -26,7 +26,7 @@ def mark_top_directory(folder: Path) -> bool:
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        # The kernel reads and writes an int, whatever the request's number says of a long.
+        # The kernel reads and writes an int, although the ioctl number encodes the size of a long.
         (flags,) = _FLAGS.unpack(fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(_FLAGS.size)))
         if not flags & _FS_TOPDIR_FL:
             fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, _FLAGS.pack(flags | _FS_TOPDIR_FL))

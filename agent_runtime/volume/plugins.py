@@ -89,4 +89,6 @@ class Plugins:
 
 
 def _failure(driver: str, what: str) -> FailedPrecondition:
-    return FailedPrecondition(f"the volume plugin {driver} {what}", remedy="Its own log on this node may say more.")
+    return FailedPrecondition(
+        f"the volume plugin {driver} {what}", remedy="See the plugin's log on this node for details."
+    )

@@ -123,8 +123,11 @@ def _check_quota(api: AwsApi, service: str, code: str, *, what: str, used: int, 
     if used + needed > (quota := response["Quota"]["Value"]):
         raise DeployError(
             f"the account may have {quota:g} {what} in {api.region}; it has {used}, and this takes {needed} more",
-            remedy="Make room, or ask for more: `aws service-quotas request-service-quota-increase "
-            f"--region {api.region} --service-code {service} --quota-code {code} --desired-value {used + needed}`.",
+            remedy=(
+                "Free some, or request a higher quota: `aws service-quotas request-service-quota-increase "
+                f"--region {api.region} --service-code {service} --quota-code {code} --desired-value "
+                f"{used + needed}`."
+            ),
         )
 
 

@@ -67,7 +67,7 @@ class AwsProvider:
             warnings.append(f"only {' and '.join(zones)} can be used, so the loss of a zone can stop the managers.")
         if state is not None and not is_kept:
             warnings.append(
-                DataLossWarning(f"{self._name} ({state.status}) is deleted with all its machines, and made anew.")
+                DataLossWarning(f"{self._name} ({state.status}) is deleted with all its machines, and recreated.")
             )
         return warnings
 
@@ -183,8 +183,10 @@ class AwsProvider:
         lines = [f"the stack {self._name} has ended as {result.state.status}:", *result.problems]
         raise DeployError(
             "\n  ".join([*lines, *self._console_excerpt(result)]),
-            remedy=f"{RETRY_REMEDY} What was made is paid for until then, or until `pyswarm deploy down`; "
-            "`pyswarm deploy logs` shows what the machines say.",
+            remedy=(
+                f"{RETRY_REMEDY} What was made is paid for until then, or until `pyswarm deploy down`; `pyswarm "
+                "deploy logs` shows the machines' logs."
+            ),
         )
 
     def _console_excerpt(self, result: OperationResult) -> list[str]:

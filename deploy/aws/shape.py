@@ -119,7 +119,7 @@ def _must_fit_the_template(access: Access, worker_sizes: Sequence[str]) -> None:
     for (option, most), given in zip(_SLOTS.items(), lists, strict=True):
         if len(given) > most:
             raise DeployError(
-                f"--{option} is given {len(given)} times, and the template has room for {most}",
+                f"--{option} is given {len(given)} times, and the template allows at most {most}",
                 remedy="Give fewer: a network holds many addresses, and a range many ports.",
             )
     for ports in access.published:

@@ -65,6 +65,8 @@ def record_of(key: str, text: str | None, kind: type[_Record]) -> _Record | None
     except (msgspec.DecodeError, UnicodeError) as error:
         raise FailedPrecondition(
             f"`{key}` on the cluster's board is damaged: {error}",
-            remedy="A running cluster writes `managers` anew within minutes. If there is none yet, delete the "
-            "deployment and make it again.",
+            remedy=(
+                "A running cluster rewrites `managers` within minutes. If there is none yet, delete the "
+                "deployment and create it again."
+            ),
         ) from error

@@ -55,5 +55,5 @@ def _replace(file: Path, content: bytes) -> None:
             os.close(folder)
     except OSError as error:
         raise ResourceExhausted(
-            f"cannot write {file}: {error.strerror}", remedy="Make room on the machine's first disk."
+            f"cannot write {file}: {error.strerror}", remedy="Free up space on the machine's first disk."
         ) from error

@@ -144,7 +144,7 @@ def _join(observed: Observation, roster: Roster) -> Step:
 def _elect(observed: Observation, now: float) -> Step:
     term = observed.term
     if term.outcome is not None:
-        return Wait("the cluster is founded, and no manager has said where it is")
+        return Wait("the cluster is founded, and no manager has published its address")
     if term.claim is None:
         return ClaimTerm()
     if term.claim.machine == observed.machine:

@@ -126,7 +126,7 @@ class Lifecycle:
         if failure:
             log.error("this machine has failed, and tries on", reason=failure)
         self.files.write_outcome(failure)
-        await poll_until(send, event="the template cannot be told", pause_seconds=STAY_SECONDS)
+        await poll_until(send, event="failed to signal the outcome to the template", pause_seconds=STAY_SECONDS)
         self.files.write(replace(self.files.read(), told="failure" if failure else "success"))
 
     async def _retire(self, notice: TerminationNotice) -> None:
@@ -145,7 +145,7 @@ class Lifecycle:
             await self.cloud.release(notice)
             return True
 
-        await poll_until(release, event="the cloud cannot be told", pause_seconds=TRY_SECONDS)
+        await poll_until(release, event="failed to release this machine to the cloud", pause_seconds=TRY_SECONDS)
 
     async def _has_stepped_down(self, seconds: float) -> bool:
         async def step_down() -> bool | None:

@@ -66,7 +66,7 @@ class Machine:
             case joining.ConfirmFounded():
                 self._remember(founding=0, was_member=True)
             case joining.Abandon(why):
-                log.warning("beginning anew", reason=why)
+                log.warning("starting over", reason=why)
                 self._remember(was_member=False)
                 if observed.status.role:
                     await self._node.leave()
@@ -153,7 +153,7 @@ class Machine:
         try:
             return board.record_of(key, text, kind)
         except FailedPrecondition as error:
-            log.warning("passing over what the board says", reason=error.message)
+            log.warning("ignoring an entry on the cluster's board", reason=error.message)
             return None
 
     def _remember(self, **changes: object) -> None:

@@ -85,7 +85,7 @@ def what_next(lab: Lab, command: str) -> str:
         (f"{command} exec{name} m1 bash", "enter a host; `pyswarm` works there as on any machine"),
         (f"{command} exec{name} m1 pyswarm service scale {STACK}_web=10", "scale"),
         (f"{command} exec{name} m1 pyswarm service logs -f {STACK}_web", "read what the replicas print"),
-        (f"{command} kill{name} w1", "pull a host's plug and watch its tasks move"),
+        (f"{command} kill{name} w1", "power off a host and watch its tasks move"),
         (f"{command} up{name}", "bring it back"),
         (f"{command} partition{name} m3", "cut a host off the network; `heal` undoes it"),
         (f"{command} down{name}", "take the lab down; nothing stays behind"),

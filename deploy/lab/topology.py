@@ -8,7 +8,7 @@ PREFIX_LENGTH = 16
 GATEWAY = "10.77.0.1"
 REGISTRY_PORT = 5000
 REGISTRY = f"registry:{REGISTRY_PORT}"
-"""How every host of a lab names the registry; /etc/hosts of a host says where it is."""
+"""The registry's address as every host of a lab uses it; each host's /etc/hosts resolves the name."""
 
 MANAGERS_MAX = 9
 WORKERS_MAX = 200

@@ -55,7 +55,7 @@ def _of_file(file: Path, sha256: str) -> Artefact:
     artefact = Artefact(name, _digest(file), path=str(file))
     with file.open("rb") as content:
         if not content.read(8).startswith(_MAGIC_BYTES[artefact.is_deb]):
-            raise DeployError(f"{file} is not what its name says", remedy=_PACKAGE_REMEDY)
+            raise DeployError(f"the content of {file} does not match its file extension", remedy=_PACKAGE_REMEDY)
     wanted = sha256 or _listed(file)
     if wanted and wanted != artefact.sha256:
         raise DeployError(

@@ -42,7 +42,7 @@ def access_of(options: Options) -> Access:
     )
     if access.published and not access.publish_from:
         raise DeployError(
-            "--publish does not say who may connect", remedy="Add --publish-from CIDR; 0.0.0.0/0 is everybody."
+            "--publish does not specify who may connect", remedy="Add --publish-from CIDR; 0.0.0.0/0 is everybody."
         )
     return access
 

@@ -68,7 +68,7 @@ def existing(name: str | None) -> DeploymentRecord:
     """Return the record of this name; without a name, the only one."""
     known = names()
     if name is None and len(known) > 1:
-        raise DeployError(f"there are several deployments: {', '.join(known)}", remedy="Say which with --name.")
+        raise DeployError(f"there are several deployments: {', '.join(known)}", remedy="Choose one with --name.")
     name = next(iter(known), None) if name is None else name
     if name is not None and (record := read(folder_of(name))):
         return record

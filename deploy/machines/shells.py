@@ -23,7 +23,7 @@ _SSH_FAILED = 255
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n -- "$@"; fi'
 _OPTIONS = ("BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=10", "ServerAliveCountMax=6")
 _REMEDIES = (
-    ("HOST IDENTIFICATION HAS CHANGED", "If the machine was installed anew, forget its old key with `ssh-keygen -R`."),
+    ("HOST IDENTIFICATION HAS CHANGED", "If the machine was reinstalled, forget its old key with `ssh-keygen -R`."),
     ("Host key verification failed", "Log in once with `{login}`, and compare the key's fingerprint."),
     ("Permission denied", "`{login}` must work without a password: name the user, and give the key to `ssh-add`."),
     ("Could not resolve", "Check the name, or give the machine's address."),

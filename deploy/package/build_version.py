@@ -63,7 +63,7 @@ def _of_clone(root: Path) -> Commit | None:
         output = _git(root, "log", "-1", "--no-show-signature", "--decorate=short", f"--format={_FORMAT}")
         return _commit_in(output, is_changed=bool(_git(root, "status", "--porcelain", "--untracked-files=no")))
     except (OSError, subprocess.SubprocessError) as error:
-        print(f"git does not tell the commit, so the version will not either: {error}", file=sys.stderr)
+        print(f"failed to get the commit from git, so the version will not include it: {error}", file=sys.stderr)
         return None
 
 

@@ -285,7 +285,7 @@ def _failure(
         is_shut = bool(failures) and all(isinstance(source_error, Shut) for source_error in failures.values())
         return (OutOfReach if is_shut else Unavailable)(
             f"its image is kept by the cluster, and no node gives it: {description or 'all its keepers are down'}",
-            remedy="`pyswarm image ls --cluster` shows its keepers.",
+            remedy="`pyswarm image ls --cluster` shows the nodes that hold it.",
         )
     error.message += f" (and no node gives it: {description})" if description else ""
     return error

@@ -156,7 +156,9 @@ def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
 
 
 def evaluate(evidence: Evidence, *, patience: float = 1.0) -> Verdict:
-    """`limit_factor` multiplies the limits that slow but useful work can reach: CPU time and the time to start."""
+    """The keyword argument multiplies the limits that slow but useful work can reach: CPU time and the time
+    to start.
+    """
     sample = evidence.last
     if (hang := _hang(evidence, patience)) is not None:
         return Verdict(hang.value, hang)

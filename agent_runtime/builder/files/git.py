@@ -84,7 +84,7 @@ class Git:
         return files
 
     async def _run(self, *words: str) -> str:
-        stdout, stderr = (os.memfd_create(name, os.MFD_CLOEXEC) for name in ("said", "complained"))
+        stdout, stderr = (os.memfd_create(name, os.MFD_CLOEXEC) for name in ("stdout", "stderr"))
         try:
             try:
                 status = await _wait_for_exit(in_private_mount_namespace(partial(self._spawn, words, stdout, stderr)))

@@ -139,7 +139,7 @@ class LineSplitter:
         if chunk.continues and chunk.stream not in self._partial:
             self.skip_to_next_line(chunk.stream)
         lines: list[Line] = []
-        for at in range(0, len(data), self._longest):  # once, but for huge pieces
+        for at in range(0, len(data), self._longest):  # one iteration, except for huge chunks
             self._cut(chunk, data[at : at + self._longest], lines)
         return lines
 

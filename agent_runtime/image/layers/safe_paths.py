@@ -28,7 +28,7 @@ class BadLayer(InvalidArgument):
     """A layer that is malicious or corrupt."""
 
     code = "bad-layer"
-    remedy = "The image is broken or malicious: have it built and pushed anew. Nothing of it was kept."
+    remedy = "The image is broken or malicious: have it rebuilt and pushed again. Nothing of it was kept."
 
 
 def parts_of(path: str) -> list[str]:

@@ -58,7 +58,7 @@ class Upload:
             begin = f"{self._repository}/blobs/uploads/"
             async with self._registry.request("POST", begin, what, retries, good=(202,)) as response:
                 location = response.headers["Location"]
-            # It is unknown how much of a failed part arrived, so `request` must not resend it to the same location.
+            # It is unknown how much of a failed part arrived, so `ask` must not resend it to the same location.
             try:
                 async with self._registry.request(
                     "PATCH", location, what, NoRetries(), headers=_BYTES, body=watched, good=(202, 204)

@@ -110,4 +110,4 @@ def _parsed(text: str, kind: type[_Document], what: str) -> _Document:
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Unavailable(f"the metadata service tells {what} in an unknown form: {error}") from error
+        raise Unavailable(f"the metadata service returned {what} in an unknown form: {error}") from error

@@ -46,7 +46,7 @@ def _path(group: ResourceGroup) -> str:
 
 def _follow(group: ResourceGroup) -> Any:
     reported: set[str] = set()
-    remedy = "Azure goes on. `pyswarm deploy logs` shows what machines say, and the same command waits again."
+    remedy = "Azure goes on. `pyswarm deploy logs` shows the machines' logs, and the same command waits again."
     for _ in group.rest.poll(_WHAT, minutes=_TIMEOUT_MINUTES, remedy=remedy):
         properties = at(group.rest.manage("GET", _path(group)).checked(_WHAT).json, "properties")
         for operation in group.rest.list_all(

@@ -18,7 +18,7 @@ _RIGHTS = (
     "A new role takes up to 10 minutes to hold."
 )
 _OTHER_SIZE = "Take another --manager-size or --worker-size, or try later. `pyswarm deploy up azure` goes on."
-_SEE_LOGS = "`pyswarm deploy logs` shows what the machine said. The same command again replaces it and goes on."
+_SEE_LOGS = "`pyswarm deploy logs` shows the machine's log. The same command again replaces it and goes on."
 _REMEDIES = (
     ("RequestDisallowedByPolicy", "A policy forbids it. Ask the subscription's owner for an exemption."),
     ("RequestDisallowedByAzure", "The subscription may not use this region. Take another --region."),

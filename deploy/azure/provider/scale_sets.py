@@ -102,7 +102,7 @@ def _has_never_joined(group: ResourceGroup, machine: Any) -> bool:
         if _NOT_JOINED in error.message:
             return True
         raise AzureError(
-            f"tell whether {machine['name']} is a node",
+            f"determine whether {machine['name']} is a node",
             {"message": f"{error.message} If `pyswarm deploy status` shows none: az vm delete --ids {machine['id']}"},
         ) from error
     return False

@@ -47,7 +47,9 @@ def scale(
 ) -> None:
     has_numbers = managers is not None or workers is not None
     if not (has_numbers or add_manager or add_worker or remove):
-        raise click.UsageError("Say what is to change: --managers, --workers, --add-manager, --add-worker or --remove.")
+        raise click.UsageError(
+            "Specify what to change: --managers, --workers, --add-manager, --add-worker or --remove."
+        )
     before, interaction = records.existing(name), shared.interaction_of(yes=yes, timeout=timeout)
     machines = Deployment(before, interaction).provider.machines() if remove else ()
     to_remove = list(dict.fromkeys(machine_named(machines, each) for each in remove))

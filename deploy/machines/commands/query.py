@@ -61,8 +61,10 @@ def status(name: str | None, format_: str, quiet: bool) -> None:
     ]:
         raise DeployError(
             f"only {' and '.join(short)} are ready",
-            remedy=f"`pyswarm deploy logs` tells why; `pyswarm deploy up {record.provider} --name {deployment.name}` "
-            "makes what is missing.",
+            remedy=(
+                f"`pyswarm deploy logs` shows why; `pyswarm deploy up {record.provider} --name "
+                f"{deployment.name}` creates what is missing."
+            ),
         )
 
 

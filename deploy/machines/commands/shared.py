@@ -69,7 +69,7 @@ def prompt(question: str) -> str:
     if not sys.stdin.isatty():
         click.echo(err=True)
     if not line:
-        raise DeployError("nobody is there to answer, so nothing was changed", remedy="In a script, add --yes.")
+        raise DeployError("no answer on standard input, so nothing was changed", remedy="In a script, add --yes.")
     return line.strip()
 
 

@@ -45,7 +45,7 @@ def _must_be_one_cluster(deployment: Deployment, info: dict[Machine, MachineInfo
     if ours and len(info) == len(deployment.provider.machines()) and not any(f.is_manager for f in info.values()):
         raise DeployError(
             "none of the machines is a manager of the cluster any more",
-            remedy="Bring it back on one with `pyswarm restore`, or begin anew after `pyswarm deploy down`.",
+            remedy="Bring it back on one with `pyswarm restore`, or start over after `pyswarm deploy down`.",
         )
     deployment.note_cluster(ours)
 

@@ -102,7 +102,7 @@ def _machines_to_remove(
     if cluster_state.query_error:
         raise DeployError(
             "the deployment has more machines than that, and no cluster that could give them up yet",
-            remedy="Let `pyswarm deploy up` end with the earlier numbers, or begin anew after `pyswarm deploy down`.",
+            remedy="Let `pyswarm deploy up` end with the earlier numbers, or start over after `pyswarm deploy down`.",
         )
     return [each.machine for each in surplus(cluster_state.members, record.wish)]
 

@@ -85,7 +85,7 @@ def _timeout_error(deployment: Deployment, pending: Pending) -> DeployError:
     return DeployError(
         "\n  ".join([f"waited {deployment.interaction.timeout_seconds:g} s for", *_lines(pending)]),
         remedy="Is this machine's public address among those of --admin-from? " * is_shut_out
-        + f"`pyswarm deploy logs --name {deployment.name} MACHINE` tells more. {RETRY_REMEDY}",
+        + f"`pyswarm deploy logs --name {deployment.name} MACHINE` shows more. {RETRY_REMEDY}",
     )
 
 

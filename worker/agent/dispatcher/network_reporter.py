@@ -37,7 +37,7 @@ class NetworkReporter:
             self._pending_receipt = receipt
         if has_place and self._problems is not None:
             troubles, self._problems = self._problems, None
-            group.create_task(self._report_problems(troubles), name="troubles")
+            group.create_task(self._report_problems(troubles), name="network-problems")
 
     async def _send_receipts(self) -> None:
         while sequence := self._pending_receipt:

@@ -273,7 +273,7 @@ class Sessions:
             group.create_task(self._assignments(stream, network_reporter, group), name="assignments")
             group.create_task(self._report_all_statuses(), name="all-statuses")
             group.create_task(self._reports(stream), name="reports")
-            group.create_task(self._session_messages(stream), name="news")
+            group.create_task(self._session_messages(stream), name="session-messages")
             try:
                 await stream.listen()
             except Unreachable:

@@ -40,7 +40,7 @@ answered, before it gets the stop signal.
 
 class TaskController:
     def __init__(self, accepted: Accepted, at: TaskContext, holdings: Sequence[TaskResource]) -> None:
-        """`holdings` lists every kind of resource that a task may hold on this node, in order."""
+        """`resources` lists every kind of resource that a task may hold on this node, in order."""
         self._context = at
         self._record = TaskRecord(accepted, at)
         self._wait = WaitReporter(at.waiting, lambda: self.status, self._record.note_wait)

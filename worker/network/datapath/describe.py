@@ -93,7 +93,7 @@ def _source_towards(address: str) -> str:
 
 
 def _mtu_at(address: str) -> int:
-    """An address on the loopback, as routed networks have them, says nothing of the links that packets leave by."""
+    """An address on the loopback, as routed networks have them, does not reveal the MTU of the outgoing links."""
     with RtnetlinkSocket() as rtnl:
         indexes = {each.link for each in rtnl.addresses() if each.address == address} - {LOOPBACK_INDEX}
         return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)

@@ -70,7 +70,7 @@ class DataPathProber:
         self._paths = paths
         self._data_path = data_path
         self._clock = clock
-        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lookout")
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="datapath-prober")
         self._views = Views()
         self._has_changes = asyncio.Event()
         self._tunnels: frozenset[Tunnel] = frozenset()

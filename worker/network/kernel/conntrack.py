@@ -72,7 +72,7 @@ class Conntrack:
 
     def _dumped(self, family: int, wanted: bytes) -> Iterator[ConntrackEntry]:
         request = netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEAD.pack(family, 0, 0) + wanted)
-        for body in netfilter.dumped(self._socket, request, of="conversations"):
+        for body in netfilter.dumped(self._socket, request, of="conntrack entries"):
             entry = attributes(body[_HEAD.size :])
             if attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE) not in _TCP_OVER:
                 yield _decode(entry)

@@ -15,7 +15,7 @@ _REQUEST_BYTES = 40
 
 
 def ask(door: socket.socket, link: str, command: int, value: int = 0) -> int:
-    """Return the feature's value. `sock` is any socket in the link's namespace. Raises OSError."""
+    """Return the feature's value. Any socket in the link's namespace will do. Raises OSError."""
     buffer = array("I", (command, value))
     request = struct.pack("16sP", link.encode(), buffer.buffer_info()[0])
     fcntl.ioctl(door, _ETHTOOL, request.ljust(_REQUEST_BYTES, b"\0"))

@@ -29,7 +29,7 @@ RULE_PRIORITY = 90
 """Before the rules of VPNs that take everything (Tailscale's begin at 5210), and of machines with several cards."""
 
 _THROW = 9
-"""`RTN_THROW`: a route that says to ask the next rule."""
+"""`RTN_THROW`: a route that makes the lookup continue with the next rule."""
 
 _PLACEHOLDER_NODE = 0
 _LOOSE = 2

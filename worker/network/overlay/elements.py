@@ -7,7 +7,7 @@ from typing import NamedTuple
 from pyswarm.worker.network.overlay.rules import ENCRYPTED, PLAIN, SAME, TABLE, VIPS, family_of
 
 Elements = dict[tuple[str, str], str]
-"""By the name of the set and the key: the value, which is "" in a set that is no map. The key tells the family."""
+"""Maps (set name, key) to the value, which is "" in a set that is not a map. The key implies the address family."""
 
 AT_ONCE = 500
 """Elements in one transaction: libnftables takes 16 MiB to read 10,000."""

@@ -111,7 +111,7 @@ class Overlay:
             forgetting = run_periodically(
                 self._flush_next, seconds=FLUSH_INTERVAL_SECONDS, at="the overlay's conntrack entries"
             )
-            group.create_task(forgetting, name="forget-conversations")
+            group.create_task(forgetting, name="delete-stale-flows")
 
     async def repair(self) -> None:
         """Restore now what other programs have removed or changed."""

@@ -118,7 +118,7 @@ class Router:
     def attach(self, veth: OverlayVeth, network: NetworkSettings) -> None:
         if not self._has_isolation:
             raise Unavailable(
-                "the rules that keep this node's networks apart are not set up: the worker's log says why"
+                "the rules that keep this node's networks apart are not set up: see the worker's log for the reason"
             )
         with self._own_changes():
             self._veths.attach(veth, network)
