@@ -281,7 +281,7 @@ async def test_a_client_that_still_writes_gets_the_peers_final_status(managers: 
 
 @pytest.mark.parametrize("call", [renew, listen, lambda channel: publish(channel, ["a"])], ids=["unary", "down", "up"])
 async def test_a_call_whose_pool_moves_on_fails_as_unreachable_and_not_as_cancelled(managers: Managers, call):
-    # Cancellation would end the task of whoever shares the pool, silently and for good.
+    # Cancellation would silently and permanently end any task that shares the pool.
     greeter = managers.greeters[0]
     greeter.hold = asyncio.Event()
     pool = managers.pool()

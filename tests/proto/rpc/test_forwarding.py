@@ -280,7 +280,7 @@ async def test_a_call_that_the_leader_may_have_served_has_an_unknown_outcome(wor
                 await under_way
             assert "look before you repeat it" in failed.value.remedy
             assert "majority" in failed.value.remedy
-            # Not so when the next call finds nobody at that address: nothing was sent.
+            # Not so when the next call cannot connect to that address: nothing was sent.
             with pytest.raises(Unavailable, match="this manager cannot reach the leader") as refused:
                 await renew(channel)
             assert not isinstance(refused.value, OutcomeUnknown)
@@ -301,7 +301,7 @@ async def test_a_leader_that_falls_silent_is_waited_for_no_longer_than_it_is_tak
             await under_way
         assert isinstance(failed.value, OutcomeUnknown) == (call is renew)
         assert "majority" in failed.value.remedy
-        # What it has been sent is of no use any more, and it is told so.
+        # The call that was sent to the old leader is obsolete, so it is cancelled there.
         await silent.left.wait()
 
 
@@ -367,7 +367,7 @@ async def test_strangers_are_handed_on_as_strangers(world: World):
         ):
             with pytest.raises(PermissionDenied, match="without a certificate"):
                 await renew(channel)
-            # The greeter does not implement it, so the leader says so: the call did arrive there.
+            # The greeter does not implement it, so the leader's error proves that the call arrived there.
             stub = ca_pb2_grpc.BootstrapStub(channel)
             with pytest.raises(Exception, match="not implemented"):
                 await stub.IssueNodeCertificate(ca_pb2.IssueNodeCertificateRequest())

@@ -79,7 +79,7 @@ def daemon(ours: Path) -> Iterator[Daemon]:
 
 
 def _attempt(port: int, context: ssl.SSLContext | None, data: bytes) -> tuple[str, bytes]:
-    """Connect and say something; return our own address and what came back."""
+    """Connect and send data; return the local address and the response."""
     with socket.create_connection(("127.0.0.1", port), timeout=20) as plain:
         plain.settimeout(20)
         own = "{}:{}".format(*plain.getsockname())
