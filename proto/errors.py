@@ -26,6 +26,7 @@ code, remedy) and rebuilds the same class on the other side, so that the CLI can
         WrongDigest        an image blob does not match its digest
 """
 
+from enum import StrEnum
 from typing import ClassVar, Final
 
 MANAGER_ANEW: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
@@ -44,6 +45,22 @@ MAKE_ROOM: Final = (
 )
 
 
+class Reason(StrEnum):
+    """Distinguishes errors of one class, so that callers need not match their text.
+
+    A reason travels beside the `code`, as in `google.rpc.ErrorInfo`: released clients still get the class they know.
+    """
+
+    ALREADY_IN_CLUSTER = "already-in-cluster"
+    IMAGE_NOT_FOUND = "image-not-found"
+    IN_USE_BY_SERVICES = "in-use-by-services"
+    NAME_TAKEN = "name-taken"
+    NO_MATCHING_PLATFORM = "no-matching-platform"
+    UNKNOWN_FIELD = "unknown-field"
+    UNKNOWN_METHOD = "unknown-method"
+    WRONG_PLATFORM = "wrong-platform"
+
+
 class SwarmError(Exception):
     """`code` is stable and machine-readable; `remedy` is one sentence on what the operator should do."""
 
@@ -52,9 +69,10 @@ class SwarmError(Exception):
     node_condition: str = ""
     """Set on an error from another daemon of this node that the node itself caused (rules/node_faults.py)."""
 
-    def __init__(self, message: str, *, remedy: str | None = None) -> None:
+    def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
         super().__init__(message)
         self.message = message
+        self.reason = reason
         if remedy is not None:
             self.remedy = remedy
 
@@ -71,8 +89,8 @@ class InvalidArgument(SwarmError):
 
     code = "invalid-argument"
 
-    def __init__(self, message: str, *, remedy: str | None = None) -> None:
-        super().__init__(_shorten(message), remedy=None if remedy is None else _shorten(remedy))
+    def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
+        super().__init__(_shorten(message), remedy=None if remedy is None else _shorten(remedy), reason=reason)
 
 
 def _shorten(text: str) -> str:

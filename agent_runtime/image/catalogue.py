@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.image.manifest import Descriptor, Manifest, read_json
 from pyswarm.agent_runtime.image.references import References
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
-from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _SHORTEST_ID = 4
@@ -128,7 +128,11 @@ class Catalogue:
         if digest is None and (pulled := self.pulled_as(wanted)):
             return pulled[0], ""
         if digest is None:
-            raise NotFound(f"no such image on this node: {wanted}", remedy=f"Pull it: `pyswarm image pull {wanted}`.")
+            raise NotFound(
+                f"no such image on this node: {wanted}",
+                remedy=f"Pull it: `pyswarm image pull {wanted}`.",
+                reason=Reason.IMAGE_NOT_FOUND,
+            )
         return digest, reference
 
     def pulled_as(self, wanted: str) -> tuple[str, str] | None:

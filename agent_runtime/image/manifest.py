@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import Struct, json
 
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
 
 MANIFEST_TYPES = (
     "application/vnd.oci.image.manifest.v1+json",
@@ -94,7 +94,9 @@ def choose_platform(index: Mapping[str, Any], what: str, platform_name: str = ""
     except _MALFORMED as error:
         raise InvalidArgument(f"the index of {what} is malformed: {error!r}") from error
     raise NotFound(
-        f"{what} is not made for linux/{wanted}", remedy=f"It is there for {', '.join(sorted(set(offered)))} only."
+        f"{what} is not made for linux/{wanted}",
+        remedy=f"It is there for {', '.join(sorted(set(offered)))} only.",
+        reason=Reason.NO_MATCHING_PLATFORM,
     )
 
 

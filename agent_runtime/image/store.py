@@ -34,7 +34,14 @@ from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.log import get_logger
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidReference, NotFound, ResourceExhausted
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    InvalidReference,
+    NotFound,
+    Reason,
+    ResourceExhausted,
+)
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
@@ -275,6 +282,7 @@ class ImageStore:
             raise NotFound(
                 f"no such image on this node: {target.familiar}",
                 remedy=f"Give an image this name: `pyswarm image tag IMAGE {target.familiar}`.",
+                reason=Reason.IMAGE_NOT_FOUND,
             )
 
         async def connect(wanted: ImageReference, *, reads: Iterable[str] = ()) -> Registry:

@@ -9,7 +9,7 @@ from typing import Any
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.backoff import Backoff
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
 
 SILENCE_SECONDS = 300.0
 """Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
@@ -19,17 +19,15 @@ KNOCK_SECONDS = 3.0
 
 PAUSES = Backoff(first_seconds=0.5, cap_seconds=5.0)
 
-_ALREADY = "This node is already part of a cluster"
-
 
 def is_node_already(error: FailedPrecondition) -> bool:
-    """Whether pyswarmd refused `init` or `join` because the node is in a cluster. All versions use the same message."""
-    return error.message.startswith(_ALREADY)
+    """Whether pyswarmd refused `init` or `join` because the node is in a cluster."""
+    return error.reason == Reason.ALREADY_IN_CLUSTER
 
 
 def is_unknown_call(error: SwarmError) -> bool:
     """Whether a manager rejected a call because its version does not have that method."""
-    return isinstance(error, PermissionDenied) and error.message.endswith("it is open to nobody")
+    return error.reason == Reason.UNKNOWN_METHOD
 
 
 async def must_be_recent(settings: Settings) -> None:

@@ -10,7 +10,7 @@ from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
+from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Attachment, Network, Service
@@ -18,9 +18,6 @@ from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.rpc.tls import channel_credentials
 from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
-
-_NO_SUCH_METHOD = "it is open to nobody"
-"""The end of a manager's error for a method that its version does not have (proto/rpc/server.py)."""
 
 OverChannel = Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]]
 """Runs a call on a channel to a manager."""
@@ -47,7 +44,7 @@ class NetworksClient:
         try:
             response = await self._call("ListNetworks", pb.ListNetworksRequest(ids=names, with_views=with_views))
         except PermissionDenied as error:
-            if not error.message.endswith(_NO_SUCH_METHOD):
+            if error.reason != Reason.UNKNOWN_METHOD:
                 raise
             return NetworkList(awaits_upgrade=True)
         return NetworkList(

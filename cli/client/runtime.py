@@ -13,7 +13,7 @@ from pyswarm.cli.view.images import StoredImage, split_reference
 from pyswarm.cli.view.volumes import StoredVolume
 from pyswarm.common.docker_api import image_list, volume_json
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
 from pyswarm.proto.model.spec import VolumeSpec
 from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -163,8 +163,7 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
         try:
             yield channel
         except PermissionDenied as error:
-            # This is how a daemon rejects a method that it does not have.
-            if error.message.endswith("it is open to nobody"):
+            if error.reason == Reason.UNKNOWN_METHOD:
                 raise OlderRuntime("this node's runtime is of an older version, which cannot do that") from error
             raise
 

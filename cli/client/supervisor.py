@@ -10,6 +10,7 @@ from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import for_root_only
 from pyswarm.cli.settings import Settings
 from pyswarm.proto import errors
+from pyswarm.proto.codec.legacy_reasons import legacy_reason
 from pyswarm.proto.errors import Internal, SwarmError, Unavailable
 
 REPLY_BYTES_MAX = 1 << 20
@@ -88,5 +89,7 @@ async def _read_reply(reader: asyncio.StreamReader, on_progress: Callable[[str],
             return reply
         else:
             cls = _ERRORS.get(message.get("code", ""), Internal)
-            raise cls(str(message.get("message", "pyswarmd refused")), remedy=message.get("remedy"))
+            refusal = cls(str(message.get("message", "pyswarmd refused")), remedy=message.get("remedy"))
+            refusal.reason = message.get("reason") or legacy_reason(cls.code, refusal.message)
+            raise refusal
     raise Unavailable("pyswarmd closed the connection without an answer", remedy="See its log, then try again.")

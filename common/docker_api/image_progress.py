@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from pyswarm.common.values.human import size
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
-from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, PermissionDenied
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, PermissionDenied, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
@@ -96,9 +96,9 @@ def pull_error(wanted: ImageReference, error: NotFound | PermissionDenied) -> No
             f"denied: {error.message}",
             remedy="",
         )
-    if error.message.startswith("image with reference"):
+    if error.reason == Reason.WRONG_PLATFORM:
         return error
-    if " is not made for " in error.message:
+    if error.reason == Reason.NO_MATCHING_PLATFORM:
         return NotFound(f"no matching manifest in the manifest list entries: {error.message}", remedy=error.remedy)
     return NotFound(f"manifest for {wanted.familiar} not found: manifest unknown: {error.message}", remedy=error.remedy)
 

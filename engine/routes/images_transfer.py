@@ -30,7 +30,7 @@ from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.engine.routes.commit import import_image
 from pyswarm.engine.routes.image_lookup import image_named
-from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()
@@ -68,7 +68,7 @@ async def _pulled(node: Node, wanted: ImageReference, rpc_request: pb.PullImageR
                     yield line
                 if step.HasField("image"):
                     if message := platform_mismatch(reference.familiar, step.image, rpc_request.platform):
-                        raise NotFound(message, remedy="")
+                        raise NotFound(message, remedy="", reason=Reason.WRONG_PLATFORM)
                     is_newer = is_newer or step.image.id != before.id
     except (NotFound, PermissionDenied) as error:
         raise pull_error(wanted, error) from error
@@ -89,7 +89,7 @@ async def push(request: Request) -> Response:
                 for line in push_lines(step):
                     yield line
         except NotFound as error:
-            if not error.message.startswith("no such image"):
+            if error.reason != Reason.IMAGE_NOT_FOUND:
                 raise
             local = replace(wanted, tag="")
             raise NotFound(f"An image does not exist locally with the tag: {local.familiar}", remedy="") from error

@@ -21,7 +21,7 @@ from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_standalone
 from pyswarm.engine.routes.network_lookup import call_managers, cluster_networks, find_network, local_networks
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, Reason
 from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnEndpoint
@@ -74,7 +74,7 @@ async def create(request: Request) -> Response:
         try:
             created = await call_managers(node, "CreateNetwork", rpc_request)
         except AlreadyExists as error:
-            raise (taken if error.message.startswith("a network called") else error) from error
+            raise (taken if error.reason == Reason.NAME_TAKEN else error) from error
     else:
         created = await node.local_networks.CreateLocalNetwork(rpc_request)
     return json_response({"Id": created.network.id, "Warning": " ".join(created.warnings)}, 201)

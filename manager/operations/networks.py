@@ -15,7 +15,7 @@ from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound, Reason
 from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, MTU_OPTION, OVERLAY, NetworkSpec
 from pyswarm.proto.model.objects import Network
 
@@ -37,6 +37,7 @@ def create_network(snapshot: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> t
         raise AlreadyExists(
             f"a network called {existing.spec.name} already exists",
             remedy=f"Choose another name, or remove it first: `pyswarm network rm {existing.spec.name}`.",
+            reason=Reason.NAME_TAKEN,
         )
     (step,) = new_networks(snapshot, (spec,), new_id=new_id)
     return Plan(step.changes, why=f"network {spec.name} was created"), step.warnings

@@ -15,7 +15,7 @@ from pyswarm.manager.allocator.network_usage import networks_of
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, Config, Secret, Service
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec, ServiceSpec
 
@@ -85,6 +85,7 @@ def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
         raise FailedPrecondition(
             f"{kind} {payload.spec.name} is in use by the following services: {', '.join(users)}",
             remedy=f"Take it out first: `pyswarm service update --{kind}-rm {payload.spec.name} {users[0]}`.",
+            reason=Reason.IN_USE_BY_SERVICES,
         )
     delete = Delete("secret" if isinstance(payload, Secret) else "config", payload.id, payload.version)
     return Plan((delete,), why=f"{kind} {payload.spec.name} was removed")

@@ -20,7 +20,7 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_eligible
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Reason
 from pyswarm.proto.model.objects import (
     AS_SENT_BYTES_MAX,
     AsSent,
@@ -43,6 +43,7 @@ def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_s
         raise AlreadyExists(
             f"a service called {existing.spec.name} already exists",
             remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
+            reason=Reason.NAME_TAKEN,
         )
     service = replace(new_service(snapshot, spec, new_id), as_sent=_storable(snapshot, as_sent))
     changes = with_preconditions(snapshot, (Create(service), Create(revision_for(service))))

@@ -11,6 +11,7 @@ from functools import cache
 from itertools import accumulate, takewhile
 from typing import Final
 
+from pyswarm.proto.codec.legacy_reasons import legacy_reason
 from pyswarm.proto.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -28,6 +29,7 @@ from pyswarm.proto.errors import (
 
 CODE_KEY: Final = "pyswarm-code"
 REMEDY_KEY: Final = "pyswarm-remedy-bin"
+REASON_KEY: Final = "pyswarm-reason"
 LEADER_KEY: Final = "pyswarm-leader"
 NODE_CONDITION_KEY: Final = "pyswarm-node-condition"
 
@@ -74,6 +76,8 @@ def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes
     metadata: list[tuple[str, str | bytes]] = [(CODE_KEY, error.code)]
     if error.remedy:
         metadata.append((REMEDY_KEY, _shorten(error.remedy, REMEDY_BYTES_MAX).encode()))
+    if error.reason:
+        metadata.append((REASON_KEY, str(error.reason)))
     if isinstance(error, NotLeader) and error.leader:
         metadata.append((LEADER_KEY, error.leader))
     return status, _shorten(error.message, MESSAGE_BYTES_MAX, outside_ascii=3), tuple(metadata)
@@ -91,6 +95,7 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
     error = cls(message, remedy=remedy)
+    error.reason = _text(metadata.get(REASON_KEY, "")) or legacy_reason(cls.code, message)
     if NODE_CONDITION_KEY in metadata:
         error.node_condition = _text(metadata[NODE_CONDITION_KEY])
     return error

@@ -23,7 +23,7 @@ from google.protobuf.message import Message
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo
 
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus, RootCA, Task
 from pyswarm.proto.model.spec import SecretSpec
 
@@ -95,6 +95,7 @@ def check_understood(request: Message) -> None:
         raise InvalidArgument(
             f"{request.DESCRIPTOR.name} {NOT_UNDERSTOOD}",
             remedy="`pyswarm node ls` shows which nodes run an older version than others: upgrade them first.",
+            reason=Reason.UNKNOWN_FIELD,
         )
 
 

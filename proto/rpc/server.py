@@ -30,11 +30,12 @@ from pyswarm.proto.errors import (
     Internal,
     NodeRemoved,
     PermissionDenied,
+    Reason,
     ResourceExhausted,
     SwarmError,
 )
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.rpc.access import rule_of
+from pyswarm.proto.rpc.access import CLOSED, rule_of
 from pyswarm.proto.rpc.handlers import wrap
 from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, Caller, Check, set_caller
 from pyswarm.proto.rpc.limits import FLOW, MESSAGE_MAX_BYTES, NO_LIMIT
@@ -122,6 +123,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                 raise PermissionDenied(
                     f"{method} is not for {_describe_caller(caller)}: it is open to {rule}",
                     remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",
+                    reason=Reason.UNKNOWN_METHOD if rule == CLOSED else "",
                 )
         except PermissionDenied as error:
             log.warning("call refused", method=method, peer=peer, door=self._listener.value, reason=error.message)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.values.signals import is_signal
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.own_containers import OwnRestart, OwnSpec
 from pyswarm.proto.model.resources import Resources
@@ -82,8 +82,10 @@ class Containers:
                 raise
             except SwarmError as error:
                 self._table.drop(entry)
-                if isinstance(error, NotFound) and "no such image" in error.message.lower():
-                    raise NotFound(f"No such image: {_with_tag(spec)}", remedy="Pull it first.") from error
+                if error.reason == Reason.IMAGE_NOT_FOUND:
+                    raise NotFound(
+                        f"No such image: {_with_tag(spec)}", remedy="Pull it first.", reason=error.reason
+                    ) from error
                 raise
             entry.observed, entry.is_created = observed_state_of(created), True
         return entry

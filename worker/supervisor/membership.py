@@ -13,7 +13,7 @@ from typing import Any
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import NodeRecord, managers_from_json, read_node_record, to_json
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import node_file, requests, transitions
 from pyswarm.worker.supervisor.advertise_check import check_reachable
@@ -285,6 +285,7 @@ class Membership:
                 raise FailedPrecondition(
                     "This node is already part of a cluster.",
                     remedy='Use "pyswarm leave" to leave this cluster and join another one.',
+                    reason=Reason.ALREADY_IN_CLUSTER,
                 )
             self._remove_state()  # a crash may have left state from an earlier membership
             try:

@@ -141,4 +141,5 @@ class SupervisorServer:
 
 
 def _error_response(error: SwarmError) -> Response:
-    return {"ok": False, "code": error.code, "message": error.message, "remedy": error.remedy}
+    reason = {"reason": error.reason} if error.reason else {}
+    return {"ok": False, "code": error.code, "message": error.message, "remedy": error.remedy, **reason}

@@ -28,7 +28,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.docker_api.failed_start import NOT_RUN, failed_start
 from pyswarm.common.rules.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
 from pyswarm.proto.model.own_containers import OwnSpec
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -145,7 +145,7 @@ async def _create(settings: Settings, spec: OwnSpec, flags: Flags) -> str:
             try:
                 created = await standalone.create(spec)
             except NotFound as error:
-                if pull_policy != "missing" or "No such image" not in error.message:
+                if pull_policy != "missing" or error.reason != Reason.IMAGE_NOT_FOUND:
                     raise
                 if not flags["quiet"]:
                     echo_stderr(f"Unable to find image '{image}' locally")

@@ -12,7 +12,7 @@ from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import check_version, docker_not_found, manager, version_in
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Reason
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -94,9 +94,9 @@ def _docker_errors(kind: str, name: str) -> Iterator[None]:
         message = f"rpc error: code = AlreadyExists desc = {kind} {name} already exists"
         raise AlreadyExists(message, remedy=error.remedy) from error
     except FailedPrecondition as error:
-        what, is_in_use, users = error.message.partition(" is in use by the following services: ")
-        if not is_in_use:
+        if error.reason != Reason.IN_USE_BY_SERVICES:
             raise
+        what, _, users = error.message.partition(" is in use by the following services: ")
         message = f"{kind} '{what.partition(' ')[2]}' is in use by the following service{'s' * (',' in users)}: {users}"
         raise InvalidArgument(f"rpc error: code = InvalidArgument desc = {message}", remedy=error.remedy) from error
 

@@ -32,8 +32,8 @@ from pyswarm.engine.routes.cluster.managers import (
     manager,
     version_in,
 )
-from pyswarm.proto.codec.messages import NOT_UNDERSTOOD, from_message, to_message
-from pyswarm.proto.errors import AlreadyExists, InvalidArgument, SwarmError
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, Reason, SwarmError
 from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import UpdateState
@@ -90,7 +90,7 @@ async def create(request: Request) -> Response:
         try:
             created = await _write(control.CreateService, pb.CreateServiceRequest(), spec, body)
         except AlreadyExists as error:
-            if not error.message.startswith("a service called"):
+            if error.reason != Reason.NAME_TAKEN:
                 raise
             conflict = f"name conflicts with an existing object: service {spec.name} already exists"
             raise AlreadyExists(f"rpc error: code = AlreadyExists desc = {conflict}") from error
@@ -141,7 +141,7 @@ async def _write(
     try:
         return await call(rpc_request)
     except InvalidArgument as error:
-        if NOT_UNDERSTOOD not in error.message:
+        if error.reason != Reason.UNKNOWN_FIELD:
             raise
     # The leader runs the first release, and has written nothing.
     rpc_request.ClearField("as_sent")

@@ -88,3 +88,24 @@ def test_ascii_metadata_only_outside_bin_keys_and_bounded_text(letter: str) -> N
         assert isinstance(value, bytes) == key.endswith("-bin")
         assert isinstance(value, bytes) or value.isascii()
     assert dict(metadata)[LEADER_KEY] == "m1"
+
+
+def test_a_reason_survives_a_reworded_message_and_keeps_the_released_code() -> None:
+    status, details, metadata = to_status(errors.NotFound("nothing here", reason=errors.Reason.IMAGE_NOT_FOUND))
+    assert dict(metadata)["pyswarm-code"] == "not-found"
+    assert from_status(status, details, dict(metadata)).reason == errors.Reason.IMAGE_NOT_FOUND
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        (errors.NotFound("no such image on this node: web:1"), errors.Reason.IMAGE_NOT_FOUND),
+        (errors.PermissionDenied("/X/Y is not for a worker: it is open to nobody"), errors.Reason.UNKNOWN_METHOD),
+        (errors.AlreadyExists("a service called web already exists"), errors.Reason.NAME_TAKEN),
+        (errors.InvalidArgument("no such image"), ""),
+        (errors.NotFound("no such container: web"), ""),
+    ],
+)
+def test_the_reason_of_a_released_daemon_is_inferred_from_its_text(error: errors.SwarmError, reason: str) -> None:
+    status, details, metadata = to_status(error)
+    assert from_status(status, details, dict(metadata)).reason == reason
