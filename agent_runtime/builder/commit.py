@@ -16,6 +16,7 @@ from pyswarm.agent_runtime.builder.files.copying import is_archive
 from pyswarm.agent_runtime.builder.files.download import download, spool
 from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descriptor
 from pyswarm.agent_runtime.builder.layer_writer import LayerWriter, flattened
+from pyswarm.agent_runtime.builder.markers import PAUSED
 from pyswarm.agent_runtime.builder.mount_points import mount_points
 from pyswarm.agent_runtime.builder.plan.image_config import (
     ImageState,
@@ -25,7 +26,6 @@ from pyswarm.agent_runtime.builder.plan.image_config import (
     with_layer,
 )
 from pyswarm.agent_runtime.builder.plan.stages import LAYERS_MAX
-from pyswarm.agent_runtime.builder.servicer import PAUSED
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.record import ContainerRecord, Phase
 from pyswarm.agent_runtime.container.update import ContainerUpdater

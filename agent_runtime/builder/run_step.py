@@ -9,10 +9,10 @@ from pathlib import Path
 from pyswarm.agent_runtime.builder.environment import BuildEnvironment
 from pyswarm.agent_runtime.builder.files.selection import digest_of, select_mounted
 from pyswarm.agent_runtime.builder.files.trees import Tree, opened
+from pyswarm.agent_runtime.builder.markers import BUILD_LABEL
 from pyswarm.agent_runtime.builder.mount_points import mount_points
 from pyswarm.agent_runtime.builder.plan.steps import Run
 from pyswarm.agent_runtime.builder.run_mounts import RunMounts
-from pyswarm.agent_runtime.builder.servicer import BUILD_LABEL
 from pyswarm.agent_runtime.builder.session import StepFailed, StepProgress
 from pyswarm.agent_runtime.container.prepare import BuildStepExtras
 from pyswarm.agent_runtime.image.gc.holds import Stack

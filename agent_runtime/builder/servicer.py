@@ -10,6 +10,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pyswarm.agent_runtime.builder.markers import BUILD_LABEL, PAUSED
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.kernel.trees import remove_tree
@@ -23,11 +24,6 @@ if TYPE_CHECKING:
     from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
 log = get_logger(__name__)
-
-BUILD_LABEL = "pyswarm.build"
-"""Label of the container that runs a RUN step."""
-PAUSED = "paused-"
-"""Prefix of the marker file in the scratch directory that names a container which a commit has paused."""
 
 
 class BuilderService(build_pb2_grpc.BuilderServicer):

@@ -6,7 +6,7 @@ because only these commands need to import cryptography.
 
 from collections.abc import Sequence
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.client.local_only import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
@@ -35,8 +35,8 @@ async def docker_api_files(settings: Settings, hosts: Sequence[str], *, seconds:
     """Return the files of `DOCKER_CERT_PATH` by name: for a client, or for a server if `hosts` is given."""
     must_be_here(settings)
     key, csr = make_csr()
-    # `connect` raises an error with the reason if no manager runs here.
-    async with connect(settings), open_unix_channel(settings.paths.manager_socket) as channel:
+    await check_local_manager(settings)
+    async with open_unix_channel(settings.paths.manager_socket) as channel:
         request = ca_pb2.CertifyForDockerApiRequest(csr_pem=csr, hosts=hosts, expiry_seconds=seconds)
         issued = await ca_pb2_grpc.LocalCAStub(channel).CertifyForDockerApi(request)
     return {"ca.pem": issued.root_ca_pem, "key.pem": key, "cert.pem": issued.certificate_pem}

@@ -4,21 +4,18 @@ Every call has a deadline. Calls go to the manager given by `--host` (admin_cert
 else to the local manager over its unix socket.
 """
 
-import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from pyswarm.cli.client.local_socket import is_served
-from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.records import ServiceRow, StackChange, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.node.addresses import with_port
-from pyswarm.common.node.full_disk import full_disk
 from pyswarm.common.pki.unlock_key import format_unlock_key
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, NotAManager, NotFound, Unavailable
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
@@ -29,7 +26,6 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc, types_pb2
 
 CALL_TIMEOUT_SECONDS = 30.0
-STATUS_TIMEOUT_SECONDS = 10.0
 
 
 class ControlClient:
@@ -325,48 +321,10 @@ async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
         certificates = await administrator_certificates(settings)
         channel = open_channel(with_port(settings.host), channel_credentials(certificates))
     else:
-        await _check_local_manager(settings)
+        await check_local_manager(settings)
         channel = open_unix_channel(str(settings.paths.manager_socket))
     async with channel:
         yield ControlClient(channel)
-
-
-async def _check_local_manager(settings: Settings) -> None:
-    """Raises NotAManager when this node runs no manager, Locked or Unavailable when its manager is not up."""
-    if is_served(settings.paths.manager_socket):
-        return
-    role = _stored_role(settings)
-    if role == "manager":
-        if (await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)).get("locked"):
-            raise Locked("this node's manager is locked: it needs to be unlocked before it can be used")
-        if (full := full_disk(settings.paths)) is not None:
-            raise Unavailable(f"this node's manager does not run: {full.message}", remedy=full.remedy)
-        raise Unavailable(
-            "this node's manager does not run",
-            remedy=f"See `pyswarm info` and {settings.paths.logs / 'pyswarm-manager.log'}.",
-        )
-    if role == "worker":
-        raise NotAManager(
-            "This node is a worker: worker nodes cannot be used to view or change the cluster.",
-            remedy="Run this command on a manager, or promote this node there: `pyswarm node promote`.",
-        )
-    raise NotAManager(
-        "This node is not a swarm manager.",
-        remedy='Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.',
-    )
-
-
-def _stored_role(settings: Settings) -> str:
-    """Return this node's role, or "" if it is not in a cluster. Raises FailedPrecondition."""
-    try:
-        return str(json.loads(settings.paths.node_file.read_bytes())["role"])
-    except FileNotFoundError:
-        return ""
-    except (ValueError, LookupError, TypeError) as error:
-        raise FailedPrecondition(
-            f"{settings.paths.node_file} is damaged",
-            remedy="Restore it from a backup and restart pyswarmd, or leave with --force and join the cluster again.",
-        ) from error
 
 
 def _check_name(name: str, kind: str) -> None:

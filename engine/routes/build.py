@@ -5,8 +5,6 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import ExitStack, aclosing
 from typing import Any
 
-import msgspec
-
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.build import ClassicLines, short
 from pyswarm.common.docker_api.prune import (
@@ -22,6 +20,7 @@ from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import OnDisconnect, Response, empty, json_response, progress
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS
+from pyswarm.engine.routes.build_query import Ulimit, typed_query
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, types_pb2
@@ -33,12 +32,6 @@ _QUESTIONS_MAX = 256
 _UNSUPPORTED = ("squash", "cpusetcpus", "cpusetmems", "cgroupparent", "outputs")
 
 
-class Ulimit(msgspec.Struct, rename="pascal"):
-    name: str
-    soft: int
-    hard: int
-
-
 @routes.on("POST", "/build", precondition=400)
 async def build(request: Request) -> Response:
     if request.text("version") == "2":
@@ -47,13 +40,6 @@ async def build(request: Request) -> Response:
         return await buildkit_classic.build(request)
     # A client may half-close after sending its tar, and a step may produce no output for a long time.
     return progress(_lines(request, _build_request(request)), when_gone=OnDisconnect.CANCEL)
-
-
-def typed_query(request: Request, key: str, kind: Any) -> Any:
-    try:
-        return msgspec.convert(request.query_json(key), kind | None) or {}
-    except msgspec.ValidationError as error:
-        raise InvalidArgument(f"invalid value for {key}: {error}", remedy="See Docker's API for its form.") from error
 
 
 def _build_request(request: Request) -> pb.BuildRequest:

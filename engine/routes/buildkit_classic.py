@@ -15,7 +15,7 @@ from pyswarm.engine.buildkit.solver import SolveFailed, Solver
 from pyswarm.engine.concurrency import run_alongside
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, progress
-from pyswarm.engine.routes.build import Ulimit, typed_query
+from pyswarm.engine.routes.build_query import Ulimit, typed_query
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 

@@ -4,6 +4,7 @@ import ast
 import subprocess
 import sys
 import tomllib
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -137,3 +138,9 @@ def test_the_rules_see_imports_inside_functions() -> None:
     assert {"asyncio", "threading", "pyswarm.manager.store.snapshot"} <= {name for name, _ in imports_of(file)}
     reached = {name for _, name, _ in chains_from("pyswarm.manager.store.store")}
     assert {"asyncio", "immutables", "msgspec", "logging"} <= {top_level(n) for n in reached}
+
+
+def test_there_are_no_import_cycles() -> None:
+    """Imports inside functions count too. `prepare` raises CycleError with the modules of a cycle."""
+    graph = {module: {name for name, _ in imports_of(file)} - {module} for module, file in modules().items()}
+    TopologicalSorter(graph).prepare()

@@ -6,9 +6,14 @@ from pathlib import Path
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_images import read_kept_images, write_kept_images
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 log = get_logger(__name__)
+
+
+class OutOfReach(Unavailable):
+    """A cluster image is unavailable because none of its sources can be reached."""
 
 
 class AssignedImages:

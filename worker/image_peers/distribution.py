@@ -10,7 +10,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
-from pyswarm.proto.errors import SwarmError, Unavailable, Unreachable
+from pyswarm.proto.errors import SwarmError, Unreachable
 from pyswarm.proto.paths import LAYERS_PORT, NodePaths
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import layers_pb2 as pb
@@ -26,10 +26,6 @@ log = get_logger(__name__)
 RETRY_SECONDS = 5.0
 CHECK_INTERVAL_SECONDS = 60.0
 """The longest that an image stays missing after a user has removed it from its holder."""
-
-
-class OutOfReach(Unavailable):
-    """A cluster image is unavailable because none of its sources can be reached."""
 
 
 class ImageDistribution:

@@ -30,7 +30,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.proto.v1.runtime_pb2 import PullProgress
 from pyswarm.worker.image_peers import speed
-from pyswarm.worker.image_peers.distribution import OutOfReach
+from pyswarm.worker.image_peers.assigned_images import OutOfReach
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Shut, Source, TooSlow
 

@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers import servicer, speed
-from pyswarm.worker.image_peers.distribution import OutOfReach
+from pyswarm.worker.image_peers.assigned_images import OutOfReach
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Source
 

@@ -11,7 +11,8 @@ from pyswarm.common.values.image_reference import parse_reference, without_diges
 from pyswarm.proto.errors import Internal, InvalidReference, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.coalescing import Coalescer
-from pyswarm.worker.image_peers.distribution import ImageDistribution, OutOfReach
+from pyswarm.worker.image_peers.assigned_images import OutOfReach
+from pyswarm.worker.image_peers.distribution import ImageDistribution
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.runtime.port import RuntimePort
 

@@ -1,0 +1,49 @@
+"""Check that a manager runs on this node, and explain why if none does."""
+
+import json
+
+from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.settings import Settings
+from pyswarm.common.node.full_disk import full_disk
+from pyswarm.proto.errors import FailedPrecondition, Locked, NotAManager, Unavailable
+
+STATUS_TIMEOUT_SECONDS = 10.0
+
+
+async def check_local_manager(settings: Settings) -> None:
+    """Raises NotAManager when this node runs no manager, Locked or Unavailable when its manager is not up."""
+    if is_served(settings.paths.manager_socket):
+        return
+    role = _stored_role(settings)
+    if role == "manager":
+        if (await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)).get("locked"):
+            raise Locked("this node's manager is locked: it needs to be unlocked before it can be used")
+        if (full := full_disk(settings.paths)) is not None:
+            raise Unavailable(f"this node's manager does not run: {full.message}", remedy=full.remedy)
+        raise Unavailable(
+            "this node's manager does not run",
+            remedy=f"See `pyswarm info` and {settings.paths.logs / 'pyswarm-manager.log'}.",
+        )
+    if role == "worker":
+        raise NotAManager(
+            "This node is a worker: worker nodes cannot be used to view or change the cluster.",
+            remedy="Run this command on a manager, or promote this node there: `pyswarm node promote`.",
+        )
+    raise NotAManager(
+        "This node is not a swarm manager.",
+        remedy='Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.',
+    )
+
+
+def _stored_role(settings: Settings) -> str:
+    """Return this node's role, or "" if it is not in a cluster. Raises FailedPrecondition."""
+    try:
+        return str(json.loads(settings.paths.node_file.read_bytes())["role"])
+    except FileNotFoundError:
+        return ""
+    except (ValueError, LookupError, TypeError) as error:
+        raise FailedPrecondition(
+            f"{settings.paths.node_file} is damaged",
+            remedy="Restore it from a backup and restart pyswarmd, or leave with --force and join the cluster again.",
+        ) from error
