@@ -28,6 +28,27 @@ except OutOfSequence as error:
 """
 """Two writes based on the same read of a service, as from two operators."""
 
+PROBE = r"""
+import socket, ssl, sys
+port, kind, *certificates = sys.argv[1:]
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+context.set_alpn_protocols(["h2"])
+for folder in certificates:
+    context.load_cert_chain(f"{folder}/node.crt", f"{folder}/node.key")
+connection = socket.create_connection(("10.77.1.1", int(port)), 30)
+try:
+    if kind == "tls":
+        connection = context.wrap_socket(connection)
+    connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".ljust(64))
+    reply = connection.recv(100)
+except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
+    reply = b""
+is_tls_alert = reply.startswith(b"\x15\x03")
+print("refused" if not reply or is_tls_alert else reply)
+"""
+"""Prints "refused" only if the server accepted the TCP connection and then ended it. Any other failure is a crash."""
+
 
 def test_a_workers_certificate_cannot_call_what_only_managers_may(cluster: Cluster):
     status, text = cluster.list_nodes_with(cluster.certificates("w1"), on="w1", to="m1")
@@ -50,54 +71,31 @@ def test_a_certificate_of_another_cluster_is_refused_and_logged(cluster: Cluster
     certificates = tmp_path / "var/lib/pyswarm/certificates"
     assert cluster.list_nodes_with(certificates, on="w1", to="m1")[0] != 0
     # The client does not verify the server, so it is the server that must refuse.
-    script = (
-        "import socket, ssl; c = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT); c.check_hostname = False; "
-        "c.verify_mode = ssl.CERT_NONE; c.set_alpn_protocols(['h2']); "
-        f"c.load_cert_chain('{certificates}/node.crt', '{certificates}/node.key'); "
-        "s = c.wrap_socket(socket.create_connection(('10.77.1.1', 2377), 5)); s.settimeout(5); "
-        "print(s.recv(100) or 'closed')"
-    )
-    done = host.run(sys.executable, "-c", script, check=False)
-    assert done.returncode != 0 or "closed" in done.stdout, done.stdout
+    assert _probe(cluster, 2377, "tls", str(certificates)) == "refused"
     _handshake_refusal_is_logged(cluster, lines)
 
 
 def test_tls_without_a_certificate_is_refused_and_logged(cluster: Cluster):
     lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
-    script = (
-        "import socket, ssl; c = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT); c.check_hostname = False; "
-        "c.verify_mode = ssl.CERT_NONE; "
-        "c.set_alpn_protocols(['h2']); s = c.wrap_socket(socket.create_connection(('10.77.1.1', 2377), 5)); "
-        "s.settimeout(5); s.sendall(b'PRI * HTTP/2.0\\r\\n\\r\\nSM\\r\\n\\r\\n'); print(s.recv(100) or 'closed')"
-    )
-    done = cluster.lab.host("w1").run(sys.executable, "-c", script, check=False)
-    assert done.returncode != 0 or "closed" in done.stdout, done.stdout
+    assert _probe(cluster, 2377, "tls") == "refused"
     _handshake_refusal_is_logged(cluster, lines)
 
 
 def test_plain_tcp_is_refused_and_logged(cluster: Cluster):
     lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
-    script = (
-        "import socket; s = socket.create_connection(('10.77.1.1', 2377), 5); s.settimeout(30); "
-        "s.sendall(b'GET / HTTP/1.1\\r\\n\\r\\n'); print(s.recv(100))"
-    )
-    done = cluster.lab.host("w1").run(sys.executable, "-c", script, check=False)
-    assert "HTTP" not in done.stdout
+    assert _probe(cluster, 2377, "plain") == "refused"
     _handshake_refusal_is_logged(cluster, lines)
 
 
 def test_the_raft_port_takes_only_managers_of_this_cluster(cluster: Cluster):
     lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
     certificates = cluster.certificates("w1")
-    script = (
-        "import socket, ssl; c = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT); c.check_hostname = False; "
-        f"c.verify_mode = ssl.CERT_NONE; c.load_cert_chain('{certificates}/node.crt', '{certificates}/node.key'); "
-        "s = c.wrap_socket(socket.create_connection(('10.77.1.1', 7946), 5)); s.settimeout(10); "
-        "s.sendall(b'x' * 64); print(s.recv(100) or 'closed')"
-    )
-    done = cluster.lab.host("w1").run(sys.executable, "-c", script, check=False)
-    assert done.returncode != 0 or "closed" in done.stdout, done.stdout
+    assert _probe(cluster, 7946, "tls", str(certificates)) == "refused"
     _handshake_refusal_is_logged(cluster, lines)
+
+
+def _probe(cluster: Cluster, port: int, *arguments: str) -> str:
+    return cluster.lab.host("w1").run(sys.executable, "-c", PROBE, str(port), *arguments).stdout.strip()
 
 
 def _handshake_refusal_is_logged(cluster: Cluster, lines_before: int) -> None:

@@ -11,7 +11,7 @@ from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel.mounts import mount, unmount
 from pyswarm.agent_runtime.kernel.numbers import MS_SHARED
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -148,8 +148,8 @@ async def test_only_standard_streams_are_open(host: RuntimeHost) -> None:
 async def test_a_working_directory_cannot_be_a_descriptor_of_ours(host: RuntimeHost, number: int) -> None:
     try:
         code, lines = await host.run("cwd", "pwd", dir=f"/proc/self/fd/{number}")
-    except Exception as refused:  # noqa: BLE001 - any refusal is right
-        assert "working directory" in str(refused) or "directory" in str(refused)  # noqa: PT017
+    except SwarmError as refused:
+        assert "working directory" in refused.message  # noqa: PT017
         await host.remove("cwd")
     else:
         assert code != 0, lines

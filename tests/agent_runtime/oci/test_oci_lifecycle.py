@@ -89,9 +89,10 @@ def test_a_paused_container_stands_still_and_can_be_killed(oci: OciCommand) -> N
 
 def test_kill_all_reaches_every_process(oci: OciCommand) -> None:
     oci.start("a", "/bin/sh", "-c", "sleep 1000 & sleep 1000 & wait")
-    pids = json.loads(oci("ps", "--format", "json", "a"))
-    watched = [os.pidfd_open(pid) for pid in pids]
-    oci("kill", "--all", "a", "9")
+    listings = (json.loads(oci("ps", "--format", "json", "a")) for _ in range(100))
+    watched = [os.pidfd_open(pid) for pid in next(pids for pids in listings if len(pids) == 3)]
+    # PID 1 ignores SIGTERM, so nothing ends unless its children get the signal too.
+    oci("kill", "--all", "a", "TERM")
     for pidfd in watched:
         _wait(pidfd)
 
