@@ -191,13 +191,13 @@ def _volume_event_emitter(events: Events) -> Callable[[str, str, str], None]:
     """Return a thread-safe emitter of volume events. On the loop's thread it emits at once, to preserve event order."""
     loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
-    def tell(action: str, name: str, driver: str) -> None:
+    def emit(action: str, name: str, driver: str) -> None:
         if threading.get_ident() == loop_thread:
             events.emit_for("volume", action, name, {"driver": driver or LOCAL})
         else:
-            loop.call_soon_threadsafe(tell, action, name, driver)
+            loop.call_soon_threadsafe(emit, action, name, driver)
 
-    return tell
+    return emit
 
 
 def _acquire_daemon_lock(paths: NodePaths) -> None:

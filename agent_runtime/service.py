@@ -315,13 +315,13 @@ class RuntimeService(rpc.RuntimeServicer):
         attributes = {"command": " ".join(config.args)} | ({"execID": config.id} if config.id else {})
         events.emit("exec_start", record, **attributes)
 
-        def tell_of_end(ended: asyncio.Future[int | None]) -> None:
+        def report_exit(ended: asyncio.Future[int | None]) -> None:
             if not ended.cancelled():
                 status = ended.result()
                 code = LOST_EXIT_CODE if status is None else exit_code(status)
                 events.emit("exec_die", record, **attributes, exitCode=code)
 
-        running.ended.add_done_callback(tell_of_end)
+        running.ended.add_done_callback(report_exit)
 
     async def WatchEvents(self, request: pb.WatchEventsRequest, context: Any) -> AsyncIterator[pb.ContainerEvent]:
         async for event in self._inventory.events.listen(request.since, request.until, all_kinds=request.all_kinds):

@@ -135,7 +135,7 @@ class ClusterMember:
             on_message=self._on_session_message,
             contact=self._contact,
             may_try=self._credentials.until_valid,
-            troubles=self._network.problems,
+            problems=self._network.problems,
             layers_port=self._layers.port,
             conditions=self._monitor.conditions,
             instance=Instance(paths),

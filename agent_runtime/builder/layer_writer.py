@@ -46,7 +46,7 @@ class LayerWriter:
             # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
             if not (await self._hold(stack) and self._making.layers.recipes.has(stack[-1])):
                 await run_to_completion(staged.sync, takes_long=True)
-                await run_to_completion(partial(staged.settle, stack[-1], chain_ids(stack)[-1], ()))
+                await run_to_completion(partial(staged.commit, stack[-1], chain_ids(stack)[-1], ()))
             return stack
         finally:
             await run_to_completion(staged.erase, takes_long=True)

@@ -262,24 +262,24 @@ def _candidates(process: Process) -> list[str]:
 
 
 @dataclass(frozen=True)
-class Steps:
+class ProgramSteps:
     """What is needed to explain why a program failed: its operations from the `first` on, as (call, label)."""
 
     first: int
     steps: tuple[tuple[str, str], ...]
 
     @classmethod
-    def of(cls, program: Program) -> "Steps":
+    def of(cls, program: Program) -> "ProgramSteps":
         return cls(0, tuple((operation.call, operation.label) for operation in program.operations))
 
     @classmethod
-    def after_the_wait(cls, program: Program) -> "Steps":
+    def after_the_wait(cls, program: Program) -> "ProgramSteps":
         """Return the few steps that are left to a child that waits for its start."""
         at = next(at for at, operation in enumerate(program.operations) if operation.label == WAIT_LABEL)
         return cls(at, cls.of(program).steps[at:])
 
 
-def explain_failure(program: Steps, name: str, index: int, number: int) -> tuple[str, int]:
+def explain_failure(program: ProgramSteps, name: str, index: int, number: int) -> tuple[str, int]:
     """Return the error message for a failed start of the program `name`, and the exit code that a shell would give."""
     if index >= program.first + len(program.steps):
         return f'executable "{name}" not found in $PATH', 127

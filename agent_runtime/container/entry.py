@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.agent_runtime.bundle.drop_privileges import Steps
+from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec
 from pyswarm.agent_runtime.container.attach.clients import AttachedClients, TeeTarget
 from pyswarm.agent_runtime.container.logs.drivers import target_for
@@ -18,7 +18,7 @@ from pyswarm.agent_runtime.container.logs.relay import Relay
 from pyswarm.agent_runtime.container.logs.taps import Listener
 from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord
-from pyswarm.agent_runtime.container.spawner.client import Gate
+from pyswarm.agent_runtime.container.spawner.client import StartGate
 from pyswarm.common.clock import Clock
 
 
@@ -28,10 +28,10 @@ class HeldProcess:
     pidfd.
     """
 
-    steps: Steps
+    steps: ProgramSteps
     name: str
     terminal: int | None
-    gate: Gate | None = None
+    gate: StartGate | None = None
     pidfd: int | None = None
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import os
 from contextlib import closing
 
-from pyswarm.agent_runtime.bundle.drop_privileges import Steps, explain_failure
+from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
 from pyswarm.agent_runtime.container.prepare import Prepared, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
@@ -77,7 +77,7 @@ class Launcher:
             log.info("a container cannot be made ready yet", container=container_id, error=error)
             return
         terminal = None if prepared.terminal is None else os.dup(prepared.terminal)
-        held = HeldProcess(Steps.after_the_wait(prepared.program), prepared.spec.process.args[0], terminal)
+        held = HeldProcess(ProgramSteps.after_the_wait(prepared.program), prepared.spec.process.args[0], terminal)
         try:
             held.gate = await self._spawner.hold(
                 container_id,
@@ -219,7 +219,7 @@ class Launcher:
             )
         except (StartFailed, SwarmError, TimeoutError, OSError) as error:
             await self.discard_cgroup(container_id)
-            raise _cannot_start(Steps.of(prepared.program), prepared.spec.process.args[0], error) from error
+            raise _cannot_start(ProgramSteps.of(prepared.program), prepared.spec.process.args[0], error) from error
         finally:
             prepared.close()
 
@@ -235,7 +235,7 @@ def _connect_error_text(error: OSError | TimeoutError) -> str:
     return (error.strerror or str(error)) if isinstance(error, OSError) and error.args else "it does not answer"
 
 
-def _cannot_start(steps: Steps, name: str, error: BaseException) -> CannotStart:
+def _cannot_start(steps: ProgramSteps, name: str, error: BaseException) -> CannotStart:
     """Return why a container did not start, and an exit code for it."""
     if isinstance(error, StartFailed):
         if error.index >= 0:

@@ -202,7 +202,7 @@ class Exchange:
                         partial(staged.extract, archive, diff_id, checks_first=True), takes_long=True
                     )
                     await self._downloads.wait_until(lambda: all(map(self._layers.has, below)))
-                    await run_to_completion(partial(staged.settle, diff_id, chain, below), takes_long=True)
+                    await run_to_completion(partial(staged.commit, diff_id, chain, below), takes_long=True)
                 except BadLayer as error:
                     raise WrongDigest(f"layer {diff_id} is not what was sent: {error.message}") from error
                 finally:

@@ -164,10 +164,10 @@ class ImageStore:
             if digest is None:
                 progress(pb.PullProgress(status=f"Pulling from {wanted.name}"))
 
-                def tell(status: str) -> None:
+                def report_status(status: str) -> None:
                     progress(pb.PullProgress(status=status))
 
-                async with await self._registry(wanted, tell, login=login) as registry:
+                async with await self._registry(wanted, report_status, login=login) as registry:
                     digest, named = await self._puller.pull(
                         registry, wanted, progress, with_recipes=with_recipes, platform=platform
                     )

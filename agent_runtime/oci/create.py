@@ -37,7 +37,7 @@ from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
 from pyswarm.agent_runtime.oci.cgroup_path import place
 from pyswarm.agent_runtime.oci.launch import Child, clone, set_from_outside, steps_of, synchronize
 from pyswarm.agent_runtime.oci.messages import timestamp
-from pyswarm.agent_runtime.oci.prepare import Opened, host_id_of, open_all, rootfs_path, with_cgroup_mounts
+from pyswarm.agent_runtime.oci.prepare import OpenDescriptors, host_id_of, open_all, rootfs_path, with_cgroup_mounts
 from pyswarm.agent_runtime.oci.rootless import without_user_namespace
 from pyswarm.agent_runtime.oci.state import Container, StateRoot, make_fifo
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, oci_state, owner
@@ -178,7 +178,7 @@ class _Creator:
         spec = with_cgroup_mounts(self.spec, self.cgroup)
         cgroup_files = [Path(file) for file in self.cgroup.cgroups.attach_files(self.cgroup.name)]
         given = of_command_line(spec, cgroup_files=len(cgroup_files), in_user_namespace=in_user_namespace())
-        opened = Opened(self.stack)
+        opened = OpenDescriptors(self.stack)
         own = self.root.folder(self.options.id)
         open_all(spec, Path(self.container.bundle), Path(self.container.rootfs), cgroup_files, given, opened, own)
         spec = self._completed_from_rootfs(spec, opened.by_name["rootfs"])
@@ -221,7 +221,7 @@ class _Creator:
         spec = msgspec.structs.replace(spec, process=process, root=root)
         return with_links_followed(spec, partial(follow_links, rootfs))
 
-    def _pipes(self, opened: Opened) -> tuple[int, socket.socket]:
+    def _pipes(self, opened: OpenDescriptors) -> tuple[int, socket.socket]:
         """Create the pipes and the socket for communicating with the child; return our ends."""
         report = os.open(self.root.report(self.options.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         self.stack.callback(os.close, report)

@@ -93,7 +93,7 @@ def _without_data(options: Sequence[str]) -> tuple[str, ...]:
     return tuple(option for option in options if option not in data)
 
 
-class Opened:
+class OpenDescriptors:
     """Descriptors by the names of a `Handover`; closed with the stack."""
 
     def __init__(self, stack: ExitStack) -> None:
@@ -111,7 +111,13 @@ class Opened:
 
 
 def open_all(
-    spec: Spec, bundle: Path, rootfs: Path, cgroup_files: Sequence[Path], given: Handover, opened: Opened, own: Path
+    spec: Spec,
+    bundle: Path,
+    rootfs: Path,
+    cgroup_files: Sequence[Path],
+    given: Handover,
+    opened: OpenDescriptors,
+    own: Path,
 ) -> None:
     """Open everything but the pipes. `own` is a directory that is there as long as the container. Raises InvalidConfig
     naming the field, OSError."""
@@ -135,7 +141,7 @@ def open_all(
                 raise InvalidConfig("linux.devices", f"{name}: {os.strerror(error.errno or 0)}") from error
 
 
-def _open_sources(spec: Spec, bundle: Path, opened: Opened) -> None:
+def _open_sources(spec: Spec, bundle: Path, opened: OpenDescriptors) -> None:
     for index, mount in enumerate(spec.mounts):
         if binds(mount):
             name = f"mounts[{index}]"

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.waiting import Remaining, wait_until
+from pyswarm.cli.progress.waiting import RemainingWork, wait_until
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.tasks import task_name
 from pyswarm.common.rules.task_waits import reported_wait, wait_reason
@@ -27,7 +27,7 @@ async def wait_until_drained(client: ControlClient, node_id: str, *, notify: Rep
     """
     report = _without_repeats(notify)
 
-    async def is_left() -> Remaining | None:
+    async def is_left() -> RemainingWork | None:
         node = await client.node(node_id)
         name = node.description.hostname or node.id
         if node.spec.availability is not Availability.DRAIN:
@@ -54,7 +54,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
     """
     report = _without_repeats(notify)
 
-    async def are_moved() -> Remaining | None:
+    async def are_moved() -> RemainingWork | None:
         tasks = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
         moving = [t for t in tasks if t.is_live and t.move is not None]
         report(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
@@ -66,7 +66,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
                 "; ".join([f"no task has been moved for {MOVE_SECONDS_MAX:g} s", *reasons[:1]]),
                 remedy=f"Run `pyswarm why {moving[0].id[:12]}` for details.",
             )
-            return Remaining(len(moving), MOVE_SECONDS_MAX, error)
+            return RemainingWork(len(moving), MOVE_SECONDS_MAX, error)
         stayed = [t for t in tasks if t.is_live]
         if stayed:
             raise FailedPrecondition(
@@ -82,7 +82,7 @@ async def wait_until_stopped(client: ControlClient, task_ids: Sequence[str], *, 
     """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
     report = _without_repeats(notify)
 
-    async def are_over() -> Remaining | None:
+    async def are_over() -> RemainingWork | None:
         listed = await client.tasks(ids=task_ids)
         left = _active_tasks(listed)
         for line in _reason_lines(listed, left):
@@ -104,7 +104,7 @@ def _without_repeats(notify: Report) -> Report:
     return notify_once
 
 
-def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> Remaining | None:
+def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> RemainingWork | None:
     """Return how long these tasks may take to stop, and the error if none does; None if there are none."""
     if not left:
         return None
@@ -121,7 +121,7 @@ def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -
         f"task {task_name(task, listed)}{others} has not stopped on node {node} within {limit:g} s: {reason}",
         remedy=f"The cluster keeps trying: see `pyswarm why {node}`.",
     )
-    return Remaining(len(left), limit, error)
+    return RemainingWork(len(left), limit, error)
 
 
 def _active_tasks(listed: TaskList) -> list[Task]:

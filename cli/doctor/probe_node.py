@@ -64,10 +64,10 @@ async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:
         return None, node
     node = replace(node, role=record.role, port=record.port, advertise_addr=record.advertise_addr)
     results = await asyncio.gather(*(_stored_status(settings.paths, manager.addr) for manager in record.managers))
-    standing = next((each for each in results if isinstance(each, StoredNodeStatus)), None)
-    refusals = [each for each in results if isinstance(each, Problem)] if standing is None else []
+    node_status = next((each for each in results if isinstance(each, StoredNodeStatus)), None)
+    refusals = [each for each in results if isinstance(each, Problem)] if node_status is None else []
     # What the worker has reported to pyswarmd is usually the same error.
-    return record, replace(node, stored_status=standing, problems=node.problems or tuple(refusals[:1]))
+    return record, replace(node, stored_status=node_status, problems=node.problems or tuple(refusals[:1]))
 
 
 async def _with_daemons(settings: Settings, node: Node) -> Node:
@@ -76,8 +76,8 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
     except SwarmError:
         return node
     daemons, problem = status.get("daemons") or (), status.get("trouble") or {}
-    troubles = [Problem(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
-    troubles += [
+    daemon_problems = [Problem(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
+    daemon_problems += [
         Problem(
             each.get("reason") or f"{each['name']} does not respond",
             f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log.",
@@ -85,12 +85,12 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
         for each in daemons
         if each["running"] and not each.get("responding", True) and not each.get("says")
     ]
-    troubles += [Problem(problem["message"], problem["remedy"])] if problem.get("message") else []
+    daemon_problems += [Problem(problem["message"], problem["remedy"])] if problem.get("message") else []
     return replace(
         node,
         daemons={each["name"]: each["running"] for each in daemons},
         is_locked=bool(status.get("locked")),
-        problems=tuple(troubles),
+        problems=tuple(daemon_problems),
     )
 
 

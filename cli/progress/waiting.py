@@ -16,7 +16,7 @@ CHECK_GAP_SECONDS = 0.2
 """Minimum time between two checks, so that a burst of commits does not become a burst of reads."""
 
 
-class Remaining(Struct, frozen=True):
+class RemainingWork(Struct, frozen=True):
     """What is still to happen. `error` is raised when `count` does not fall for `limit_seconds`; None: never."""
 
     count: int
@@ -25,7 +25,7 @@ class Remaining(Struct, frozen=True):
 
 
 async def wait_until(
-    client: ControlClient, check: Callable[[], Awaitable[Remaining | None]], *, kinds: Sequence[str]
+    client: ControlClient, check: Callable[[], Awaitable[RemainingWork | None]], *, kinds: Sequence[str]
 ) -> None:
     """Return once `check()` returns None. Raises its error, or Unavailable when no manager answers for too long."""
     retry = Patience()

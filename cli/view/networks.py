@@ -9,7 +9,7 @@ from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.cli.view.tasks import SHORT_ID, natural
 from pyswarm.common.docker_api.cluster.network_json import driver_of, scope_of, with_prefix
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.networks import passing
+from pyswarm.common.docker_api.networks import matching_networks
 from pyswarm.proto.model.objects import Network
 
 Json = dict[str, Any]
@@ -26,7 +26,7 @@ TEMPLATE_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "
 
 def filter_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return those that match, in the order of names. A name or id matches by any part of it, as in Docker."""
-    return sorted(passing(networks, filters, used=used), key=lambda network: natural(network.spec.name))
+    return sorted(matching_networks(networks, filters, used=used), key=lambda network: natural(network.spec.name))
 
 
 def network_row(network: Network, *, no_trunc: bool = False) -> Row:

@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
 
-class Resolved(Struct, frozen=True):
+class ResolvedImage(Struct, frozen=True):
     """`image` is a reference with a digest, or the error that prevented one. `note` is a message for the user."""
 
     image: str | SwarmError
@@ -60,30 +60,32 @@ class ImageOffers:
         ask_registry: Callable[[], Awaitable[str | SwarmError]],
         *,
         dry_run: bool = False,
-    ) -> Resolved:
+    ) -> ResolvedImage:
         """Resolve a name, given the result of `lookup`. `ask_registry` returns the name with its digest."""
         kept, offer = lookup_result
         if kept is not None:
             if offer is None or kept.reference.endswith(offer.digest) or offer.tagged_at <= kept.pushed_at:
-                return Resolved(kept.reference, f"{name} is the image that the cluster keeps: no registry is asked.")
+                return ResolvedImage(
+                    kept.reference, f"{name} is the image that the cluster keeps: no registry is asked."
+                )
             fallback: str | SwarmError = kept.reference
             reason = f"This node has a newer {name} than the cluster"
         else:
             fallback = await ask_registry()
             if isinstance(fallback, str) or offer is None:
-                return Resolved(fallback)
+                return ResolvedImage(fallback)
             reason = f"This node has {name}, and no registry gives it"
         try:
             if dry_run:
                 _check(offer)
-                return Resolved(pinned(name, offer.digest), f"{reason}: the cluster would keep it.")
+                return ResolvedImage(pinned(name, offer.digest), f"{reason}: the cluster would keep it.")
             pushed = await self._push(name, offer, only_for_all=True)
         except SwarmError as error:
-            return Resolved(
+            return ResolvedImage(
                 fallback, f"{reason}, but it is not handed to the others: {error.message}. {error.remedy}".strip()
             )
-        holders = ", ".join(keeper.name for keeper in pushed.keepers)
-        return Resolved(pushed.reference, f"{reason}: the cluster keeps it from now on, on {holders}.")
+        holders = ", ".join(holder.name for holder in pushed.keepers)
+        return ResolvedImage(pushed.reference, f"{reason}: the cluster keeps it from now on, on {holders}.")
 
 
 def _check(offer: pb.ImageOffer) -> None:

@@ -24,31 +24,31 @@ class ClassicLines:
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in (False, True)}
         self.exit_code = 0
 
-    def lines_for(self, news: pb.BuildNews) -> Iterator[dict[str, Any]]:
-        if news.kind == _Update.BEGUN:
-            if news.instruction:
-                self._instruction = news.step
-                yield {"stream": f"Step {news.position}/{news.instructions} : {news.instruction}"}
+    def lines_for(self, update: pb.BuildNews) -> Iterator[dict[str, Any]]:
+        if update.kind == _Update.BEGUN:
+            if update.instruction:
+                self._instruction = update.step
+                yield {"stream": f"Step {update.position}/{update.instructions} : {update.instruction}"}
                 yield {"stream": "\n"}
-            elif news.name.startswith("[internal] load metadata"):
-                self._pulls.add(news.step)
-        elif news.kind == _Update.STATUS and news.step in self._pulls:
-            yield {"status": news.text}
-        elif news.container:
-            self._container = news.container.removeprefix("build-")[:12]
+            elif update.name.startswith("[internal] load metadata"):
+                self._pulls.add(update.step)
+        elif update.kind == _Update.STATUS and update.step in self._pulls:
+            yield {"status": update.text}
+        elif update.container:
+            self._container = update.container.removeprefix("build-")[:12]
             yield {"stream": f" ---> Running in {self._container}\n"}
-        elif news.kind == _Update.OUTPUT:
-            text = self._decoders[news.is_stderr].decode(news.data)
-            yield {"stream": f"\x1b[91m{text}\x1b[0m" if news.is_stderr else text}
-        elif news.kind == _Update.FAILED:
-            self.exit_code = self.exit_code or news.exit_code
-        elif news.step == self._instruction and news.kind in (_Update.CACHED, _Update.DONE):
-            if news.kind == _Update.CACHED:
+        elif update.kind == _Update.OUTPUT:
+            text = self._decoders[update.is_stderr].decode(update.data)
+            yield {"stream": f"\x1b[91m{text}\x1b[0m" if update.is_stderr else text}
+        elif update.kind == _Update.FAILED:
+            self.exit_code = self.exit_code or update.exit_code
+        elif update.step == self._instruction and update.kind in (_Update.CACHED, _Update.DONE):
+            if update.kind == _Update.CACHED:
                 yield {"stream": " ---> Using cache\n"}
             if self._container:
                 yield {"stream": f" ---> Removed intermediate container {self._container}\n"}
                 self._container = ""
-            yield {"stream": f" ---> {short(news.text)}\n"}
+            yield {"stream": f" ---> {short(update.text)}\n"}
 
 
 def committed_config(standalone: local_pb2.OwnSpec) -> dict[str, Any]:

@@ -120,7 +120,7 @@ def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
     modes = {clean_path(parts[1]): parts[2] for parts in binds if len(parts) == 3}
     named = {each.mount.source for each in container.mounts if not each.anonymous}
 
-    def usual(mount: Json) -> str:
+    def default_mode(mount: Json) -> str:
         return "z" if mount["Type"] == "volume" and mount["Name"] in named else ""
 
     in_memory = [
@@ -135,7 +135,7 @@ def _mounts(container: pb.Container, host: JsonObject | None) -> list[Json]:
         for each in host.each("Mounts")
         if each.text("Type") == "tmpfs"
     ]
-    return [*({**each, "Mode": modes.get(each["Destination"], usual(each))} for each in result), *in_memory]
+    return [*({**each, "Mode": modes.get(each["Destination"], default_mode(each))} for each in result), *in_memory]
 
 
 def _state(container: pb.Container, state: str) -> Json:

@@ -26,7 +26,7 @@ PREDEFINED: Final[Mapping[str, Network]] = {
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 
 
-def passing(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
+def matching_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return those that a list's filters let through. Raises InvalidArgument."""
     if unknown := set(filters.values("type")) - {"custom", "builtin"}:
         raise InvalidArgument(f"Invalid filter 'type={min(unknown)}'", remedy="Write custom or builtin.")

@@ -10,7 +10,7 @@ from pyswarm.common.docker_api.container_list import Images, labels_of
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import is_dangling
-from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, why_kept
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, image_retention_reason
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BUILT_IN, INGRESS
@@ -57,7 +57,7 @@ def select_images(
         image
         for image in images
         if image.id not in used_ids
-        and why_kept(image.digest, image.references, kept) != FOR_THE_CLUSTER
+        and image_retention_reason(image.digest, image.references, kept) != FOR_THE_CLUSTER
         and (with_named or is_dangling(image))
         and image.created_at < until
         and filters.labels(image.details.labels)

@@ -38,7 +38,7 @@ def clean_path(path: str, start: str = "/") -> str:
     return "/" + "/".join(parts)
 
 
-class Settings:
+class ImageConfigBuilder:
     """An image's `config` object while instructions change it. Build arguments are expanded but not stored in it."""
 
     def __init__(self, config: Mapping[str, Any], budget: Budget, escape: str = "\\") -> None:
@@ -190,7 +190,7 @@ def _quoted(words: Iterable[str]) -> str:
 
 def changed_config(config: Mapping[str, Any], changes: Sequence[str]) -> dict[str, Any]:
     """Return a `config` object after the instructions of `--change`. Raises InvalidDockerfile."""
-    settings = Settings(config, Budget())
+    settings = ImageConfigBuilder(config, Budget())
     for instruction in parse_instructions(changes, "--change"):
         if instruction.keyword not in (*_CHANGES, "WORKDIR"):
             remedy = f"There are {', '.join(_CHANGES)} and WORKDIR."

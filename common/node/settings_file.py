@@ -53,14 +53,14 @@ def check_settings(paths: NodePaths) -> None:
 
 
 @dataclass(frozen=True)
-class SettingsInForce:
+class EffectiveSettings:
     """`settings` are by key, as written in the file. `warnings` report where the file differs from them."""
 
     settings: dict[str, object]
     warnings: tuple[str, ...] = ()
 
 
-def settings_in_force(paths: NodePaths) -> SettingsInForce:
+def settings_in_force(paths: NodePaths) -> EffectiveSettings:
     """Return what this node's daemons were last started with."""
     written, saved = _read_config(paths.config_file), _read_saved(paths.settings_in_force)
     in_force = written if saved is None else saved
@@ -71,7 +71,7 @@ def settings_in_force(paths: NodePaths) -> SettingsInForce:
         warnings = (f"{paths.config_file} has changed: restart pyswarmd to have it in force.",)
     else:
         warnings = ()
-    return SettingsInForce(complete(in_force.given), warnings)
+    return EffectiveSettings(complete(in_force.given), warnings)
 
 
 def _read_config(file: Path) -> ParsedConfig:

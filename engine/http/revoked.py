@@ -12,7 +12,7 @@ from pyswarm.proto.errors import InvalidArgument
 _LINE = re.compile(r"(only )?serial=([0-9a-fA-F]{1,64})")
 
 
-class Revoked(NamedTuple):
+class RevocationList(NamedTuple):
     serials: frozenset[int] = frozenset()
     only: frozenset[int] = frozenset()
     """If there are any, all others are revoked."""
@@ -21,7 +21,7 @@ class Revoked(NamedTuple):
         return serial in self.serials or (bool(self.only) and serial not in self.only)
 
 
-def parse_revoked(text: str) -> Revoked:
+def parse_revoked(text: str) -> RevocationList:
     """Raises InvalidArgument on a bad line: skipping it could admit a client that was meant to be revoked."""
     serials, only = set[int](), set[int]()
     for number, line in enumerate(text.splitlines(), 1):
@@ -32,20 +32,20 @@ def parse_revoked(text: str) -> Revoked:
                     remedy="Write what `openssl x509 -noout -serial -in cert.pem` prints, or `only` before that.",
                 )
             (only if match[1] else serials).add(int(match[2], 16))
-    return Revoked(frozenset(serials), frozenset(only))
+    return RevocationList(frozenset(serials), frozenset(only))
 
 
 class RevokedFile:
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._read: tuple[tuple[int, int, int], Revoked] | None = None
+        self._read: tuple[tuple[int, int, int], RevocationList] | None = None
 
-    def current(self) -> Revoked:
+    def current(self) -> RevocationList:
         """Without the file nothing is revoked. Raises OSError, InvalidArgument."""
         try:
             file_stat = self.path.stat()
         except FileNotFoundError:
-            return Revoked()
+            return RevocationList()
         state = (file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)
         if self._read is None or self._read[0] != state:
             self._read = state, parse_revoked(self.path.read_text(errors="replace"))

@@ -42,7 +42,7 @@ async def list_networks(request: Request) -> Response:
     if filters.exact("scope", "swarm"):
         stored, in_use = await cluster_networks(request.node, required=filters.values("scope") == ("swarm",))
         networks, used = networks + stored, used | in_use
-    matching = shown.passing(networks, filters, used=used)
+    matching = shown.matching_networks(networks, filters, used=used)
     return json_response([shown.network_json(network, NetworkNews(), {}) for network in matching])
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.log_deduplication import LogDeduplicator
-from pyswarm.manager.api.needs import PathQuestions
+from pyswarm.manager.api.needs import PathQueries
 from pyswarm.manager.api.selection import find_tasks, one_service
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
@@ -125,7 +125,7 @@ class LogBroker:
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
         self._path_query_nodes: set[str] = set()
         """Listeners that support path queries. An older node would mistake one for a subscription."""
-        self.questions = PathQuestions(self._put_question, entropy)
+        self.questions = PathQueries(self._put_question, entropy)
 
     # -- the client's side
 

@@ -37,7 +37,7 @@ ROUND_SECONDS = 1.0
 """How long a round waits for answers. Later answers still count."""
 
 
-class _Question:
+class _PathQuery:
     """One client's query: the nodes that have not answered yet, and the answers so far."""
 
     def __init__(self) -> None:
@@ -46,18 +46,18 @@ class _Question:
         self.has_update = asyncio.Event()
 
 
-class PathQuestions:
+class PathQueries:
     """Path queries to nodes. `put` sends one to a node, and returns whether an answer can be expected."""
 
     def __init__(self, put: Callable[[str, pb.PathQuestion], bool], entropy: Entropy) -> None:
         self._put = put
         self._entropy = entropy
-        self._open: dict[str, _Question] = {}
+        self._open: dict[str, _PathQuery] = {}
 
     async def ask(self, wanted: Sequence[PathCheck]) -> Answers:
         """Query the nodes and return the answers that arrive in time."""
         question_id, pending_paths = self._entropy.new_id(), paths_by_node(wanted)
-        question = self._open[question_id] = _Question()
+        question = self._open[question_id] = _PathQuery()
         try:
             for node_limit in ROUNDS:
                 wanted = [inquiry for inquiry in wanted if not inquiry.is_met(question.answers)]
@@ -82,7 +82,7 @@ class PathQuestions:
             question.has_update.set()
 
 
-async def _wait_for_answers(question: _Question, wanted: Sequence[PathCheck]) -> None:
+async def _wait_for_answers(question: _PathQuery, wanted: Sequence[PathCheck]) -> None:
     """Wait at most one round, until every queried node has answered or each service has a suitable node."""
     unmet = list(wanted)
     with suppress(TimeoutError):
@@ -96,7 +96,7 @@ async def _wait_for_answers(question: _Question, wanted: Sequence[PathCheck]) ->
 
 
 class NeedsServicer(needs_pb2_grpc.NeedsServicer):
-    def __init__(self, store: Store, questions: PathQuestions) -> None:
+    def __init__(self, store: Store, questions: PathQueries) -> None:
         self._store = store
         self._questions = questions
 

@@ -63,14 +63,14 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         await self._consensus.read_barrier()
         snapshot, worker = self._store.view, _calling_worker()
 
-        def look() -> tuple[list[Network], list[str], list[NetworkNews]]:
+        def scan_networks() -> tuple[list[Network], list[str], list[NetworkNews]]:
             with _mask_hidden_networks(worker):
                 matching = find_networks(snapshot, request.ids, _visible_to(snapshot, worker))
             used = [network.id for network in matching if is_used(snapshot, network)]
             return matching, used, [_view(snapshot, network) for network in matching] if request.with_views else []
 
         # This scans the networks' tasks, which is too slow for the event loop.
-        networks, used_ids, views = await asyncio.to_thread(look)
+        networks, used_ids, views = await asyncio.to_thread(scan_networks)
         return await encode_in_batches(
             pb.ListNetworksResponse(
                 used_ids=used_ids, awaits_upgrade=awaits_upgrade(snapshot), version=snapshot.version

@@ -10,7 +10,7 @@ from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.explain.differences import differences
-from pyswarm.manager.explain.preview import Forecast, changed_specs, forecast
+from pyswarm.manager.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
 from pyswarm.manager.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.raft.port import Consensus
@@ -104,7 +104,7 @@ def _plan_message(snapshot: Snapshot, plan: Plan, outcome: Sequence[StackChange]
     )
 
 
-def _planned(snapshot: Snapshot, after: Snapshot, change: StackChange, prediction: Forecast) -> pb.PlannedService:
+def _planned(snapshot: Snapshot, after: Snapshot, change: StackChange, prediction: ServicePreview) -> pb.PlannedService:
     specs = changed_specs(snapshot, after, change.id)
     service = after.service(change.id)
     return pb.PlannedService(

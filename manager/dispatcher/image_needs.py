@@ -17,7 +17,7 @@ from pyswarm.proto.model.objects import ClusterImage, Task
 from pyswarm.proto.model.states import TaskState
 
 
-class ImagePresence(IntEnum):
+class NodeImageState(IntEnum):
     """What is known of an image on a node. Of several tasks the highest counts."""
 
     UNKNOWN = 0
@@ -30,13 +30,13 @@ class ImagePresence(IntEnum):
 class ImageNeed(Struct, frozen=True, gc=False):
     reference: str
     why: str
-    presence: ImagePresence
+    presence: NodeImageState
     is_confirmed: bool = False
 
 
 def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) -> dict[str, ImageNeed]:
     """Return the node's image needs by digest, or by reference for an image without a digest."""
-    presences: dict[str, ImagePresence] = {}
+    presences: dict[str, NodeImageState] = {}
     services: dict[str, None] = {}
     for assigned in tasks:
         task, image = assigned.task, assigned.revision.task_template.container_spec.image
@@ -48,17 +48,17 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
     for service in filter(None, map(snapshot.service, services)):
         if service.previous_spec is not None:
             image = service.previous_spec.task_template.container_spec.image
-            needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, ImagePresence.UNKNOWN)
+            needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, NodeImageState.UNKNOWN)
     for image, presence in presences.items():
         other = needs.get(_key(image))
         if other is None or other.presence < presence:
-            why = FOR_A_TASK if presence > ImagePresence.HAD_IT else other.why if other else ""
+            why = FOR_A_TASK if presence > NodeImageState.HAD_IT else other.why if other else ""
             needs[_key(image)] = ImageNeed(image, why, presence)
     cluster_images = snapshot.found_by(ClusterImage, "node", node_id)
     unconfirmed = {cluster_image.digest for cluster_image in cluster_images if node_id not in cluster_image.holders}
     for cluster_image in cluster_images:
         is_confirmed = cluster_image.digest not in unconfirmed
-        presence = ImagePresence.HAS_IT if is_confirmed else ImagePresence.WANTS_IT
+        presence = NodeImageState.HAS_IT if is_confirmed else NodeImageState.WANTS_IT
         needs[cluster_image.digest] = ImageNeed(cluster_image.id, FOR_THE_CLUSTER, presence, is_confirmed)
     return needs
 
@@ -68,10 +68,10 @@ def is_digest(key: str) -> bool:
     return key.startswith("sha256:")
 
 
-def _presence_for(task: Task) -> ImagePresence:
+def _presence_for(task: Task) -> NodeImageState:
     if task.is_live:
-        return ImagePresence.HAS_IT if task.state >= TaskState.READY else ImagePresence.WANTS_IT
-    return ImagePresence.HAD_IT if task.status.container_status is not None else ImagePresence.UNKNOWN
+        return NodeImageState.HAS_IT if task.state >= TaskState.READY else NodeImageState.WANTS_IT
+    return NodeImageState.HAD_IT if task.status.container_status is not None else NodeImageState.UNKNOWN
 
 
 @lru_cache(maxsize=4096)

@@ -14,7 +14,7 @@ from pyswarm.common.rules.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
-from pyswarm.manager.explain.history import Commits, StoryStep, histories_of, history_of
+from pyswarm.manager.explain.history import Commits, HistoryStep, histories_of, history_of
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
@@ -47,7 +47,7 @@ class Explanation(Struct, frozen=True):
     state: str
     facts: tuple[str, ...] = ()
     groups: tuple[NodeGroup, ...] = ()
-    steps: tuple[StoryStep, ...] = ()
+    steps: tuple[HistoryStep, ...] = ()
     remedies: tuple[str, ...] = ()
 
 
@@ -162,7 +162,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits) -> E
     stories = histories_of(tasks, commits, names)
     for task in tasks:
         name = task_name(snapshot, task)
-        steps += [StoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in stories[task.id]]
+        steps += [HistoryStep(s.index, s.at, f"{name} {s.what}", s.cause) for s in stories[task.id]]
     steps.sort(key=lambda step: (step.index, step.at))
     return Explanation(
         kind="service",

@@ -17,7 +17,7 @@ Commits = Sequence[tuple[int, tuple[Event, ...]]]
 """Versions and what happened at them, oldest first."""
 
 
-class StoryStep(Struct, frozen=True):
+class HistoryStep(Struct, frozen=True):
     """One change to an object: `what` happened, at which store index and time (seconds since the epoch), and why."""
 
     index: int
@@ -26,17 +26,17 @@ class StoryStep(Struct, frozen=True):
     cause: str = ""
 
 
-def history_of(subject: Object, commits: Commits, node_names: Mapping[str, str]) -> tuple[StoryStep, ...]:
+def history_of(subject: Object, commits: Commits, node_names: Mapping[str, str]) -> tuple[HistoryStep, ...]:
     """Return the steps of one object, oldest first. `node_names` are the nodes' display names, by id."""
     return histories_of([subject], commits, node_names)[subject.id]
 
 
 def histories_of(
     subjects: Iterable[Object], commits: Commits, node_names: Mapping[str, str]
-) -> dict[str, tuple[StoryStep, ...]]:
+) -> dict[str, tuple[HistoryStep, ...]]:
     """Return the steps of each object by its id, in one pass over the commits."""
     known = {subject.id: subject for subject in subjects}
-    steps: dict[str, list[StoryStep]] = {id: [] for id in known}
+    steps: dict[str, list[HistoryStep]] = {id: [] for id in known}
     complete: set[str] = set()
     for version, events in commits:
         for event in events:
@@ -50,10 +50,10 @@ def histories_of(
     return {id: tuple(object_steps) for id, object_steps in steps.items()}
 
 
-def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterator[StoryStep]:
+def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterator[HistoryStep]:
     new, old = event.object, event.old
     if event.action == "delete":
-        yield StoryStep(version, new.updated_at, "forgotten" if isinstance(new, Task) else "removed")
+        yield HistoryStep(version, new.updated_at, "forgotten" if isinstance(new, Task) else "removed")
     elif isinstance(new, Task):
         yield from _task_steps(version, new, old if isinstance(old, Task) else None, node_names)
     elif isinstance(new, Node):
@@ -62,20 +62,20 @@ def _steps(version: int, event: Event, node_names: Mapping[str, str]) -> Iterato
         yield from _service_steps(version, new, old if isinstance(old, Service) else None)
 
 
-def _task_steps(version: int, new: Task, old: Task | None, node_names: Mapping[str, str]) -> Iterator[StoryStep]:
+def _task_steps(version: int, new: Task, old: Task | None, node_names: Mapping[str, str]) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield StoryStep(version, new.created_at, f"created, to be {_word(new.desired_state)}", new.why)
+        yield HistoryStep(version, new.created_at, f"created, to be {_word(new.desired_state)}", new.why)
         return
     if old.desired_state != new.desired_state:
         # A replacement that was only prepared so far may start: that is no end, so it has no reason to stop.
         cause = new.stop_why if new.desired_state > TaskState.COMPLETE else "its time has come"
-        yield StoryStep(version, at, f"to be {_word(new.desired_state)}", cause)
+        yield HistoryStep(version, at, f"to be {_word(new.desired_state)}", cause)
     if old.state != new.state:
         where = f" to node {node_names.get(new.node_id, new.node_id)}" if new.node_id and not old.node_id else ""
-        yield StoryStep(version, new.status.timestamp or at, f"{_word(new.state)}{where}", _cause(new))
+        yield HistoryStep(version, new.status.timestamp or at, f"{_word(new.state)}{where}", _cause(new))
     elif old.status.err != new.status.err and new.status.err:
-        yield StoryStep(version, new.status.timestamp or at, f"still {_word(new.state)}", new.status.err)
+        yield HistoryStep(version, new.status.timestamp or at, f"still {_word(new.state)}", new.status.err)
 
 
 def _cause(task: Task) -> str:
@@ -86,51 +86,51 @@ def _cause(task: Task) -> str:
     return task.status.message
 
 
-def _node_steps(version: int, new: Node, old: Node | None) -> Iterator[StoryStep]:
+def _node_steps(version: int, new: Node, old: Node | None) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield StoryStep(version, new.created_at, "joined", f"as a {_word(new.role)}")
+        yield HistoryStep(version, new.created_at, "joined", f"as a {_word(new.role)}")
         return
     if old.status.state != new.status.state:
-        yield StoryStep(version, at, _word(new.status.state), new.status.message)
+        yield HistoryStep(version, at, _word(new.status.state), new.status.message)
     raised, cleared = condition_changes(old, new)
-    yield from (StoryStep(version, at, f"condition {each.type} raised", each.message) for each in raised)
-    yield from (StoryStep(version, at, f"condition {each.type} cleared") for each in cleared)
+    yield from (HistoryStep(version, at, f"condition {each.type} raised", each.message) for each in raised)
+    yield from (HistoryStep(version, at, f"condition {each.type} cleared") for each in cleared)
     if old.spec.availability != new.spec.availability:
-        yield StoryStep(version, at, f"availability {_word(new.spec.availability)}", "the operator changed it")
+        yield HistoryStep(version, at, f"availability {_word(new.spec.availability)}", "the operator changed it")
     if old.role != new.role:
-        yield StoryStep(version, at, f"is a {_word(new.role)}", "the operator changed its role")
+        yield HistoryStep(version, at, f"is a {_word(new.role)}", "the operator changed its role")
     if old.spec.labels != new.spec.labels:
-        yield StoryStep(version, at, "other labels", "the operator changed them")
+        yield HistoryStep(version, at, "other labels", "the operator changed them")
 
 
-def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[StoryStep]:
+def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[HistoryStep]:
     at = new.updated_at or new.created_at
     if old is None:
-        yield StoryStep(version, new.created_at, "created")
+        yield HistoryStep(version, new.created_at, "created")
         return
     if old.spec_version != new.spec_version:
-        yield StoryStep(version, at, f"spec version {new.spec_version}")
+        yield HistoryStep(version, at, f"spec version {new.spec_version}")
     elif old.spec != new.spec:
-        yield StoryStep(version, at, "changed, its tasks stay as they are")
+        yield HistoryStep(version, at, "changed, its tasks stay as they are")
     if old.update_status.state != new.update_status.state and new.update_status.state:
-        yield StoryStep(version, at, f"update {_word(new.update_status.state)}", new.update_status.message)
+        yield HistoryStep(version, at, f"update {_word(new.update_status.state)}", new.update_status.message)
     if old.job_status.iteration != new.job_status.iteration:
-        yield StoryStep(version, at, f"run {new.job_status.iteration} begins")
+        yield HistoryStep(version, at, f"run {new.job_status.iteration} begins")
     elif old.job_status.state != new.job_status.state:
-        yield StoryStep(
+        yield HistoryStep(
             version, at, f"run {new.job_status.iteration} {_word(new.job_status.state)}", new.job_status.message
         )
 
 
-def _steps_from_object(subject: Object, steps: list[StoryStep]) -> Iterator[StoryStep]:
+def _steps_from_object(subject: Object, steps: list[HistoryStep]) -> Iterator[HistoryStep]:
     """Yield what the object's own fields show of the time before the first step in `steps`."""
-    yield StoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
+    yield HistoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):
         return
     if subject.stop_why:
-        yield StoryStep(0, 0.0, f"to be {_word(subject.desired_state)}", subject.stop_why)
-    yield StoryStep(subject.version, subject.status.timestamp, _word(subject.state), _cause(subject))
+        yield HistoryStep(0, 0.0, f"to be {_word(subject.desired_state)}", subject.stop_why)
+    yield HistoryStep(subject.version, subject.status.timestamp, _word(subject.state), _cause(subject))
 
 
 def _word(value: TaskState | object) -> str:

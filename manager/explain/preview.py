@@ -25,7 +25,7 @@ STEPS_OF_AN_UPDATE = 12
 """An update of many tasks is simulated in larger steps than it will really take."""
 
 
-class Placed(Struct, frozen=True):
+class TaskPlacement(Struct, frozen=True):
     """A task that would start: on `node`, or nowhere and `why_not`; `instead_of` is the node its slot is on now."""
 
     slot: int
@@ -34,18 +34,18 @@ class Placed(Struct, frozen=True):
     why_not: str = ""
 
 
-class Forecast(Struct, frozen=True):
+class ServicePreview(Struct, frozen=True):
     """What becomes of one service's tasks."""
 
     service_id: str
     kept: int
     stopped: int
-    starts: tuple[Placed, ...]
+    starts: tuple[TaskPlacement, ...]
 
 
 def forecast(
     snapshot: Snapshot, changes: Sequence[Change], service_ids: Collection[str], *, now: float
-) -> list[Forecast]:
+) -> list[ServicePreview]:
     """Return what becomes of the services when `changes` are written now."""
     end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled()
     return [_compared(snapshot, end, id) for id in sorted(service_ids)]
@@ -145,7 +145,7 @@ def _reached_state(task: Task) -> TaskState:
     return TaskState.READY if task.desired_state is TaskState.READY else TaskState.RUNNING
 
 
-def _compared(before: Snapshot, after: Snapshot, service_id: str) -> Forecast:
+def _compared(before: Snapshot, after: Snapshot, service_id: str) -> ServicePreview:
     live = {t.id: t for t in before.tasks_of_service(service_id) if t.is_live}
     there = {t.id for t in after.tasks_of_service(service_id) if t.is_live}
     fresh = [t for t in after.tasks_of_service(service_id) if before.task(t.id) is None and t.is_wanted]
@@ -153,10 +153,12 @@ def _compared(before: Snapshot, after: Snapshot, service_id: str) -> Forecast:
     waiting = [t for id, t in live.items() if id in there and t.state < TaskState.ASSIGNED]
     at = {t.slot: t.node_id for t in live.values() if t.slot}
     starts = [
-        Placed(t.slot, _name(after.node(t.node_id)), _name(before.node(at.get(t.slot, ""))), _why_not(after, t.id))
+        TaskPlacement(
+            t.slot, _name(after.node(t.node_id)), _name(before.node(at.get(t.slot, ""))), _why_not(after, t.id)
+        )
         for t in sorted([*fresh, *waiting], key=lambda t: (t.slot, t.node_id, t.id))
     ]
-    return Forecast(
+    return ServicePreview(
         service_id=service_id,
         kept=len(live.keys() & there) - len(waiting),
         stopped=len(live.keys() - there),

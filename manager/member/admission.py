@@ -17,7 +17,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.manager.api.raft import PingServicer, member_of, message_of
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.member.certificate import request_certificates
-from pyswarm.manager.raft.conf_changes import LEARN_SECONDS
+from pyswarm.manager.raft.conf_changes import CATCH_UP_SECONDS
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -31,7 +31,7 @@ log = get_logger(__name__)
 
 JOIN_BACKOFF = Backoff(first_seconds=0.2, cap_seconds=2.0)
 
-JOIN_SECONDS = LEARN_SECONDS + 30.0
+JOIN_SECONDS = CATCH_UP_SECONDS + 30.0
 """The leader sends this manager the whole state before it responds. A dead leader is detected much sooner."""
 
 

@@ -19,7 +19,7 @@ from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.node_table import NodeTable
 from pyswarm.manager.scheduler.ranking import Path, Ranking
 from pyswarm.manager.scheduler.schedule import place_one
-from pyswarm.manager.scheduler.spread import Spreading
+from pyswarm.manager.scheduler.spread import SpreadPlacer
 from pyswarm.manager.scheduler.volume_placement import keeps_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -168,7 +168,7 @@ class _TrialPlacer:
         self._snapshot = snapshot
         self._table = table
         self._now = now
-        self._spreading: tuple[str, Spreading] | None = None
+        self._spreading: tuple[str, SpreadPlacer] | None = None
 
     def choose(self, task: Task, revision: Revision, lifted_from: NodeInfo) -> str:
         """Return the node that a task would get, "" for none, and book the decision."""
@@ -179,7 +179,7 @@ class _TrialPlacer:
             return place_one(self._snapshot, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
         if self._spreading is None or self._spreading[0] != revision.id:
             self.end()
-            self._spreading = (revision.id, Spreading(revision, self._table, self._now, None))
+            self._spreading = (revision.id, SpreadPlacer(revision, self._table, self._now, None))
         else:
             self._spreading[1].changed(lifted_from, -1)
         return self._spreading[1].place(task)

@@ -51,8 +51,8 @@ def after_death(slot: Slot, dead: Task, policy: RestartPolicy, *, now: float) ->
     if 0 < policy.max_attempts <= restarts:
         return RestartDecision(None, f"{ended}; {restarts} restarts were tried, which is the limit")
     delay = delay_of(policy, _quick_ends(slot, dead, policy))
-    told = f"{ended}; in a crash loop, so it waits {delay:g} s" if delay > policy.delay_seconds else ended
-    return RestartDecision(max(now, past_timestamp(dead.status.timestamp, now=now) + delay), told)
+    reason = f"{ended}; in a crash loop, so it waits {delay:g} s" if delay > policy.delay_seconds else ended
+    return RestartDecision(max(now, past_timestamp(dead.status.timestamp, now=now) + delay), reason)
 
 
 def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:

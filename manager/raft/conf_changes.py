@@ -35,7 +35,7 @@ log = get_logger(__name__)
 LINK_SECONDS = 5.0
 """How long a learner may be unresponsive before it is rejected."""
 
-LEARN_SECONDS = 300.0
+CATCH_UP_SECONDS = 300.0
 """How long a learner may take to catch up."""
 
 ROUND_SECONDS = 0.4
@@ -182,7 +182,7 @@ class ConfChanger:
                 round_began, goal = now, self._guard.committed
                 continue
             try:
-                async with asyncio.timeout_at(min(now + LINK_SECONDS, began + LEARN_SECONDS)):
+                async with asyncio.timeout_at(min(now + LINK_SECONDS, began + CATCH_UP_SECONDS)):
                     await self._wait_for_contact(member)
             except TimeoutError as error:
                 raise FailedPrecondition(

@@ -45,7 +45,7 @@ class StateMachine(Protocol):
         They come from an immutable view, so they may be consumed later, in a thread.
         """
 
-    def restore(self, index: int, pieces: Iterable[bytes]) -> None:
+    def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replace the whole state by a snapshot taken at `index`."""
 
 

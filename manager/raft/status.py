@@ -66,7 +66,7 @@ class Quorum(enum.IntEnum):
     LOST = 3
 
 
-class GroupStanding(Struct, frozen=True, kw_only=True):
+class MemberStatus(Struct, frozen=True, kw_only=True):
     """One member's row in the status table."""
 
     member: Member
@@ -89,7 +89,7 @@ class GroupStatus(Struct, frozen=True, kw_only=True):
     reached: int
     fault_tolerance: int
     """How many more of the members in reach may fail before the quorum is lost."""
-    standings: tuple[GroupStanding, ...]
+    standings: tuple[MemberStatus, ...]
 
 
 def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, asked: Member) -> GroupStatus:
@@ -112,7 +112,7 @@ def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, 
         reached=reached,
         fault_tolerance=max(0, reached - needed),
         standings=tuple(
-            GroupStanding(
+            MemberStatus(
                 member=member,
                 report=by_id.get(member.raft_id),
                 lag=_lag(member, leader, peers, by_id.get(member.raft_id), longest),

@@ -22,7 +22,7 @@ from pyswarm.manager.scheduler.generic_resources import GenericResourcePool
 from pyswarm.manager.scheduler.node_index import NodeIndex
 from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, anti_affinities_of, capacity_of, holds_resources
 from pyswarm.manager.scheduler.penalties import Penalties
-from pyswarm.manager.scheduler.pool import Branches, Pool
+from pyswarm.manager.scheduler.pool import Pool, PreferenceTree
 from pyswarm.manager.scheduler.service_selector import ServiceSelector
 from pyswarm.manager.scheduler.writers import WriterTable
 from pyswarm.manager.store.kinds import YES
@@ -76,7 +76,7 @@ class NodeTable:
         self._booked: dict[str, Booking] = {}
         """What was decided and has not come back from the store, by task id."""
         self._pools: dict[object, Pool] = {}
-        self._branches: dict[object, Branches] = {}
+        self._branches: dict[object, PreferenceTree] = {}
         self._packed: dict[object, list[Packed]] = {}
         self._admits: dict[object, Callable[[NodeInfo], bool]] = {}
         """Which nodes belong into the heap of a condition."""
@@ -242,7 +242,7 @@ class NodeTable:
 
     def branches(
         self, key: object, admits: Callable[[NodeInfo], bool], branch_of: Callable[[NodeInfo], tuple[str, ...]]
-    ) -> Branches:
+    ) -> PreferenceTree:
         """Return the nodes that `admits` lets in, in a pool for each branch that they are on; kept as `pool` is."""
         cached = self._branches.get(key)
         if cached is None:
@@ -250,7 +250,7 @@ class NodeTable:
             for id, info in self.infos.items():
                 if admits(info):
                     branches[branch_of(info)].append(id)
-            cached = self._branches[key] = Branches(self.infos, branches, _ACTIVE_TOTAL)
+            cached = self._branches[key] = PreferenceTree(self.infos, branches, _ACTIVE_TOTAL)
         return cached
 
     def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[Packed]:

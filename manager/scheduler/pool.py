@@ -73,7 +73,7 @@ class Pool:
             self._fill()
 
 
-class Branches:
+class PreferenceTree:
     """A pool for each branch of the labels that services are spread over, the outermost first."""
 
     def __init__(

@@ -20,7 +20,7 @@ from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.proto.model.objects import Revision, Task
 
 
-class Spreading:
+class SpreadPlacer:
     """Places the tasks of one revision, one after the other."""
 
     def __init__(
@@ -133,7 +133,7 @@ def place_spread(
     affinity_filter: RevisionAffinityFilter | None,
 ) -> list[Placed]:
     """Return what becomes of each task, and book each decision."""
-    spreading = Spreading(revision, table, now, affinity_filter)
+    spreading = SpreadPlacer(revision, table, now, affinity_filter)
     placed: list[Placed] = []
     for number, task in enumerate(tasks):
         node_id = spreading.place(task)

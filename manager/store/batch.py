@@ -41,7 +41,7 @@ class EntryTooLarge(InvalidArgument):
         )
 
 
-class Overtaken(Struct, frozen=True):
+class ConflictedPart(Struct, frozen=True):
     """A part that was not written, because one of its objects had changed concurrently."""
 
     changes: tuple[Change, ...]
@@ -59,7 +59,7 @@ class BatchOutcome(Struct, frozen=True):
     """The result of a write in parts: the highest version written (0 for none), and the parts to decide again."""
 
     version: int
-    overtaken: tuple[Overtaken, ...] = ()
+    overtaken: tuple[ConflictedPart, ...] = ()
 
 
 def parts(

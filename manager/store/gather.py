@@ -18,7 +18,7 @@ from pyswarm.proto.errors import SwarmError
 Decide = Callable[[Snapshot], Plan]
 
 
-class Gathered(Struct, frozen=True):
+class MergedPlans(Struct, frozen=True):
     """The plans of the first decisions of a list, to be committed as one."""
 
     plans: tuple[Plan, ...] = ()
@@ -28,7 +28,7 @@ class Gathered(Struct, frozen=True):
         return tuple(change for plan in self.plans for change in plan.changes)
 
 
-def gather(snapshot: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CHANGES_PER_PART) -> Gathered:
+def gather(snapshot: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CHANGES_PER_PART) -> MergedPlans:
     """Return as many plans, from the first decision on, as may take effect in one entry."""
     plans: list[Plan] = []
     written: set[str] = set()
@@ -49,7 +49,7 @@ def gather(snapshot: Snapshot, decisions: Sequence[Decide], *, changes_max: int 
         written |= writes
         expected |= expects
         snapshot = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
-    return Gathered(tuple(plans))
+    return MergedPlans(tuple(plans))
 
 
 def _id_of(change: Create | Update | Delete) -> str:

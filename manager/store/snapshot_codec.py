@@ -47,7 +47,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder: "msgspec.msgpack.Decoder[_Record]" = msgspec.msgpack.Decoder(_Record)
 
 
-def write_pieces(state: State) -> Iterator[bytes]:
+def encode_state_chunks(state: State) -> Iterator[bytes]:
     """Yield `state` in chunks of at most 64 KiB. May run in a thread while later entries are applied."""
     hasher = hashlib.sha256()
     buffer = bytearray()
@@ -67,7 +67,7 @@ def write_pieces(state: State) -> Iterator[bytes]:
         del buffer[:CHUNK_BYTES]
 
 
-def read_pieces(index: int, chunks: Iterable[bytes]) -> State:
+def decode_state_chunks(index: int, chunks: Iterable[bytes]) -> State:
     """Return the state that was serialized at or before `index`. Chunk boundaries may differ from those written.
 
     Raises:

@@ -29,7 +29,7 @@ from pyswarm.manager.store.history import HISTORY_EVENTS, History
 from pyswarm.manager.store.kinds import KINDS, Kind
 from pyswarm.manager.store.running_tally import BEHIND_MAX, RunningTally
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.snapshot_codec import read_pieces, write_pieces
+from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.watch import QUEUE_LIMIT, Commit, Overrun, Restored, Subscription
 
@@ -196,7 +196,7 @@ class Store:
         Raises:
             SnapshotDamaged, ManagerTooOld: the snapshot is corrupt or from a newer version; the state is unchanged.
         """
-        state = read_pieces(index, chunks)
+        state = decode_state_chunks(index, chunks)
         objects_tally = tally(state_objects(state))
         # The commits in the history hold snapshots too.
         before = [*split_for_freeing(self._state.view.tables), *self.history()]
@@ -215,7 +215,7 @@ class Store:
 
 def _chunks(state: State) -> Generator[bytes, None, None]:
     try:
-        yield from write_pieces(state)
+        yield from encode_state_chunks(state)
     finally:
         # Only this snapshot still holds the objects that have changed since; free them incrementally.
         parts = split_for_freeing(state.view.tables)

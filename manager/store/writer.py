@@ -24,8 +24,8 @@ from pyswarm.manager.store.batch import (
     CHANGES_PER_PART,
     ENTRY_BYTES_MAX,
     BatchOutcome,
+    ConflictedPart,
     EntryTooLarge,
-    Overtaken,
     Part,
     encoded,
     encoded_parts,
@@ -134,14 +134,14 @@ class Writer:
         """
         slots = asyncio.Semaphore(PARTS_IN_FLIGHT)
         versions = [0]
-        overtaken: list[Overtaken] = []
+        overtaken: list[ConflictedPart] = []
         failures: list[SwarmError] = []
 
         async def write(part: Part) -> None:
             try:
                 versions.append(await self._write(part, timeout_seconds))
             except Conflict as conflict:
-                overtaken.append(Overtaken(part.changes, conflict))
+                overtaken.append(ConflictedPart(part.changes, conflict))
             except SwarmError as failure:
                 failures.append(failure)
             finally:

@@ -30,7 +30,7 @@ def test_the_daemon_never_forks() -> None:
     assert found == []
 
 
-def test_the_daemon_never_imports_the_command_line_nor_that_one_the_daemon() -> None:
+def test_the_daemon_and_the_cli_never_import_each_other() -> None:
     found = []
     for path in sources():
         text, is_command_line = path.read_text(), path.parent.name == "oci"
@@ -46,7 +46,7 @@ def test_system_calls_are_made_in_the_kernel_folder_only() -> None:
     assert users == []
 
 
-def test_the_spawner_imports_nothing_but_the_standard_library_and_little_of_it() -> None:
+def test_the_spawner_imports_only_a_few_standard_library_modules() -> None:
     script = (
         "import sys, runpy, json; runpy.run_path(sys.argv[1], run_name='imported');"
         "print(json.dumps(sorted(sys.modules)))"

@@ -29,7 +29,7 @@ SECONDS = 840
 
 
 @pytest.mark.long
-async def test_what_holds_here_holds_on_cgroup_v2(tmp_path: Path) -> None:
+async def test_the_cgroup_tests_also_pass_on_cgroup_v2(tmp_path: Path) -> None:
     words = [f"({' or '.join(Path(file).stem for file, only in TESTS.items() if not only)})"]
     words += [f"({Path(file).stem} and ({only}))" for file, only in TESTS.items() if only]
     command = [

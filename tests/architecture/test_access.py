@@ -55,7 +55,7 @@ def test_only_the_bootstrap_service_may_be_called_without_a_certificate() -> Non
     assert anonymous == {"Bootstrap"}
 
 
-def test_workers_may_only_call_what_concerns_their_own_node_or_finds_services() -> None:
+def test_workers_may_call_only_methods_for_their_own_node_or_service_discovery() -> None:
     for_workers = {
         m.containing_service.name
         for m in every_method()

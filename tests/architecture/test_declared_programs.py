@@ -68,7 +68,7 @@ def test_every_declared_package_is_installed() -> None:
 
 
 @pytest.mark.parametrize(("package", "program"), [("gcc", "cc"), ("gcc", "ld"), ("iptables", "iptables")])
-def test_a_package_brings_its_alternatives_and_its_dependencies(package: str, program: str, tmp_path: Path) -> None:
+def test_a_package_includes_its_alternatives_and_dependencies(package: str, program: str, tmp_path: Path) -> None:
     link_programs([package], tmp_path)
     assert (tmp_path / program).exists()
     assert not (tmp_path / "strace").exists()

@@ -38,7 +38,7 @@ TARGET = 0.1
 TIMEOUT_SECONDS = 180.0
 
 
-class Ours:
+class PyswarmCluster:
     """A cluster of one node, driven through the control API of its manager."""
 
     def __init__(self, lab: Lab, control: Any, network: str) -> None:
@@ -82,7 +82,7 @@ async def measure(
     lab = stack.enter_context(running_lab("convergence", managers=1, workers=0, labs=folder / "labs"))
     image = demo.push_web_image(lab, "1")
     channel = await stack.enter_async_context(open_unix_channel(lab.host("m1").manager_socket))
-    ours = Ours(lab, control_pb2_grpc.ControlStub(channel), network)
+    ours = PyswarmCluster(lab, control_pb2_grpc.ControlStub(channel), network)
     home = folder / "docker"
     home.mkdir()
     swarm = DockerSwarm(home, f"pyswarm-bench-swarm-{os.getpid()}", lab.switch)

@@ -32,7 +32,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.images.build_host import write_files
 from lib.images.oci_images import make_image, oci_layout
-from lib.images.third_party_tools import Makers, Tool, image_makers
+from lib.images.third_party_tools import ImageTools, Tool, image_makers
 
 ROUNDS = 3
 ROUNDS_SECONDS = 270.0
@@ -106,7 +106,7 @@ def _layers(megabytes: list[float]) -> Iterator[bytes]:
         yield layer.getvalue()
 
 
-def _prepare(makers: Makers, share: float) -> Path:
+def _prepare(makers: ImageTools, share: float) -> Path:
     """Give the registry the image, and every tool the base image and build cache; return the build context."""
     file, skopeo = makers.folder / "image.tar", makers.skopeo
     # skopeo compresses the layers.
@@ -123,7 +123,7 @@ def _prepare(makers: Makers, share: float) -> Path:
     return context
 
 
-def _transfers(makers: Makers, tool: Tool, times: Times) -> None:
+def _transfers(makers: ImageTools, tool: Tool, times: Times) -> None:
     pulled, pushed, file = f"{tool.registry}/big", f"{tool.registry}/pushed", makers.folder / "saved.tar"
     times.take("pull", tool, "pull", *tool.plain, pulled)
     times.take("save", tool, "save", "-o", file, pulled)
@@ -136,7 +136,7 @@ def _transfers(makers: Makers, tool: Tool, times: Times) -> None:
     tool("image", "rm", pulled, pushed)
 
 
-def _builds(makers: Makers, context: Path, times: Times) -> None:
+def _builds(makers: ImageTools, context: Path, times: Times) -> None:
     for _ in range(3):
         for tool in (makers.docker_on_ours, makers.docker):
             times.take("build cached", tool, "build", "--network=none", context, DOCKER_BUILDKIT="0")
@@ -150,7 +150,7 @@ def _builds(makers: Makers, context: Path, times: Times) -> None:
         shutil.rmtree(makers.folder / "copy")
 
 
-def _peak_mib(makers: Makers) -> float:
+def _peak_mib(makers: ImageTools) -> float:
     status = (makers.node.process_of("runtime") / "status").read_text()
     return round(int(status.partition("VmHWM:")[2].split()[0]) / 1024, 1)
 

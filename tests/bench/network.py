@@ -54,7 +54,7 @@ Until = Callable[[int], float]
 """Waits until a name has the given number of addresses, and returns since when (seconds since the epoch)."""
 
 
-class Ours:
+class PyswarmCluster:
     """The same verbs as `Peer`."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
@@ -88,7 +88,7 @@ class Ours:
 class Bench:
     """On both, `client` and `near` run on the first node, `far` on the second."""
 
-    def __init__(self, ours: Ours, peer: Peer, *, rounds: int, kills: int) -> None:
+    def __init__(self, ours: PyswarmCluster, peer: Peer, *, rounds: int, kills: int) -> None:
         self.ours, self.peer, self._rounds, self._kills = ours, peer, rounds, kills
         self.figures: dict[str, float] = {}
         for side in (ours, peer):
@@ -245,7 +245,7 @@ def _watching(command: Sequence[str]) -> Iterator[Until]:
         yield until
 
 
-def _seconds_until_gone(side: Ours | Peer, until: Until) -> float:
+def _seconds_until_gone(side: PyswarmCluster | Peer, until: Until) -> float:
     began = time.time()
     side.scale("comer", 1)
     return until(1) - began
@@ -267,7 +267,7 @@ def main() -> None:
         raise SystemExit("network: needs root: the lab makes namespaces, mounts and cgroups")
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
-        ours = Ours(stack, folder)
+        ours = PyswarmCluster(stack, folder)
         bench = Bench(ours, Peer(stack, folder, ours.lab.switch), rounds=chosen.rounds, kills=chosen.kills)
         for part in chosen.only:
             PARTS[part](bench)

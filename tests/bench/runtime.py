@@ -74,7 +74,7 @@ class Times(dict[str, list[float]]):
         return f"{key:12} {len(ordered):5} {p10:9.2f} {self.median(key):9.2f} {self.p99(key):9.2f} {ratios}"
 
 
-class Ours:
+class PyswarmRuntime:
     """A daemon of our own and the calls a client makes."""
 
     def __init__(self, host: RuntimeHost) -> None:
@@ -134,7 +134,9 @@ class Ours:
         return [self.host.daemon.pid, spawner]
 
 
-async def full_lifecycles(ours: Ours, in_python: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> Times:
+async def full_lifecycles(
+    ours: PyswarmRuntime, in_python: PyswarmRuntime, peers: Sequence[oci_peers.Peer], effort: Effort
+) -> Times:
     times = Times()
     for number in range(-3, effort.rounds):  # the first warm up everybody's caches
         began = time.perf_counter()
@@ -153,7 +155,7 @@ async def full_lifecycles(ours: Ours, in_python: Ours, peers: Sequence[oci_peers
     return times
 
 
-async def bursts(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> dict[str, float]:
+async def bursts(ours: PyswarmRuntime, peers: Sequence[oci_peers.Peer], effort: Effort) -> dict[str, float]:
     """Return containers per second, by runtime, with 32 lifecycles in flight at any time."""
     seconds: dict[str, float] = {}
     counts: dict[str, int] = {}
@@ -182,7 +184,7 @@ async def bursts(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) ->
     return {name: counts[name] / seconds[name] for name in seconds}
 
 
-async def starts_of_created(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> Times:
+async def starts_of_created(ours: PyswarmRuntime, peers: Sequence[oci_peers.Peer], effort: Effort) -> Times:
     """Time `start` alone, of a container that was created before."""
     times = Times()
     for _ in range(effort.starts):
@@ -201,7 +203,7 @@ async def starts_of_created(ours: Ours, peers: Sequence[oci_peers.Peer], effort:
     return times
 
 
-async def with_many_running(ours: Ours, effort: Effort) -> tuple[Times, dict[str, float]]:
+async def with_many_running(ours: PyswarmRuntime, effort: Effort) -> tuple[Times, dict[str, float]]:
     """Time create and start while others run, and measure the memory that each running container adds to
     our processes.
     """
@@ -219,7 +221,7 @@ async def with_many_running(ours: Ours, effort: Effort) -> tuple[Times, dict[str
     return times, figures
 
 
-async def _launches(ours: Ours, count: int, times: Times, key: str) -> None:
+async def _launches(ours: PyswarmRuntime, count: int, times: Times, key: str) -> None:
     for _ in range(count):
         began = time.perf_counter()
         name = await ours.create(*oci_peers.TRUE)
@@ -240,8 +242,8 @@ def memory_kib(pids: Sequence[int]) -> int:
 class Bench(NamedTuple):
     """What is measured: a daemon of ours, one that has no executor in C, and the peers."""
 
-    ours: Ours
-    in_python: Ours
+    ours: PyswarmRuntime
+    in_python: PyswarmRuntime
     peers: Sequence[oci_peers.Peer]
     effort: Effort
     folder: Path
@@ -334,8 +336,10 @@ async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[st
     parent = f"pyswarm-bench-{folder.name}"
     figures: dict[str, float] = {}
     async with AsyncExitStack() as stack:
-        ours = Ours(await stack.enter_async_context(runtime_host(layer)))
-        in_python = Ours(await stack.enter_async_context(runtime_host(layer, settings="native-executor = false\n")))
+        ours = PyswarmRuntime(await stack.enter_async_context(runtime_host(layer)))
+        in_python = PyswarmRuntime(
+            await stack.enter_async_context(runtime_host(layer, settings="native-executor = false\n"))
+        )
         # After our daemon was started, which sees the machine as it is.
         stack.enter_context(oci_peers.private_view(folder / "cgroup"))
         stack.callback(oci_peers.remove_cgroups, parent)

@@ -55,7 +55,7 @@ def main() -> None:
             tasks,
             rest_seconds=chosen.rest,
             failing_seconds=chosen.failing,
-            patience_seconds=chosen.patience,
+            phase_timeout_seconds=chosen.patience,
             phases=tuple(chosen.phases.split(",")),
             networks=chosen.networks,
             replicas_of_a_service=chosen.replicas,

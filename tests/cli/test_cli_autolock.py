@@ -62,7 +62,7 @@ def test_update_turns_the_lock_on_and_prints_the_key_once(pyswarm: Any, control:
     assert control.cluster.spec == ClusterSpec(task_history_retention_limit=3, autolock=True)
 
 
-def test_update_changes_what_is_given(pyswarm: Any, control: FakeControl) -> None:
+def test_update_changes_only_the_given_settings(pyswarm: Any, control: FakeControl) -> None:
     pyswarm.ok("update", "--dispatcher-heartbeat", "2s", "--cert-expiry", "48h")
     assert control.cluster.spec == ClusterSpec(heartbeat_period_seconds=2, node_cert_expiry_seconds=48 * 3600)
 

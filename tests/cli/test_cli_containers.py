@@ -146,7 +146,7 @@ def runtime(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeRunti
         yield fake
 
 
-def test_ls_is_dockers_table_of_what_runs(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_ls_prints_dockers_table_of_running_containers(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("container", "ls") == (
         "CONTAINER ID   IMAGE     COMMAND                  CREATED         STATUS              PORTS     NAMES\n"
         'abcdefghijkl   web:1     "sh -c \'while :; do …"   3 minutes ago   Up About a minute             '
@@ -190,7 +190,7 @@ def test_the_newest_are_listed_whether_or_not_they_run(pyswarm: Any, runtime: Fa
     assert pyswarm.ok("ps", "-q", "-n", "2") == "abcold\nabcdefghijkl\n"
 
 
-def test_a_filter_for_what_cannot_be_is_refused(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_an_invalid_filter_is_rejected(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("container", "ls", "-aq", "-f", "exited=3") == "abcold\n"
     assert "Invalid filter 'status=runing'" in pyswarm.fails("container", "ls", "-f", "status=runing")
 
@@ -204,7 +204,7 @@ def test_a_command_of_several_lines_stays_in_its_row(pyswarm: Any, runtime: Fake
     assert pyswarm.ok("container", "ls", "--format", "{{.Command}}") == '"sh -c \'echo a\\nsleep…"\n'
 
 
-def test_the_container_of_a_task_goes_by_the_tasks_name(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_a_task_container_is_addressed_by_the_task_name(pyswarm: Any, runtime: FakeRuntime) -> None:
     name = "shop_web.1.abcdefghijklmnopqrstuvwxy"
     runtime.containers[0].config.labels["pyswarm.task.name"] = name
     assert pyswarm.ok("container", "ls", "--format", "{{.Names}}") == f"{name}\n"
@@ -221,7 +221,9 @@ def test_the_container_of_a_task_goes_by_the_tasks_name(pyswarm: Any, runtime: F
         ("{{.HostConfig.Memory}} {{.HostConfig.LogConfig.Type}}", "1024 json-file"),
     ],
 )
-def test_inspect_answers_what_scripts_ask_docker(pyswarm: Any, runtime: FakeRuntime, template: str, shown: str) -> None:
+def test_inspect_supports_common_docker_templates(
+    pyswarm: Any, runtime: FakeRuntime, template: str, shown: str
+) -> None:
     container = runtime.containers[0]
     container.pid, container.limits.memory_bytes = 77, 1024
     container.config.hostname = "web-1"
@@ -245,7 +247,7 @@ def test_inspect_shows_an_exited_container(pyswarm: Any, runtime: FakeRuntime, t
     assert pyswarm.ok("container", "inspect", "-f", template, "abcold") == f"{shown}\n"
 
 
-def test_containers_are_reached_without_the_noun_as_well(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_container_commands_also_work_at_the_top_level(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("ps", "-q") == pyswarm.ok("container", "ls", "-q")
     assert "rmi" not in pyswarm.ok("--help")
 
@@ -261,7 +263,7 @@ def test_stats_of_all_outlive_a_container_that_is_removed_meanwhile(pyswarm: Any
     assert "abcdefghijkl" in pyswarm.ok("container", "stats", "-a", "--no-stream")
 
 
-def test_the_beginning_of_an_id_is_enough_when_it_is_the_only_one(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_a_unique_id_prefix_selects_a_container(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert json.loads(pyswarm.ok("container", "inspect", "abcd"))[0]["Config"]["Image"] == "web:1"
     assert pyswarm.ok("container", "inspect", "-f", "{{.Config.Image}}", "abcd") == "web:1\n"
     result = pyswarm.run("container", "inspect", "abc")
@@ -315,7 +317,7 @@ def test_stats_shows_what_was_used_between_two_readings(pyswarm: Any, runtime: F
     assert "CPU PSI" in pyswarm.ok("container", "stats", "--no-stream", "--pressure")
 
 
-def test_top_is_ps(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_top_prints_ps_output(pyswarm: Any, runtime: FakeRuntime) -> None:
     head, line = pyswarm.ok("container", "top", "abcd").splitlines()
     assert head.split() == ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
     assert [word for word in line.split() if ":" not in word] == ["root", "70", "7", "65", "pts/3", "sh"]
@@ -334,7 +336,7 @@ def test_exec_exits_as_the_program_does(pyswarm: Any, runtime: FakeRuntime) -> N
     assert pyswarm.run("container", "exec", "-d", "abcd", "daemon").status == 0
 
 
-def test_exec_in_no_container_is_an_error(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_exec_in_a_missing_container_fails(pyswarm: Any, runtime: FakeRuntime) -> None:
     result = pyswarm.run("container", "exec", "none", "true")
     assert (result.status, "no such container" in result.err) == (1, True)
 
@@ -350,7 +352,7 @@ def test_detach_keys_are_detected_across_chunk_boundaries() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "ctrl-", "ctrl-pp", "ab", "ctrl-1"])
-def test_detach_keys_that_are_none_are_refused(text: str) -> None:
+def test_invalid_detach_keys_are_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_keys(text)
 
@@ -399,7 +401,7 @@ def test_prune_removes_only_stopped_containers(pyswarm: Any, runtime: FakeRuntim
     assert [request.id for request in runtime.calls] == ["abcold"]
 
 
-def test_ls_shows_what_containers_take_up_and_finds_those_of_a_volume(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_ls_shows_sizes_and_filters_by_volume(pyswarm: Any, runtime: FakeRuntime) -> None:
     shown = ("container", "ls", "-a", "--format", "{{.ID}} {{.Size}} {{.Mounts}}")
     data = types_pb2.Mount(type=types_pb2.VOLUME, source="data", target="/data")
     runtime.containers.append(pb.Container(id="db", config=pb.ContainerConfig(image="db:1", mounts=[data])))
@@ -436,12 +438,12 @@ def test_inspect_finds_objects_of_any_type(pyswarm: Any, runtime: FakeRuntime, c
         (["run", "--kernel-memory", "64m", "web"], "--kernel-memory is not supported"),
     ],
 )
-def test_what_only_docker_can_do_is_refused_by_name(pyswarm: Any, words: list[str], why: str) -> None:
+def test_docker_only_features_are_rejected_by_name(pyswarm: Any, words: list[str], why: str) -> None:
     result = pyswarm.run(*words)
     assert (result.status, why in result.err) == (125, True), result.err
 
 
-def test_a_program_is_given_the_variables_of_a_file(pyswarm: Any, runtime: FakeRuntime, tmp_path: Path) -> None:
+def test_exec_reads_an_env_file(pyswarm: Any, runtime: FakeRuntime, tmp_path: Path) -> None:
     (tmp_path / "env").write_text("# of the test\nA=1\nB=2\n")
     pyswarm.run("exec", "--env-file", str(tmp_path / "env"), "-e", "B=3", "abcd", "env")
     assert list(runtime.calls[-1].env) == ["A=1", "B=2", "B=3"]

@@ -61,7 +61,7 @@ def test_a_service_converges_once_all_its_tasks_ran_for_the_monitor_period() -> 
     assert (last.progress.outcome, last.progress.note) == (Convergence.CONVERGED, "Service web converged")
 
 
-def test_a_service_that_waits_for_others_is_given_up_when_they_cannot_come() -> None:
+def test_waiting_fails_when_a_dependency_can_never_start() -> None:
     held = replace(a_service("web", replicas=2), hold=Hold("waits until db is healthy"))
     verdict = evaluate_at(held, now=1000)
     assert (verdict.progress.note, verdict.recheck_at) == ("waits until db is healthy", None)
@@ -71,7 +71,7 @@ def test_a_service_that_waits_for_others_is_given_up_when_they_cannot_come() -> 
     lost = replace(held, hold=Hold("waits until db is healthy; db has 0 replicas", "Give it some."))
     first = evaluate_at(lost, now=1000, memory=verdict.memory)
     assert (first.progress.outcome, first.recheck_at) == (Convergence.WORKING, 1003)
-    assert evaluate_at(held, now=1001, memory=first.memory).memory == NOTHING, "it was mended"
+    assert evaluate_at(held, now=1001, memory=first.memory).memory == NOTHING, "it was fixed"
     last = evaluate_at(lost, now=1003, memory=first.memory)
     assert (last.progress.outcome, last.progress.remedy) == (Convergence.FAILED, "Give it some.")
 
@@ -106,12 +106,12 @@ def test_a_replacement_that_waits_for_its_delay_is_not_done() -> None:
     assert evaluate_at(a_service("web"), waiting, desired=1).progress.done == 0
 
 
-def test_scaling_to_nothing_is_done_at_once() -> None:
+def test_scaling_to_zero_converges_immediately() -> None:
     stopping = a_task("t1", desired=TaskState.REMOVE)
     assert evaluate_at(a_service("web", replicas=0), stopping, desired=0).progress.outcome is Convergence.CONVERGED
 
 
-def test_a_task_that_ends_well_and_is_not_restarted_is_done() -> None:
+def test_a_completed_task_that_is_not_restarted_counts_as_converged() -> None:
     job = a_service("web", restart=RestartPolicy(RestartCondition.ON_FAILURE))
     ended = a_task("t1", state=TaskState.COMPLETE, desired=TaskState.SHUTDOWN)
     assert evaluate_at(job, ended, desired=1).progress.done == 1
@@ -145,7 +145,7 @@ def test_the_exit_status_and_oom_kill_are_reported() -> None:
     assert verdict.progress.note == "task web.1 failed 3 times: task: non-zero exit (137): out of memory"
 
 
-def test_failures_of_before_and_of_an_older_version_do_not_count() -> None:
+def test_earlier_failures_and_those_of_an_older_version_do_not_count() -> None:
     web = a_service("web", spec_version=2)
     old = failed(1, 3, spec_version=1)
     assert evaluate_at(web, *old, desired=1).progress.outcome is Convergence.WORKING
@@ -180,7 +180,7 @@ def test_failures_of_a_slot_that_runs_now_do_not_count() -> None:
     assert evaluate_at(a_service("web"), *failed(1, 4), *running(1), desired=1).progress.outcome is Convergence.WORKING
 
 
-def test_a_task_that_no_node_suits_is_waited_for_a_while() -> None:
+def test_an_unschedulable_task_gets_a_grace_period() -> None:
     web = a_service("web")
     stuck = a_task("t1", state=TaskState.PENDING, err="no suitable node: 3 lack memory")
     first = evaluate_at(web, stuck, desired=1, now=100)

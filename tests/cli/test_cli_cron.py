@@ -68,7 +68,7 @@ def test_a_schedule_is_suspended_changed_and_ended(pyswarm: Any, manager: LiveMa
 
 
 @pytest.mark.parametrize(
-    ("flags", "told"),
+    ("flags", "message"),
     [
         (("--cron", "0 3 * *"), "has 4 fields"),
         (("--cron", "* * * * *", "--cron-time-zone", "Mars"), "time zone 'Mars' is unknown"),
@@ -76,8 +76,8 @@ def test_a_schedule_is_suspended_changed_and_ended(pyswarm: Any, manager: LiveMa
         (("--cron-concurrency", "allow"), "there is no schedule to change"),
     ],
 )
-def test_an_invalid_schedule_is_rejected(pyswarm: Any, manager: LiveManager, flags: tuple[str, ...], told: str):
-    assert told in pyswarm.fails("service", "create", "-d", "--name", "x", *flags, "r/x:1")
+def test_an_invalid_schedule_is_rejected(pyswarm: Any, manager: LiveManager, flags: tuple[str, ...], message: str):
+    assert message in pyswarm.fails("service", "create", "-d", "--name", "x", *flags, "r/x:1")
     assert not list(manager.snapshot.services())
 
 

@@ -56,7 +56,7 @@ def test_an_immediate_exit_of_pyswarmd_is_reported_with_its_log(
     )
 
 
-async def nobody_answers(*_: object, **options: object) -> None:
+async def raise_unavailable(*_: object, **options: object) -> None:
     raise Unavailable("there is no pyswarmd")
 
 
@@ -88,7 +88,7 @@ def test_a_unit_that_fails_to_start_is_reported_with_a_remedy(
     monkeypatch.setattr(daemon, "_UNIT_FOLDERS", (tmp_path,))
     monkeypatch.setattr(daemon, "UNIT_TIMEOUT_SECONDS", unit_seconds)
     monkeypatch.setattr(daemon, "START_TIMEOUT_SECONDS", 0.1)
-    monkeypatch.setattr(daemon, "ask", nobody_answers)  # also where this machine has a node
+    monkeypatch.setattr(daemon, "ask", raise_unavailable)  # also where this machine has a node
     with pytest.raises(Unavailable) as caught:
         asyncio.run(ensure_running(Settings(NodePaths(Path("/")))))
     assert str(caught.value) == message

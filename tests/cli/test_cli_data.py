@@ -22,7 +22,7 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
         yield live
 
 
-def test_a_lost_node_with_data_is_waited_for_until_the_service_can_do_without(pyswarm: Any, manager: LiveManager):
+def test_a_service_waits_for_its_lost_data_node_until_the_volume_policy_is_empty(pyswarm: Any, manager: LiveManager):
     pyswarm.ok("service", "create", "-d", "--name", "db", "--mount", "type=volume,source=data,target=/data", "r/db:1")
     manager.until(lambda: len(manager.running("db")) == 1)
     data_node = manager.running("db")[0].node_id

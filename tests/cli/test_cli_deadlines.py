@@ -115,7 +115,7 @@ def test_a_job_that_is_retried_without_limit_ends_at_the_deadline(max_attempts: 
     assert last.outcome is outcome
 
 
-def test_a_job_may_have_a_progress_deadline_of_its_own():
+def test_a_job_can_set_its_progress_deadline():
     job = a_service("web", job=ReplicatedJob(1, 1), update=UpdateConfig(progress_deadline_seconds=30))
     validate_service_spec(job.spec)
     follower = Follower(job)

@@ -74,7 +74,7 @@ def test_a_deploy_fails_when_a_service_can_never_start(pyswarm: Any, upgraded: L
     assert "`pyswarm service scale shop_db=1`" in error
 
 
-def test_while_an_older_manager_is_there_all_start_at_once(pyswarm: Any, manager: LiveManager, file: str) -> None:
+def test_dependencies_are_ignored_while_an_older_manager_remains(pyswarm: Any, manager: LiveManager, file: str) -> None:
     # On no network: one that came with the second deploy would replace the tasks.
     apart = SHOP.replace("{image:", "{network_mode: bridge, image:")
     Path(file).write_text(apart.replace("  web:\n", "  web:\n    network_mode: bridge\n"))

@@ -35,14 +35,14 @@ def options(command: click.Command) -> set[str]:
 
 
 @pytest.mark.parametrize("flag", [*(f for f in BOTH if f not in ("args", "image")), *ONLY_CREATE])
-def test_create_knows(flag: str) -> None:
+def test_create_accepts_the_flag(flag: str) -> None:
     assert f"--{flag}" in options(create)
 
 
 @pytest.mark.parametrize(
     "flag", [*BOTH, "force", "rollback", *(f"{f}-{way}" for f in ADDED_AND_REMOVED for way in ("add", "rm"))]
 )
-def test_update_knows(flag: str) -> None:
+def test_update_accepts_the_flag(flag: str) -> None:
     assert f"--{flag}" in options(update)
 
 
@@ -61,7 +61,7 @@ ITS_NAME = {
 
 
 @pytest.mark.parametrize("flag", ADDED_AND_REMOVED)
-def test_what_is_added_can_be_taken_out_again(pyswarm: Any, control: Any, flag: str) -> None:
+def test_every_added_value_can_be_removed(pyswarm: Any, control: Any, flag: str) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "web:1")
 
     def updated(way: str, value: str) -> ServiceSpec:

@@ -43,18 +43,18 @@ def take(line: str) -> str:
 
 
 @pytest.mark.parametrize("words", EXAMPLES)
-def test_an_example_is_taken(words: str) -> None:
+def test_each_example_parses(words: str) -> None:
     assert take(EXAMPLES[words]) == words
 
 
-def test_the_readme_can_be_typed() -> None:
+def test_readme_commands_parse() -> None:
     lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", README.read_text(), re.MULTILINE)
     assert len(lines) > 20
     for line in lines:
         take(line)
 
 
-def test_help_ends_with_it(pyswarm: Any) -> None:
+def test_help_ends_with_an_example(pyswarm: Any) -> None:
     assert pyswarm.ok("ps", "--help").endswith("\n\nExample:\n  pyswarm container ls --all\n")
     assert pyswarm.ok("swarm", "init", "--help").endswith("  pyswarm init --advertise-addr 10.0.0.1\n")
 

@@ -48,7 +48,7 @@ def test_a_health_check_may_be_another_probe_or_none(pyswarm: Any, control: Any,
     assert created(pyswarm, control, *flags).healthcheck.test == test
 
 
-def test_readiness_hook_and_delay_are_given(pyswarm: Any, control: Any):
+def test_readiness_hook_and_delay_flags_are_applied(pyswarm: Any, control: Any):
     container = created(
         pyswarm,
         control,
@@ -59,7 +59,7 @@ def test_readiness_hook_and_delay_are_given(pyswarm: Any, control: Any):
     assert (container.pre_stop, container.drain_delay_seconds) == (("nginx", "-s", "quit"), 3.0)
 
 
-def test_an_update_changes_what_it_names_and_takes_out_what_it_empties(pyswarm: Any, control: Any):
+def test_update_changes_the_given_fields_and_clears_the_empty_ones(pyswarm: Any, control: Any):
     check = HealthConfig(("CMD-SHELL", "old"), 5.0, 1.0, 7)
     container = updated(pyswarm, control, check, "--health-cmd", "new", "--ready-tcp", "")
     assert container.healthcheck == HealthConfig(("CMD-SHELL", "new"), 5.0, 1.0, 7)
@@ -69,7 +69,7 @@ def test_an_update_changes_what_it_names_and_takes_out_what_it_empties(pyswarm: 
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "message"),
     [
         (("--health-cmd", "a", "--health-tcp", "80"), "exclude each other"),
         (("--no-healthcheck", "--health-cmd", "a"), "--no-healthcheck conflicts with --health-* options"),
@@ -80,5 +80,5 @@ def test_an_update_changes_what_it_names_and_takes_out_what_it_empties(pyswarm: 
         (("--pre-stop-cmd", "'open"), "no closing quotation"),
     ],
 )
-def test_invalid_flags_are_rejected_before_any_request(pyswarm: Any, control: Any, flags: tuple[str, ...], said: str):
-    assert said in pyswarm.fails("service", "create", "-d", "--name", "web", *flags, "web:1")
+def test_invalid_flags_fail_before_any_request(pyswarm: Any, control: Any, flags: tuple[str, ...], message: str):
+    assert message in pyswarm.fails("service", "create", "-d", "--name", "web", *flags, "web:1")

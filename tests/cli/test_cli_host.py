@@ -31,7 +31,7 @@ ON_THIS_MACHINE = (
 
 
 @pytest.mark.parametrize("words", ON_THIS_MACHINE)
-def test_what_acts_here_refuses_another_host(pyswarm: Any, words: str) -> None:
+def test_local_commands_reject_a_remote_host(pyswarm: Any, words: str) -> None:
     words = words.format(folder=pyswarm.paths.root / "certificates")
     here = FakeSupervisor({})
     with serving_supervisor(pyswarm.paths.supervisor_socket, here):
@@ -43,16 +43,16 @@ def test_what_acts_here_refuses_another_host(pyswarm: Any, words: str) -> None:
 
 
 @pytest.mark.parametrize("noun", ["container", "image", "volume", "builder", "system"])
-def test_no_command_about_this_machines_things_is_left_out(noun: str) -> None:
+def test_every_local_command_is_covered(noun: str) -> None:
     tried = {" ".join(words.split()[:2]) for words in ON_THIS_MACHINE}
     assert {words for words in EXAMPLES if words.startswith(f"{noun} ")} <= tried
 
 
-def test_the_environment_names_a_host_as_the_flag_does(pyswarm: Any) -> None:
+def test_the_host_can_be_set_in_the_environment(pyswarm: Any) -> None:
     assert "PYSWARM_HOST" in pyswarm.fails("volume", "prune", "-f", PYSWARM_HOST="10.0.0.1")
 
 
-async def test_no_way_to_this_nodes_runtime_forgets_the_host(pyswarm: Any) -> None:
+async def test_every_runtime_client_checks_the_host_option(pyswarm: Any) -> None:
     with pytest.raises(FailedPrecondition):
         async with connect_runtime(Settings(pyswarm.paths, "10.0.0.1")):
             pass

@@ -16,7 +16,7 @@ def container(control: Any, request: Any) -> ContainerSpec:
     return from_message(control.asked(request).spec, ServiceSpec).task_template.container_spec
 
 
-def test_they_are_given_and_changed(pyswarm: Any, control: Any):
+def test_host_settings_are_set_and_updated(pyswarm: Any, control: Any):
     pyswarm.ok(
         *CREATE,
         *("--dns", "10.0.0.53", "--dns-search", "example.org", "--dns-option", "ndots:2"),
@@ -43,7 +43,7 @@ def test_they_are_given_and_changed(pyswarm: Any, control: Any):
     assert container(control, pb.UpdateServiceRequest).extra_hosts == ("v6:2001:db8::1", "cache:10.0.0.7")
 
 
-def test_groups_and_the_oom_score_are_given_and_changed(pyswarm: Any, control: Any):
+def test_groups_and_the_oom_score_are_set_and_updated(pyswarm: Any, control: Any):
     pyswarm.ok(*CREATE, "--group", "audio", "--group", "44", "--oom-score-adj", "-500", "web:1")
     made = container(control, pb.CreateServiceRequest)
     assert (made.groups, made.oom_score_adj) == (("audio", "44"), -500)
@@ -52,7 +52,7 @@ def test_groups_and_the_oom_score_are_given_and_changed(pyswarm: Any, control: A
     assert (changed.groups, changed.oom_score_adj) == (("audio", "video"), 0)
 
 
-def test_new_privileges_are_allowed_and_taken_back(pyswarm: Any, control: Any):
+def test_new_privileges_are_allowed_and_revoked(pyswarm: Any, control: Any):
     pyswarm.ok(*CREATE, "--security-opt", "no-new-privileges=false", "web:1")
     assert container(control, pb.CreateServiceRequest).new_privileges
     pyswarm.ok("service", "update", "-d", "--security-opt", "no-new-privileges", "web")
@@ -62,7 +62,7 @@ def test_new_privileges_are_allowed_and_taken_back(pyswarm: Any, control: Any):
     assert "--security-opt label=disable is not supported" in result.err
 
 
-def test_no_limit_of_processes_is_something_else_than_not_to_ask_for_one(pyswarm: Any, control: Any):
+def test_an_unlimited_pids_limit_differs_from_an_unset_one(pyswarm: Any, control: Any):
     def limit(request: Any) -> int:
         spec = from_message(control.asked(request).spec, ServiceSpec)
         return spec.task_template.resources.limits.pids
@@ -73,13 +73,13 @@ def test_no_limit_of_processes_is_something_else_than_not_to_ask_for_one(pyswarm
     assert limit(pb.UpdateServiceRequest) == PIDS_MAX
 
 
-def test_a_terminal_is_asked_for(pyswarm: Any, control: Any):
+def test_a_tty_can_be_requested(pyswarm: Any, control: Any):
     assert "warning" not in pyswarm.run(*CREATE, "-t", "web:1").err
     assert container(control, pb.CreateServiceRequest).tty
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "message"),
     [
         (("--dns", "resolver"), "DNS server 'resolver' is not an IP address"),
         (("--host", "db"), "extra host 'db' is none"),
@@ -94,12 +94,12 @@ def test_a_terminal_is_asked_for(pyswarm: Any, control: Any):
         (("--memory-swap", "1G"), "swap is limited and memory is not"),
     ],
 )
-def test_what_makes_no_sense_is_refused(pyswarm: Any, control: Any, flags: tuple[str, ...], said: str):
-    assert said in pyswarm.fails(*CREATE, *flags, "web:1")
+def test_invalid_values_are_rejected(pyswarm: Any, control: Any, flags: tuple[str, ...], message: str):
+    assert message in pyswarm.fails(*CREATE, *flags, "web:1")
 
 
 @pytest.mark.parametrize("flag", ["--credential-spec", "--isolation"])
-def test_an_option_that_we_do_not_carry_out_is_refused_by_name(pyswarm: Any, control: Any, flag: str):
+def test_an_unsupported_option_is_rejected_by_name(pyswarm: Any, control: Any, flag: str):
     result = pyswarm.run(*CREATE, flag, "1", "web:1")
     assert result.status == 125, "as for an unknown option"
     assert f"{flag} is not supported" in result.err

@@ -128,7 +128,7 @@ def test_ls_is_dockers_table_newest_first(pyswarm: Any, runtime: FakeRuntime) ->
         (["-f", "dangling=true"], ["<none>:<none>"]),
     ],
 )
-def test_ls_of_a_name(pyswarm: Any, runtime: FakeRuntime, words: list[str], found: list[str]) -> None:
+def test_ls_filters_by_name(pyswarm: Any, runtime: FakeRuntime, words: list[str], found: list[str]) -> None:
     runtime.images.append(pb.Image(id="sha256:d", references=["docker.io/library/busybox:1.36"], created_at=5))
     assert pyswarm.ok("image", "list", "--format", "{{.Repository}}:{{.Tag}}", *words).split() == found
 
@@ -260,7 +260,7 @@ def test_rm_prints_what_it_removed(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("image", "rm", "-f", "used") == f"Untagged: used\nDeleted: {WEB.id}\n"
 
 
-def test_prune_removes_what_has_no_name_or_no_use(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_prune_removes_dangling_or_unused_images(pyswarm: Any, runtime: FakeRuntime) -> None:
     nameless = runtime.images[1].id
     assert pyswarm.ok("image", "prune", "-f").endswith("Total reclaimed space: 10B\n")
     assert runtime.removed == [(nameless, False)]

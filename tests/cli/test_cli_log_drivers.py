@@ -16,7 +16,7 @@ def wanted(control: Any, request: Any) -> LogDriver:
     return from_message(control.asked(request).spec, ServiceSpec).task_template.log_driver
 
 
-def test_a_driver_is_given_changed_and_shown(pyswarm: Any, control: Any):
+def test_a_driver_is_set_updated_and_shown(pyswarm: Any, control: Any):
     pyswarm.ok(*CREATE, "--log-driver", "local", "--log-opt", "max-size=1m", "--log-opt", "max-file=2", "web:1")
     assert wanted(control, pb.CreateServiceRequest) == LogDriver("local", {"max-size": "1m", "max-file": "2"})
     shown = json.loads(pyswarm.ok("service", "inspect", "web"))[0]["Spec"]["TaskTemplate"]["LogDriver"]
@@ -31,13 +31,13 @@ def test_a_driver_is_given_changed_and_shown(pyswarm: Any, control: Any):
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "message"),
     [
         (("--log-driver", "splunk"), "no log driver named 'splunk' is registered"),
         (("--log-opt", "max-sise=1m"), "unknown log opt 'max-sise' for json-file log driver"),
     ],
 )
 def test_unsupported_drivers_and_options_are_rejected_by_name(
-    pyswarm: Any, control: Any, flags: tuple[str, ...], said: str
+    pyswarm: Any, control: Any, flags: tuple[str, ...], message: str
 ):
-    assert said in pyswarm.fails(*CREATE, *flags, "web:1")
+    assert message in pyswarm.fails(*CREATE, *flags, "web:1")

@@ -43,7 +43,7 @@ def runtime(pyswarm: Any) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("runtime")
-def test_a_login_is_kept_only_if_the_registry_takes_it(pyswarm: Any) -> None:
+def test_a_login_is_stored_only_if_the_registry_accepts_it(pyswarm: Any) -> None:
     for registry in ("registry.example:5000", "https://registry.example:5000/v2/"):
         assert pyswarm.ok("login", "-u", "me", "-p", "secret", registry) == "Login Succeeded\n"
     before = pyswarm.paths.registry_logins.read_text()

@@ -113,7 +113,7 @@ def test_a_disconnect_of_pyswarmd_is_reported(pyswarm: Any, pyswarmd: FakeSuperv
     )
 
 
-def test_join_asks_with_the_whole_address(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
+def test_join_sends_the_full_address(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     words = ["join", "--token", " SWMTKN-1-x ", "--advertise-addr", "10.0.0.2", "--availability", "drain", "10.0.0.1"]
     assert pyswarm.ok(*words) == "This node joined a swarm as a worker.\n"
     assert pyswarmd.asked[-1] == {
@@ -144,7 +144,7 @@ def test_join_asks_with_the_whole_address(pyswarm: Any, pyswarmd: FakeSupervisor
         (["init", "--cert-expiry", "soon"], 125, '"soon" is not a length of time'),
     ],
 )
-def test_what_cannot_work_is_refused_before_pyswarmd_is_started(
+def test_invalid_input_is_rejected_before_pyswarmd_is_started(
     pyswarm: Any, words: list[str], status: int, message: str
 ) -> None:
     result = pyswarm.run(*words)
@@ -345,7 +345,7 @@ def test_a_missing_address_is_reported() -> None:
     ("text", "expected"),
     [("h", "h:2377"), ("h:1", "h:1"), ("fd00::1", "[fd00::1]:2377"), ("[fd00::1]:9", "[fd00::1]:9")],
 )
-def test_an_address_without_a_port_gets_the_clusters(text: str, expected: str) -> None:
+def test_an_address_without_a_port_gets_the_cluster_port(text: str, expected: str) -> None:
     assert with_port(text) == expected
 
 
@@ -353,7 +353,7 @@ def test_this_machine_has_a_loopback_address() -> None:
     assert "127.0.0.1" in [a.address for a in machine_addresses()]
 
 
-def test_help_comes_without_loading_what_only_commands_need() -> None:
+def test_help_does_not_import_command_dependencies() -> None:
     script = (
         "import sys; from pyswarm.cli.main import cli\n"
         "try: cli(['--help'])\n"
@@ -395,7 +395,7 @@ def test_an_interrupt_reports_that_pyswarmd_continues(pyswarm: Any, pyswarmd: Fa
     assert "Operation continuing in background.\nUse `pyswarm info` to check progress.\n" in result.err
 
 
-def test_a_new_address_at_which_no_manager_reaches_this_one_is_no_success(
+def test_an_address_change_fails_if_no_manager_reaches_the_new_address(
     pyswarm: Any, pyswarmd: FakeSupervisor, control: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def alone(*_: Any) -> None:

@@ -45,13 +45,13 @@ def test_a_drain_shows_wait_reasons_and_ends_with_its_timeout(pyswarm: Any, mana
     assert where(manager) == {"n2": 1}
 
 
-def test_waiting_goes_with_draining_only(pyswarm: Any, manager: LiveManager):
+def test_waiting_is_only_allowed_when_draining(pyswarm: Any, manager: LiveManager):
     result = pyswarm.run("node", "update", "--wait", "--label-add", "a=b", "n1")
     assert result.status != 0
     assert "--availability drain" in result.err
 
 
-def test_a_rebalance_moves_what_a_new_node_lacks_and_waits_for_it(pyswarm: Any, manager: LiveManager):
+def test_a_rebalance_moves_tasks_to_a_new_node_and_waits(pyswarm: Any, manager: LiveManager):
     create(pyswarm, manager, 6)
     assert pyswarm.ok("service", "rebalance") == "Nothing to move: the tasks are spread evenly.\n"
     manager.add(a_node("n3"))
@@ -63,14 +63,14 @@ def test_a_rebalance_moves_what_a_new_node_lacks_and_waits_for_it(pyswarm: Any, 
     assert where(manager) == {"n1": 2, "n2": 2, "n3": 2}
 
 
-def test_only_what_is_spread_can_be_rebalanced(pyswarm: Any, manager: LiveManager):
+def test_only_spread_services_can_be_rebalanced(pyswarm: Any, manager: LiveManager):
     pyswarm.ok("service", "create", "-d", "--name", "all", "--mode", "global", "r/web:1")
     assert "its tasks are not spread" in pyswarm.fails("service", "rebalance", "all")
     pyswarm.ok("service", "create", "-d", "--name", "tight", "--strategy", "binpack", "r/web:1")
     assert "packs its tasks" in pyswarm.fails("service", "rebalance", "tight")
 
 
-def test_the_budget_is_given_and_shown(pyswarm: Any, manager: LiveManager):
+def test_the_disruption_budget_is_set_and_shown(pyswarm: Any, manager: LiveManager):
     create(pyswarm, manager, 2, "--move-parallelism", "3", "--move-order", "stop-first", "--rebalance", "auto")
     service = manager.snapshot.service_by_name("web")
     assert service is not None

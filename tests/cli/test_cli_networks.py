@@ -113,7 +113,7 @@ def test_inspect_has_this_nodes_containers_and_with_verbose_all_tasks(pyswarm: A
 
 
 @pytest.mark.parametrize(
-    ("words", "status", "said"),
+    ("words", "status", "message"),
     [
         ("create --ingress n", 125, "--ingress is not supported. The routing mesh is always there"),
         ("create --ipv4=false n", 1, "--ipv4=false is not supported"),
@@ -131,12 +131,12 @@ def test_inspect_has_this_nodes_containers_and_with_verbose_all_tasks(pyswarm: A
         ("connect host t1", 1, "network host is not manually attachable"),
     ],
 )
-def test_invalid_input_is_rejected_before_any_request(pyswarm: Any, words: str, status: int, said: str) -> None:
+def test_invalid_input_is_rejected_before_any_request(pyswarm: Any, words: str, status: int, message: str) -> None:
     found = pyswarm.run("network", *words.split())
-    assert (found.status, said in found.err) == (status, True), found
+    assert (found.status, message in found.err) == (status, True), found
 
 
-def test_connect_and_disconnect_mean_a_container_of_this_node(pyswarm: Any, cluster: FakeControl) -> None:
+def test_connect_and_disconnect_act_on_a_local_container(pyswarm: Any, cluster: FakeControl) -> None:
     assert pyswarm.ok("network", "connect", "--alias", "a,b", "--ip6", "fd00:1::102", "back", "web.1.plain") == ""
     assert cluster.last_request(networks_pb2.ConnectContainerRequest) == networks_pb2.ConnectContainerRequest(
         network=BACK.id, container_id="plain", aliases=["a", "b"], address="10.0.17.2"
@@ -156,7 +156,7 @@ def test_connect_waits_until_the_container_has_its_address(
     assert "does not have 192.0.2.99" in pyswarm.fails("network", "connect", "--ip", "192.0.2.99", "back", "own")
 
 
-def test_a_container_is_on_the_networks_that_its_addresses_lie_in(
+def test_a_containers_networks_are_derived_from_its_addresses(
     pyswarm: Any, cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inspect, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
@@ -239,9 +239,7 @@ def deploy(pyswarm: Any, more: str = "") -> Any:
     return pyswarm.run("stack", "deploy", "-d", "--resolve-image", "never", "-c", "-", "s", input=text)
 
 
-def test_while_managers_are_upgraded_a_stack_goes_without_the_networks_it_implies(
-    pyswarm: Any, control: FakeControl
-) -> None:
+def test_implied_stack_networks_are_skipped_while_managers_are_upgraded(pyswarm: Any, control: FakeControl) -> None:
     control.awaits_upgrade = True
     result = deploy(pyswarm)
     assert (result.status, result.err.startswith("Warning: not all managers run a version with networks")) == (0, True)

@@ -66,7 +66,7 @@ def test_a_network_is_created_from_its_flags(pyswarm: Any, manager: LiveManager)
     assert result == f"create {made}\n"
 
 
-def test_rm_goes_on_after_what_it_cannot_remove(pyswarm: Any, manager: LiveManager) -> None:
+def test_rm_continues_after_a_failure(pyswarm: Any, manager: LiveManager) -> None:
     for name in ("used", "free"):
         pyswarm.ok("network", "create", name)
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--name", "web", "--network", "used", "web:1")

@@ -56,7 +56,7 @@ def test_ls_in_json_is_one_object_a_line_with_dockers_keys(pyswarm: Any, nodes: 
     assert [row["Self"] for row in rows] == [True, False, False]
 
 
-def test_ls_counts_in_names(pyswarm: Any, control: Any) -> None:
+def test_ls_sorts_names_naturally(pyswarm: Any, control: Any) -> None:
     control.add(a_node("n1", hostname="m10"), a_node("n2", hostname="m9"), a_node("n3", hostname="m1"))
     assert pyswarm.ok("node", "ls", "--format", "{{.Hostname}}").split() == ["m1", "m9", "m10"]
 
@@ -146,7 +146,7 @@ def test_update_changes_only_what_is_named(pyswarm: Any, nodes: Any) -> None:
     assert (spec.availability, spec.role, spec.labels) == (Availability.DRAIN, Role.MANAGER, {"disk": "ssd"})
 
 
-def test_update_refuses_a_word_that_is_none(pyswarm: Any, nodes: Any) -> None:
+def test_update_rejects_an_invalid_value(pyswarm: Any, nodes: Any) -> None:
     result = pyswarm.run("node", "update", "--availability", "asleep", "m1")
     assert result.status == 125
     assert '"asleep" is none of: active, pause, drain' in result.err
@@ -185,6 +185,6 @@ def test_ps_lists_the_tasks_of_the_node_that_answers(pyswarm: Any, nodes: Any) -
     assert pyswarm.run("node", "ps", "nobody").out == ""
 
 
-def test_a_name_that_is_no_node_has_a_hostname_of_nothing(pyswarm: Any, control: Any) -> None:
+def test_a_node_without_a_hostname_is_listed(pyswarm: Any, control: Any) -> None:
     control.add(replace(a_node("n9"), description=NodeDescription()))
     assert "n9" in pyswarm.ok("node", "ls")

@@ -24,7 +24,7 @@ TASK = Accepted(a_task("task1", node="n1", state=TaskState.ASSIGNED), TaskSpec()
 NAME = "web.1.task1"
 
 
-class Node(runtime_pb2_grpc.RuntimeServicer):
+class FakeNode(runtime_pb2_grpc.RuntimeServicer):
     """A fake runtime and its agent's journal; one of `steps` runs after each poll for the container."""
 
     def __init__(self, journal: Journal) -> None:
@@ -70,9 +70,9 @@ class Node(runtime_pb2_grpc.RuntimeServicer):
 
 
 @pytest.fixture
-def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
     monkeypatch.setattr(pending, "POLL_SECONDS", 0)
-    made = Node(Journal(journal_file(pyswarm.paths).parent))
+    made = FakeNode(Journal(journal_file(pyswarm.paths).parent))
     made.reach(TaskState.PREPARING)
     with serving(pyswarm.paths.runtime_socket, partial(runtime_pb2_grpc.add_RuntimeServicer_to_server, made)):
         yield made
@@ -82,41 +82,41 @@ def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 @pytest.mark.parametrize(
     "words", [("exec", NAME, "true"), ("attach", "--no-stdin", "task1"), ("logs", "-f", "tas"), ("wait", NAME)]
 )
-def test_a_task_that_pulls_its_image_is_waited_for(pyswarm: Any, node: Node, words: tuple[str, ...]) -> None:
+def test_a_task_that_pulls_its_image_is_waited_for(pyswarm: Any, node: FakeNode, words: tuple[str, ...]) -> None:
     node.steps = [partial(node.reach, TaskState.READY, pb.CREATED)] * 2
     node.steps += [partial(node.reach, TaskState.STARTING, pb.CONTAINER_RUNNING)]
     result = pyswarm.run("container", *words)
     assert (result.status, result.out, result.err) == (0, "0\n", f"Waiting for task {NAME} to start.\n")
 
 
-def test_a_container_that_is_created_is_waited_for_until_it_runs(pyswarm: Any, node: Node) -> None:
+def test_a_container_that_is_created_is_waited_for_until_it_runs(pyswarm: Any, node: FakeNode) -> None:
     node.reach(TaskState.READY, pb.CREATED)
     node.steps = [partial(node.reach, TaskState.STARTING, pb.CONTAINER_RUNNING)]
     assert pyswarm.ok("container", "exec", NAME, "true") == "0\n"
 
 
-def test_an_unknown_name_fails_immediately(pyswarm: Any, node: Node) -> None:
+def test_an_unknown_name_fails_immediately(pyswarm: Any, node: FakeNode) -> None:
     assert pyswarm.fails("container", "exec", "web.2.task2", "true").startswith("Error: no such container")
 
 
-def test_waiting_reports_why_the_task_was_rejected(pyswarm: Any, node: Node) -> None:
+def test_waiting_reports_why_the_task_was_rejected(pyswarm: Any, node: FakeNode) -> None:
     node.steps = [partial(node.reach, TaskState.REJECTED, err="no such image: web:9")]
     assert "gets none: no such image: web:9" in pyswarm.fails("container", "exec", NAME, "true")
 
 
-def test_a_task_that_shall_stop_or_is_removed_is_waited_for_no_longer(pyswarm: Any, node: Node) -> None:
+def test_waiting_ends_when_the_task_is_stopped_or_removed(pyswarm: Any, node: FakeNode) -> None:
     node.steps = [partial(node.journal.remove, "task1")]
     assert "was removed before it started" in pyswarm.fails("container", "exec", NAME, "true")
     node.journal.write(replace(TASK, task=replace(TASK.task, desired_state=TaskState.SHUTDOWN)))
     assert "Waiting" not in pyswarm.fails("container", "exec", NAME, "true")
 
 
-def test_waiting_times_out(pyswarm: Any, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_times_out(pyswarm: Any, node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pending, "WAITING_SECONDS_MAX", 0)
     assert "`pyswarm why task1`" in pyswarm.fails("container", "exec", NAME, "true")
 
 
-def test_task_names_match_the_agents_and_a_partial_journal_line_is_ignored(pyswarm: Any, node: Node) -> None:
+def test_task_names_match_the_agents_and_a_partial_journal_line_is_ignored(pyswarm: Any, node: FakeNode) -> None:
     of_global = replace(TASK, task=a_task("task2", slot=0, node="n1"))
     node.journal.write(of_global)
     with journal_file(pyswarm.paths).open("ab") as file:

@@ -11,7 +11,7 @@ from pyswarm.proto.model.states import PlacementStrategy
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
-def test_placement_flags_are_given_and_changed(pyswarm: Any, control: Any):
+def test_placement_flags_are_set_and_updated(pyswarm: Any, control: Any):
     pyswarm.ok(
         *("service", "create", "-d", "--name", "web", "--affinity", "service!=db", "--generic-resource", "gpu=2"),
         *("--strategy", "binpack", "--priority", "-3", "--reserve-pids", "50", "web:1"),
@@ -38,6 +38,6 @@ def test_placement_is_shown_by_inspect_pretty(pyswarm: Any, control: Any):
         assert line in shown
 
 
-def test_a_generic_resource_that_is_no_number_is_refused(pyswarm: Any, control: Any):
+def test_a_non_numeric_generic_resource_is_rejected(pyswarm: Any, control: Any):
     error = pyswarm.fails("service", "create", "-d", "--name", "web", "--generic-resource", "gpu=a", "web:1")
     assert "is not a number of units" in error

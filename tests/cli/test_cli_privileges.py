@@ -14,7 +14,7 @@ def task(control: Any, request: Any) -> TaskSpec:
     return from_message(control.asked(request).spec, ServiceSpec).task_template
 
 
-def test_they_are_given_shown_and_taken_back(pyswarm: Any, control: Any, tmp_path: Path):
+def test_privileges_are_granted_shown_and_revoked(pyswarm: Any, control: Any, tmp_path: Path):
     (tmp_path / "profile").write_text("{}\n")
     pyswarm.ok(
         *("service", "create", "-d", "--name", "web", "--privileged", "--device", "/dev/a:/dev/b", "--gpus", "2"),

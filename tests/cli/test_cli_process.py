@@ -50,7 +50,7 @@ def test_text_is_utf_8_whatever_the_locale(pyswarm: Any, control: Any) -> None:
     assert "Köln…".encode() in done.stdout, done
 
 
-def test_a_name_that_is_no_text_is_refused(pyswarm: Any, control: Any) -> None:
+def test_an_undecodable_name_is_rejected(pyswarm: Any, control: Any) -> None:
     done = spawn(pyswarm, "why", b"\xff")
     assert done.returncode == 1
     assert done.stderr.startswith(b"Error: '\\udcff' is not valid Unicode\n")

@@ -35,7 +35,7 @@ MINUTE, HOUR, DAY = 60, 3600, 86400
         (800 * DAY, "2 years"),
     ],
 )
-def test_a_length_of_time_in_dockers_words(seconds: float, text: str) -> None:
+def test_durations_are_formatted_as_in_docker(seconds: float, text: str) -> None:
     assert length(seconds) == text
 
 
@@ -65,7 +65,7 @@ def test_a_table_row_is_always_one_line() -> None:
 
 
 @given(st.lists(st.text(max_size=10)))
-def test_every_two_names_compare(names: list[str]) -> None:
+def test_any_two_names_are_comparable(names: list[str]) -> None:
     assert len(sorted(names, key=natural)) == len(names)
 
 

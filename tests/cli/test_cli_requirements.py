@@ -12,7 +12,7 @@ CREATE = ("service", "create", "-d", "--no-resolve-image", "--name", "web")
 BIND = ("--mount", "type=bind,source=/srv,target=/srv")
 
 
-class Needs(needs_pb2_grpc.NeedsServicer):
+class FakeNeeds(needs_pb2_grpc.NeedsServicer):
     def __init__(self, control: FakeControl, failure: SwarmError | None) -> None:
         self._control = control
         self._failure = failure
@@ -24,19 +24,21 @@ class Needs(needs_pb2_grpc.NeedsServicer):
 
 
 @pytest.mark.parametrize(
-    ("flags", "failure", "told"),
+    ("flags", "failure", "warning"),
     [
         pytest.param(BIND, None, "Warning: asked with 0 services\n", id="before anything is created"),
         pytest.param((), None, "", id="no request for a service without requirements"),
         pytest.param(BIND, PermissionDenied("it is open to nobody"), "", id="an older manager is passed over"),
     ],
 )
-def test_a_warning(pyswarm: Any, flags: tuple[str, ...], failure: SwarmError | None, told: str) -> None:
+def test_create_warns_of_unmet_requirements(
+    pyswarm: Any, flags: tuple[str, ...], failure: SwarmError | None, warning: str
+) -> None:
     control = FakeControl()
     with serving(
         pyswarm.paths.manager_socket,
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
-        lambda server: needs_pb2_grpc.add_NeedsServicer_to_server(Needs(control, failure), server),
+        lambda server: needs_pb2_grpc.add_NeedsServicer_to_server(FakeNeeds(control, failure), server),
     ):
         result = pyswarm.run(*CREATE, *flags, "web:1")
-    assert (result.status, result.err, len(control.services)) == (0, told, 1)
+    assert (result.status, result.err, len(control.services)) == (0, warning, 1)

@@ -30,7 +30,7 @@ def test_a_secret_is_created_listed_inspected_and_removed(pyswarm: Any, control:
     assert pyswarm.ok("secret", "rm", "key") == "key\n"
 
 
-def test_a_config_shows_what_it_holds(pyswarm: Any, control: Any, file: str) -> None:
+def test_a_config_shows_its_content(pyswarm: Any, control: Any, file: str) -> None:
     pyswarm.ok("config", "create", "site", file)
     (shown,) = json.loads(pyswarm.ok("config", "inspect", "site"))
     assert shown["Spec"]["Data"] == "aHVudGVyMg=="
@@ -38,7 +38,7 @@ def test_a_config_shows_what_it_holds(pyswarm: Any, control: Any, file: str) -> 
     assert pyswarm.ok("config", "ls").splitlines()[0].split() == ["ID", "NAME", "CREATED", "UPDATED"]
 
 
-def test_a_config_may_be_filled_in_for_each_task(pyswarm: Any, control: Any, tmp_path: Path) -> None:
+def test_a_config_can_be_templated_per_task(pyswarm: Any, control: Any, tmp_path: Path) -> None:
     site, driver = tmp_path / "site", ("--template-driver", "golang")
     site.write_text('{{.Task.Slot}} of {{env "TIER"}}')
     pyswarm.ok("config", "create", *driver, "site", str(site))
@@ -51,7 +51,7 @@ def test_a_config_may_be_filled_in_for_each_task(pyswarm: Any, control: Any, tmp
     assert "'jinja' is unknown" in pyswarm.fails("config", "create", "--template-driver", "jinja", "other", str(site))
 
 
-def test_what_cannot_be_a_secret_is_refused_before_it_is_sent(pyswarm: Any, control: Any, tmp_path: Path) -> None:
+def test_invalid_secret_data_is_rejected_before_it_is_sent(pyswarm: Any, control: Any, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     (tmp_path / "large").write_bytes(bytes(500 * 1024))
     assert "it is empty" in pyswarm.fails("secret", "create", "key", str(tmp_path / "empty"))
@@ -67,7 +67,7 @@ def test_rm_goes_on_after_a_failure(pyswarm: Any, control: Any, file: str) -> No
     assert (result.status, result.out) == (1, "key\n")
 
 
-def test_a_service_is_given_secrets_and_they_are_taken_out_again(pyswarm: Any, control: Any) -> None:
+def test_secrets_are_added_to_and_removed_from_a_service(pyswarm: Any, control: Any) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "--secret", "key", "--config", "source=c,target=/c", "web:1")
     (service,) = control.services.values()
     container = service.spec.task_template.container_spec
@@ -80,7 +80,7 @@ def test_a_service_is_given_secrets_and_they_are_taken_out_again(pyswarm: Any, c
     assert (cert.secret_name, cert.file) == ("cert", FileTarget("tls", "5", "0", 0o400))
 
 
-def test_a_secrets_name_means_its_newest_version_when_it_is_taken_out(pyswarm: Any, control: Any) -> None:
+def test_removing_a_secret_by_name_means_its_newest_version(pyswarm: Any, control: Any) -> None:
     """After a rotation a service has `key.2`; removing `key` must remove that."""
 
     def held() -> list[str]:

@@ -65,7 +65,7 @@ def test_ls_in_json_has_dockers_keys(pyswarm: Any, web: Any) -> None:
     }
 
 
-def test_an_empty_list_has_a_head_and_in_json_nothing(pyswarm: Any, control: Any) -> None:
+def test_an_empty_list_prints_a_header_and_no_json(pyswarm: Any, control: Any) -> None:
     assert pyswarm.ok("service", "ls") == "ID        NAME      MODE      REPLICAS   IMAGE     PORTS\n"
     assert pyswarm.ok("service", "ls", "--format", "json") == ""
     assert pyswarm.ok("service", "ls", "-q") == ""
@@ -134,13 +134,13 @@ def test_inspect_has_a_short_option_for_its_format(pyswarm: Any, web: Any) -> No
     assert pyswarm.ok("service", "inspect", "-f", "{{.Spec.Name}}", "web") == "web\n"
 
 
-def test_ps_shows_what_there_is_and_fails_for_the_rest(pyswarm: Any, web: Any) -> None:
+def test_ps_lists_existing_services_and_fails_for_the_rest(pyswarm: Any, web: Any) -> None:
     result = pyswarm.run("service", "ps", "-q", "nope", "web")
     assert (result.status, "no such service: nope" in result.err) == (1, True)
     assert result.out == pyswarm.ok("service", "ps", "-q", "web")
 
 
-def test_ps_of_nothing_fails(pyswarm: Any, control: Any) -> None:
+def test_ps_of_a_missing_service_fails(pyswarm: Any, control: Any) -> None:
     assert pyswarm.fails("service", "ps", "nope") == (
         "Error: no such service: nope\n`pyswarm service ls` lists what there is.\n"
     )
@@ -363,7 +363,7 @@ def test_a_job_runs_all_its_tasks_at_once_by_default(pyswarm: Any, control: Any)
         (["logs", "--since", "yesterday", "web"], 1, '"yesterday" is neither a timestamp nor a length of time'),
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_is_sent(
+def test_invalid_input_is_rejected_before_any_request(
     pyswarm: Any, control: Any, words: list[str], status: int, message: str
 ) -> None:
     result = pyswarm.run("service", *words)
@@ -374,7 +374,7 @@ def test_what_cannot_work_is_refused_before_anything_is_sent(
     assert control.requests == []
 
 
-def test_a_name_that_is_taken(pyswarm: Any, web: Any) -> None:
+def test_a_duplicate_name_is_rejected(pyswarm: Any, web: Any) -> None:
     assert pyswarm.fails("service", "create", "-d", "--no-resolve-image", "--name", "web", "web:1") == (
         "Error: a service named web exists\nChoose another name.\n"
     )
@@ -447,7 +447,7 @@ def test_update_adds_replaces_and_removes(pyswarm: Any, control: Any) -> None:
     assert found.args == ("echo", "a b")
 
 
-def test_adding_what_is_there_changes_nothing_and_restarts_nothing(pyswarm: Any, control: Any) -> None:
+def test_adding_an_existing_value_changes_and_restarts_nothing(pyswarm: Any, control: Any) -> None:
     flags = ("--env", "A=1", "--env", "B=2", "--secret", "key", "--secret", "cert", "--constraint", "node.role==worker")
     control.add(a_node("n1"))
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--name", "web", *flags, "r/web:1")
@@ -458,7 +458,7 @@ def test_adding_what_is_there_changes_nothing_and_restarts_nothing(pyswarm: Any,
     assert after.spec == before.spec
 
 
-def test_a_change_is_written_though_the_managers_have_noted_something_meanwhile(pyswarm: Any, control: Any) -> None:
+def test_an_update_succeeds_despite_a_concurrent_status_change(pyswarm: Any, control: Any) -> None:
     """For example, that the previous update has started."""
     web = a_service("web", replicas=1)
     control.add(web)
@@ -484,7 +484,7 @@ def test_scale_takes_several_services(pyswarm: Any, control: Any) -> None:
     assert counts == {"web": 3, "api": 0}
 
 
-def test_one_service_that_cannot_be_scaled_keeps_no_other_back(pyswarm: Any, control: Any) -> None:
+def test_scale_continues_after_one_service_fails(pyswarm: Any, control: Any) -> None:
     control.add(a_service("web"), a_service("api"))
     result = pyswarm.run("service", "scale", "-d", "web=3", "nope=2", "api=4")
     assert (result.status, result.out) == (1, "web scaled to 3\napi scaled to 4\n")
@@ -496,7 +496,7 @@ def test_a_global_service_cannot_be_scaled(pyswarm: Any, control: Any) -> None:
     assert "scale can only be used with replicated mode" in pyswarm.fails("service", "scale", "agent=3")
 
 
-def test_rollback_needs_something_to_go_back_to(pyswarm: Any, web: Any) -> None:
+def test_rollback_needs_a_previous_spec(pyswarm: Any, web: Any) -> None:
     assert "service web has no previous specification" in pyswarm.fails("service", "rollback", "web")
     updated(pyswarm, web, "--image", "r:5000/web:3")
     assert pyswarm.ok("service", "update", "-d", "--rollback", "web") == "web\n"

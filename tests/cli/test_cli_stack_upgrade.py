@@ -39,12 +39,12 @@ def test_with_an_agent_of_the_release_a_stack_is_deployed_as_the_release_did(
     assert "network_mode is ignored for s_dns" in warned
 
 
-def test_a_kernel_without_tunnels_costs_the_default_network_alone(pyswarm: Any, control: FakeControl) -> None:
+def test_a_kernel_without_tunnels_skips_only_the_default_network(pyswarm: Any, control: FakeControl) -> None:
     networks, warned = deployed(pyswarm, control, NEW, BARE)
     assert (networks, "bare: no vxlan" in warned, "network_mode" in warned) == (([], [[], ["host"]]), True, False)
 
 
-def test_a_node_that_is_down_keeps_no_stack_from_its_network(pyswarm: Any, control: FakeControl) -> None:
+def test_a_down_node_does_not_block_the_stack_network(pyswarm: Any, control: FakeControl) -> None:
     assert deployed(pyswarm, control, NEW, a_node("n2", state=NodeState.DOWN)) == (WHOLE, "")
 
 

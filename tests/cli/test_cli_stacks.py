@@ -103,7 +103,7 @@ def test_a_wrong_file_is_refused_before_anything_is_sent(
     assert control.requests == []
 
 
-def test_a_file_that_is_not_there(pyswarm: Any, control: Any) -> None:
+def test_a_missing_file_is_reported(pyswarm: Any, control: Any) -> None:
     assert pyswarm.fails("stack", "deploy", "-c", "/nowhere.yaml", "s") == (
         "Error: /nowhere.yaml: No such file or directory\n"
     )
@@ -134,7 +134,7 @@ def test_services_and_ps_are_of_the_stack_alone(pyswarm: Any, deployed: Any) -> 
 
 
 @pytest.mark.parametrize("words", [["ps", "nope"], ["services", "nope"]])
-def test_a_stack_that_is_not_there(pyswarm: Any, deployed: Any, words: list[str]) -> None:
+def test_a_missing_stack_is_reported(pyswarm: Any, deployed: Any, words: list[str]) -> None:
     assert pyswarm.fails("stack", *words) == (
         "Error: nothing found in stack: nope\n`pyswarm stack ls` lists what there is.\n"
     )
@@ -156,7 +156,7 @@ def test_variables_may_have_their_values_from_a_file(pyswarm: Any, file: Path, t
     assert "image: registry:5000/web:1\n" in pyswarm.ok(*shown)
 
 
-def test_config_shows_what_several_files_come_to(pyswarm: Any, file: Path, tmp_path: Path) -> None:
+def test_config_prints_the_merged_files(pyswarm: Any, file: Path, tmp_path: Path) -> None:
     other = tmp_path / "more.yaml"
     other.write_text('services: {web: {ports: ["22:22"], command: "echo $$HOME"}, db: {build: null}}\n')
     together = ("stack", "config", "-c", str(file), "-c", str(other))

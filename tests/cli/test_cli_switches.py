@@ -24,12 +24,12 @@ def test_a_stack_is_deployed_detached(pyswarm: Any, control: Any, tmp_path: Path
 @pytest.mark.parametrize(
     ("words", "is_read_only"), [(["--read-only=true"], True), (["--read-only", "--read-only=false"], False)]
 )
-def test_a_later_value_counts(pyswarm: Any, control: Any, words: list[str], is_read_only: bool) -> None:
+def test_the_last_value_wins(pyswarm: Any, control: Any, words: list[str], is_read_only: bool) -> None:
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", *words, "web")
     assert control.asked(pb.CreateServiceRequest).spec.task_template.container_spec.read_only is is_read_only
 
 
-def test_what_is_a_value_or_the_containers_own_stays(pyswarm: Any, control: Any) -> None:
+def test_option_values_and_container_arguments_are_left_unchanged(pyswarm: Any, control: Any) -> None:
     words = ["-de", "--init=true", "--env", "--tty=true", "--no-resolve-image", "web", "run", "--init=true"]
     pyswarm.ok("service", "create", *words, INIT="x")
     spec = control.asked(pb.CreateServiceRequest).spec.task_template.container_spec
@@ -37,7 +37,7 @@ def test_what_is_a_value_or_the_containers_own_stays(pyswarm: Any, control: Any)
 
 
 @pytest.mark.parametrize("words", ["-d -c=FILE s", "-dc=FILE s", "-dcFILE s", "ac --detach=true -c FILE"])
-def test_a_letter_may_have_its_value_behind_an_equals_sign(
+def test_a_short_flag_accepts_a_value_after_an_equals_sign(
     pyswarm: Any, control: Any, tmp_path: Path, words: str
 ) -> None:
     file = tmp_path / "web.yaml"
@@ -48,13 +48,13 @@ def test_a_letter_may_have_its_value_behind_an_equals_sign(
     assert (list(spec.env), spec.user, list(spec.args)) == (["A=1"], "5", ["-e=B=2"])
 
 
-def test_a_value_that_is_none_is_refused(pyswarm: Any, control: Any) -> None:
+def test_an_invalid_boolean_is_rejected(pyswarm: Any, control: Any) -> None:
     result = pyswarm.run("service", "ls", "--quiet=maybe")
     assert (result.status, control.requests) == (125, []), result
     assert "--quiet" in result.err
 
 
-def test_every_command_takes_them() -> None:
+def test_every_command_accepts_boolean_values() -> None:
     context = click.Context(cli)
     assert [path for path, command in commands(cli, context) if not isinstance(command, Command)] == []
 

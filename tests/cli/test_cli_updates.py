@@ -13,7 +13,7 @@ from pyswarm.proto.model.states import UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
-def test_a_canary_deadlines_and_back_off_are_given(pyswarm: Any, control: Any):
+def test_canary_deadline_and_backoff_flags_are_applied(pyswarm: Any, control: Any):
     pyswarm.ok(
         *("service", "create", "-d", "--name", "web", "--update-canary", "1,25%", "--update-progress-deadline", "2m"),
         *("--rollback-progress-deadline", "0", "--restart-max-delay", "5m", "web:1"),
@@ -27,11 +27,11 @@ def test_a_canary_deadlines_and_back_off_are_given(pyswarm: Any, control: Any):
 
 
 @pytest.mark.parametrize(
-    ("steps", "said"),
+    ("steps", "message"),
     [("0,5", "canary step '0' is none"), ("1,101%", "'101%' is none"), ("5,1", "do not grow"), ("a", "'a' is none")],
 )
-def test_canary_steps_that_make_no_sense_are_refused(pyswarm: Any, control: Any, steps: str, said: str):
-    assert said in pyswarm.fails("service", "create", "-d", "--name", "web", "--update-canary", steps, "web:1")
+def test_invalid_canary_steps_are_rejected(pyswarm: Any, control: Any, steps: str, message: str):
+    assert message in pyswarm.fails("service", "create", "-d", "--name", "web", "--update-canary", steps, "web:1")
 
 
 @pytest.mark.parametrize(("flag", "hold"), [("--pause", pb.UPDATE_PAUSE), ("--resume", pb.UPDATE_RESUME)])

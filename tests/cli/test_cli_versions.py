@@ -30,7 +30,7 @@ def test_a_rotation_updates_the_services_that_use_it(pyswarm: Any, manager: Live
     assert "two" not in pyswarm.ok("secret", "inspect", "key.2")
 
 
-def test_pruning_asks_before_it_removes_what_is_no_old_version(pyswarm: Any, manager: LiveManager):
+def test_prune_prompts_before_removing_anything_but_old_versions(pyswarm: Any, manager: LiveManager):
     pyswarm.ok("secret", "rotate", "key", "-", input="two")
     assert pyswarm.ok("secret", "prune") == ""  # a rotation already prunes unused versions
     assert pyswarm.ok("secret", "ls", "--format", "{{.Name}}") == "key.2\n"

@@ -69,7 +69,7 @@ def test_inspect_has_dockers_fields_and_reports_missing_volumes(pyswarm: Any, ru
     assert "no such volume: nope" in pyswarm.fails("volume", "inspect", "nope")
 
 
-def test_a_volume_is_made_with_its_labels_or_under_a_name_of_its_own(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_a_volume_is_created_with_labels_or_a_generated_name(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("volume", "create", "--label", "a=b", "fresh") == "fresh\n"
     assert runtime.kept["fresh"].labels == {"a": "b"}
     assert pyswarm.ok("volume", "create").strip() in runtime.kept
@@ -92,9 +92,7 @@ def test_rm_removes_what_it_can_and_reports_the_rest(pyswarm: Any, runtime: Fake
     assert pyswarm.ok("volume", "rm", "-f", "left") == "left\n"
 
 
-def test_prune_keeps_what_has_a_name_unless_all_is_meant_and_what_is_used_always(
-    pyswarm: Any, runtime: FakeRuntime
-) -> None:
+def test_prune_removes_named_volumes_only_with_all_and_never_used_ones(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert "kept without -a" in pyswarm.ok("volume", "prune", "-f")
     assert list(runtime.kept) == ["app_data", "left"]
     assert pyswarm.ok("volume", "prune", "-a", "-f", "--filter", "label=of=web") == "Nothing to remove.\n"
@@ -102,7 +100,7 @@ def test_prune_keeps_what_has_a_name_unless_all_is_meant_and_what_is_used_always
     assert list(runtime.kept) == ["app_data"]
 
 
-def test_prune_removes_the_nameless_volume_that_a_container_has_left(pyswarm: Any, runtime: FakeRuntime) -> None:
+def test_prune_removes_a_leftover_anonymous_volume(pyswarm: Any, runtime: FakeRuntime) -> None:
     runtime.kept["0a1b"] = pb.Volume(name="0a1b", anonymous=True)
     runtime.kept["2c3d"] = pb.Volume(name="2c3d", anonymous=True, containers=["t1"])
     assert pyswarm.ok("volume", "prune", "-f") == "Deleted Volumes:\n0a1b\n"

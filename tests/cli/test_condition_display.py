@@ -35,8 +35,8 @@ def test_inspect_and_dockers_api_show_conditions_and_allocatable_resources() -> 
 
 def test_doctor_reports_each_condition_once_as_an_error() -> None:
     full, pids = NodeCondition(DISK_FULL, "full", "Prune."), NodeCondition(PID_PRESSURE, "no pids", "Limit.")
-    standing = facts.StoredNodeStatus(state="ready", data_path_port=0, conditions=(full,))
-    node = facts.Node(port=2377, stored_status=standing, conditions=(full, pids))
+    status = facts.StoredNodeStatus(state="ready", data_path_port=0, conditions=(full,))
+    node = facts.Node(port=2377, stored_status=status, conditions=(full, pids))
     assert [finding[1:] for finding in condition_findings(node, (("w2", full),))] == [
         ("error", "DiskFull: full", "Prune."),
         ("error", "PIDPressure: no pids", "Limit."),

@@ -90,16 +90,20 @@ def test_one_fault_of_the_machine_is_one_finding(change: dict[str, Any], check: 
         ({"daemons": None}, "node", "error"),
         ({"daemons": {"pyswarm-worker": False}}, "node", "error"),
         ({"is_locked": True}, "node", "error"),
-        ({"standing": replace(READY, state="down")}, "node", "error"),
-        ({"standing": replace(READY, problems=(Problem("w1 does not hear w2", "Open it."),))}, "data-path", "error"),
-        ({"standing": replace(READY, lacks="the kernel has no VXLAN")}, "data-path", "warning"),
+        ({"stored_status": replace(READY, state="down")}, "node", "error"),
+        (
+            {"stored_status": replace(READY, problems=(Problem("w1 does not hear w2", "Open it."),))},
+            "data-path",
+            "error",
+        ),
+        ({"stored_status": replace(READY, lacks="the kernel has no VXLAN")}, "data-path", "warning"),
     ],
 )
 def test_one_fault_of_the_node_is_one_finding(change: dict[str, Any], check: str, level: str) -> None:
     assert remarks(node=replace(NODE, **change)) == [(check, level)]
 
 
-def test_a_worker_does_with_one_manager_and_a_manager_needs_them_all() -> None:
+def test_a_worker_needs_one_reachable_manager_and_a_manager_needs_all() -> None:
     assert remarks(ways=(WAY, GONE)) == [("tcp", "warning")]
     assert remarks(ways=(GONE,)) == [("tcp", "error")]
     assert remarks(node=replace(NODE, role="manager"), ways=(WAY, GONE)) == [("tcp", "error")]

@@ -15,7 +15,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import Mount
 
 
-def test_the_flag():
+def test_the_exclusive_flag_is_parsed():
     assert parse_mount("source=pg,target=/data,exclusive") == exclusive(LOCAL)
     assert parse_mount("type=bind,source=/srv/pg,target=/data,exclusive=true") == exclusive(BIND)
     assert parse_mount("source=pg,target=/data,exclusive=false") == LOCAL
@@ -43,7 +43,7 @@ def test_it_is_refused_where_it_would_have_no_effect(mount: Mount, words: str):
         ("{type: bind, source: /srv/pg, target: /data, bind: {x-exclusive: true}}", "{}", True),
     ],
 )
-def test_the_stack_file_key(mount: str, volume: str, is_exclusive: bool):
+def test_the_stack_file_key_is_parsed(mount: str, volume: str, is_exclusive: bool):
     text = f"services:\n  db:\n    image: db:1\n    volumes:\n      - {mount}\nvolumes:\n  pg: {volume}\n"
     (spec,) = parse_stack([("stack.yaml", text)], stack="shop", environment={}).services
     assert [each.exclusive for each in spec.task_template.container_spec.mounts] == [is_exclusive]

@@ -29,7 +29,7 @@ async def test_the_lines_of_a_task_keep_their_order_when_its_clock_was_set_back(
     ]  # fmt: skip
 
 
-async def test_only_so_many_lines_are_held():
+async def test_the_line_buffer_is_bounded():
     assert await read(*(line("a", n, str(n)) for n in (3.0, 4.0, 1.0)), held_max=600) == ["3.0", "4.0", "1.0"]
     assert await read(line("b", 3.0, "3"), line("c", 4.0, "4"), line("a", 1.0, "1"), held_max=600) == ["3", "1", "4"]
 

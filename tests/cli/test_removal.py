@@ -57,14 +57,14 @@ def a_full_spec() -> ServiceSpec:
         ("sysctl_rm", ("net.core.somaxconn", "net.core.somaxconn=1")),
     ],
 )
-def test_every_spelling_removes_it(flag: str, texts: tuple[str, ...]) -> None:
+def test_a_value_is_removed_in_any_syntax(flag: str, texts: tuple[str, ...]) -> None:
     spec = a_full_spec()
     changed = {changed_spec(spec, {flag: (text,)}, {}) != spec for text in texts}
     assert changed == {True}
     assert len({repr(changed_spec(spec, {flag: (text,)}, {})) for text in texts}) == 1
 
 
-def test_what_is_not_there_is_named_with_what_is() -> None:
+def test_removing_a_missing_value_lists_the_existing_ones() -> None:
     flags: dict[str, Any] = {"mount_rm": ("/date", "/data"), "env_rm": ("B",), "secret_rm": ("kee",)}
     with pytest.raises(NotFound) as raised:
         changed_spec(a_full_spec(), flags, {})

@@ -45,7 +45,7 @@ done"""
     assert done.stdout.count("Good") == len(kinds), done.stderr
 
 
-def test_what_is_no_open_private_key_is_refused(tmp_path: Path) -> None:
+def test_anything_but_an_unencrypted_private_key_is_rejected(tmp_path: Path) -> None:
     locked = new_key(tmp_path / "locked", "-t", "ed25519", "-a", "1", "-N", "passphrase")
     for path in (locked, f"{locked}.pub", tmp_path / "none", tmp_path):
         with pytest.raises(InvalidArgument, match=str(path)):

@@ -13,7 +13,7 @@ def tried(node: StandaloneNode, *words: str, input: str | None = None) -> subpro
     return node.host.run("pyswarm", *words, input=input, check=False)
 
 
-def test_run_hands_on_all_streams_and_the_exit_status_and_leaves_nothing(own_node: StandaloneNode):
+def test_run_forwards_all_streams_and_the_exit_status_and_cleans_up(own_node: StandaloneNode):
     sent = "line\n" * 100_000
     done = tried(
         own_node, "run", "--rm", "-i", "--name", "once", IMAGE, "sh", "-c", "cat; echo no >&2; exit 7", input=sent
@@ -32,7 +32,7 @@ def test_run_hands_on_all_streams_and_the_exit_status_and_leaves_nothing(own_nod
         (("--network", "unknown", IMAGE), 125, "unknown"),
     ],
 )
-def test_what_cannot_run_ends_as_in_docker(own_node: StandaloneNode, words, status, cause):
+def test_start_failures_exit_as_in_docker(own_node: StandaloneNode, words, status, cause):
     done = tried(own_node, "run", "--rm", "--name", "never", *words)
     assert (done.returncode, cause in done.stderr) == (status, True), done.stderr
     assert "never" not in own_node.pyswarm("ps", "-a")
@@ -63,7 +63,7 @@ def test_a_container_keeps_its_files_name_and_ports_across_restarts(own_node: St
 
 
 @pytest.mark.long
-def test_system_prune_removes_a_nameless_volume_that_was_left_only_when_it_is_asked_to(own_node: StandaloneNode):
+def test_system_prune_removes_anonymous_volumes_only_on_request(own_node: StandaloneNode):
     pyswarm = own_node.pyswarm
     mount = "type=volume,target=/data,volume-label=left"
     pyswarm("rm", pyswarm("create", "--mount", mount, IMAGE).strip())

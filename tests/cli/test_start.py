@@ -20,7 +20,7 @@ print(*sys.modules)
 @pytest.mark.parametrize(
     "command", ["node", "services.service", "networks.network", "containers.container", "info", "events"]
 )
-def test_a_command_that_only_asks_loads_nothing_heavy(command: str):
+def test_a_read_only_command_imports_nothing_heavy(command: str):
     names = [f"pyswarm.cli.commands.{command}", "pyswarm.cli.client.control"]
     loaded = subprocess.run([sys.executable, "-c", LOADED, *names], capture_output=True, text=True, check=True)
     assert set(loaded.stdout.split()) & HEAVY == set()

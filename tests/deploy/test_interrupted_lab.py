@@ -36,7 +36,9 @@ def interrupt(*_: object, **__: object) -> None:
     raise KeyboardInterrupt
 
 
-def test_a_host(started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_host_start_leaves_no_process(
+    started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     host = Lab.create("interrupted", managers=1, workers=0, labs=tmp_path).host("m1")
     monkeypatch.setattr(machine, "only_child", interrupt)
     with pytest.raises(KeyboardInterrupt):
@@ -45,7 +47,9 @@ def test_a_host(started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkey
     host.kill()
 
 
-def test_the_switch(started: list["subprocess.Popen[bytes]"], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_switch_start_leaves_no_process(
+    started: list["subprocess.Popen[bytes]"], monkeypatch: pytest.MonkeyPatch
+) -> None:
     made = Switch()
     monkeypatch.setattr(made, "ip", interrupt)
     with pytest.raises(KeyboardInterrupt):
@@ -54,7 +58,7 @@ def test_the_switch(started: list["subprocess.Popen[bytes]"], monkeypatch: pytes
     assert not made.is_running
 
 
-def test_the_registry(
+def test_an_interrupted_registry_start_leaves_no_process(
     started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = Switch()

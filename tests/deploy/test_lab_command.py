@@ -20,13 +20,13 @@ from pyswarm.proto.errors import FailedPrecondition
         pytest.param("--name two m1 pyswarm node ls --help", "two", "pyswarm node ls --help", id="help"),
     ],
 )
-def test_what_follows_the_host_belongs_to_the_command_there(words: str, name: str, command: str) -> None:
+def test_arguments_after_the_host_belong_to_the_remote_command(words: str, name: str, command: str) -> None:
     meant = execute.make_context("exec", words.split()).params
     assert meant == {"name": name, "host": "m1", "command": tuple(command.split())}
 
 
 @pytest.mark.parametrize("name", lab.commands)
-def test_each_commands_help_ends_with_an_example_that_it_takes(name: str) -> None:
+def test_each_commands_help_ends_with_a_valid_example(name: str) -> None:
     command = lab.commands[name]
     example = command.get_help(click.Context(command)).splitlines()[-1].split()
     assert example[:3] == ["pyswarm", "lab", name]

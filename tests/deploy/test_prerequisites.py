@@ -28,11 +28,11 @@ STATE = f"systemctl is-enabled {UNIT} || true\n"
 
 
 @pytest.mark.parametrize(
-    ("before", "state", "told"),
+    ("before", "state", "message"),
     [
         pytest.param(bring(BY_US), "disabled", "systemctl enable --now", id="ours and not used"),
         pytest.param(bring("apt-get install -y docker-registry"), "enabled", "", id="the administrator's"),
-        pytest.param("", "enabled", "", id="nobody knows whose"),
+        pytest.param("", "enabled", "", id="unknown origin"),
         pytest.param(
             f"{bring(BY_US)} mkdir /var/lib/docker-registry/docker", "enabled", "It is in use", id="ours, with images"
         ),
@@ -48,12 +48,12 @@ STATE = f"systemctl is-enabled {UNIT} || true\n"
     ],
 )
 def test_a_registry_that_an_earlier_release_left_on_a_node_is_turned_off(
-    before: str, state: str, told: str, tmp_path: Path
+    before: str, state: str, message: str, tmp_path: Path
 ):
     done = on_copy(f"{REGISTRY}{before}\n{TURN_OFF}\n{STATE}", at=tmp_path, shown=TREE)
     assert (done.returncode, done.stdout.strip()) == (0, state), done.stderr
-    assert told in done.stderr
-    assert bool(done.stderr) == bool(told)
+    assert message in done.stderr
+    assert bool(done.stderr) == bool(message)
 
 
 def test_the_service_of_a_package_that_is_installed_does_not_start_at_the_next_boot(tmp_path: Path):

@@ -6,7 +6,7 @@ from lib.scale.run import Size, measure
 
 
 async def test_many_agents_and_three_managers_complete_every_phase(tmp_path: Path):
-    size = Size(agents=10, tasks=60, rest_seconds=1.0, failing_seconds=2.0, patience_seconds=45.0)
+    size = Size(agents=10, tasks=60, rest_seconds=1.0, failing_seconds=2.0, phase_timeout_seconds=45.0)
     figures = await measure(size, tmp_path)
     assert figures["not_through"] == {}
     assert figures["api_failures"] == 0

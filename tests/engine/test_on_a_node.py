@@ -87,7 +87,7 @@ cat /run/docker.sock
 """All that a node with the root `/` writes to is this script's own, and all that it starts ends with it."""
 
 
-def test_with_the_machines_root_it_is_where_clients_look_unless_another_is(
+def test_as_real_root_the_socket_is_at_dockers_path_unless_that_is_taken(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     for folder in ("etc/pyswarm", "lib", "log"):

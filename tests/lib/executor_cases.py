@@ -236,7 +236,7 @@ def many_wait_at_their_gates_and_go_in_any_order() -> None:
 
 
 @case
-def one_that_is_killed_at_its_gate_takes_nobody_along() -> None:
+def killing_one_at_its_gate_affects_no_other_process() -> None:
     w = Writer()
     program = shell(w, "exit 3")
     for _ in range(50):

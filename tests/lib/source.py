@@ -11,13 +11,13 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ROOMS = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 
 
 @cache
 def product_files() -> tuple[Path, ...]:
     """Return every Python file of the product's packages except the generated ones, relative to the root."""
-    found = (p for package in ROOMS for p in (ROOT / package).rglob("*.py"))
+    found = (p for package in PACKAGES for p in (ROOT / package).rglob("*.py"))
     return tuple(sorted(p.relative_to(ROOT) for p in found if "_pb2" not in p.name and "__pycache__" not in p.parts))
 
 

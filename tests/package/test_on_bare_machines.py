@@ -36,7 +36,7 @@ def to_install(kind: str, packages: BuiltPackages, python: str = "3.11") -> str:
 TO_PURGE = {"deb": "dpkg --purge pyswarm", "tarball": "/opt/pyswarm/uninstall --purge"}
 
 
-def test_the_checksums_are_those_of_all_files(packages: BuiltPackages):
+def test_the_checksums_cover_all_files(packages: BuiltPackages):
     checked = subprocess.run(["sha256sum", "-c", "SHA256SUMS"], cwd=packages.folder, capture_output=True, check=True)
     assert len(checked.stdout.splitlines()) == len(list(packages.folder.glob("pyswarm*"))) >= 4
 
@@ -45,7 +45,7 @@ def test_the_checksums_are_those_of_all_files(packages: BuiltPackages):
     ("suite", "kind"),
     [("copy", "deb"), ("bookworm", "deb"), ("trixie", "deb"), ("bookworm", "tarball"), ("trixie", "tarball")],
 )
-def test_a_node_is_installed_upgraded_under_its_containers_and_purged(
+def test_a_node_is_installed_upgraded_with_running_containers_and_purged(
     suite: str, kind: str, packages: BuiltPackages, tmp_path: Path
 ):
     with a_machine(suite, packages, tmp_path) as machine:

@@ -53,7 +53,7 @@ def test_in_a_ring_of_five_each_node_has_two_neighbours_and_all_are_connected():
 
 
 def _unsent() -> Unreachable:
-    error = Unreachable("nobody listens")
+    error = Unreachable("connection refused")
     error.was_sent = False
     return error
 

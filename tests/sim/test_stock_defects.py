@@ -38,7 +38,7 @@ COUNTERPARTS = {
     "S13": ("test_guard_rules.py", "test_a_command_is_never_forwarded"),
     "S14": ("test_guard_rules.py", "test_an_acknowledgement_waits_for_the_disk"),
     "S15": ("test_guard_rules.py", "test_two_streams_of_snapshots_are_never_spliced"),
-    "S16": ("test_guard_rules.py", "test_what_is_under_way_to_a_silent_follower_is_bounded"),
+    "S16": ("test_guard_rules.py", "test_in_flight_bytes_to_a_silent_follower_are_bounded"),
     "S17": ("test_guard_rules.py", "test_a_late_rewind_does_not_move_the_leader_back_again"),
 }
 

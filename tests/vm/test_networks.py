@@ -90,7 +90,7 @@ def test_netplan_apply_and_a_restart_of_networkd_stop_no_routing(cluster: Cluste
     await_all_paths(cluster)
 
 
-def test_a_ruleset_that_is_flushed_comes_back(cluster: Cluster) -> None:
+def test_a_flushed_ruleset_is_restored(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.check("nft", "flush", "ruleset")
     await_all_paths(cluster)
@@ -135,7 +135,7 @@ def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) 
     assert not [line for line in left if " id 4096 " in line]
 
 
-def test_leaving_leaves_nothing_of_the_networks(cluster: Cluster) -> None:
+def test_leaving_removes_all_network_state(cluster: Cluster) -> None:
     for machine in reversed(cluster.machines):
         machine.check("pyswarm", "leave", "--force")
         traces = machine.run("bash", "-c", TRACES).output.splitlines()

@@ -84,7 +84,7 @@ def is_gone(node: Machine) -> bool:
     return not node.shell("ls -d /opt/pyswarm /run/pyswarm /run/docker.sock 2> /dev/null || true")
 
 
-def test_the_package_takes_over_a_node_of_the_release_under_its_containers(
+def test_the_package_takes_over_a_released_node_while_its_containers_run(
     node: Machine, packages: BuiltPackages, clone: Path
 ):
     node.shell(f"""
@@ -127,9 +127,7 @@ def test_a_purge_leaves_the_volumes_and_nothing_else(node: Machine):
     assert files_of_ours(node) == ["/var/lib/pyswarm"]
 
 
-def test_the_tarball_starts_a_node_that_listens_nowhere_and_goes_without_a_trace(
-    node: Machine, packages: BuiltPackages
-):
+def test_the_tarball_starts_a_node_with_no_open_port_and_uninstalls_cleanly(node: Machine, packages: BuiltPackages):
     node.shell(f"rm -r /var/lib/pyswarm; tar -xf {packages.one('*-py3.11-*.tar.gz')}; pyswarm/install")
     assert node.shell("systemctl is-enabled pyswarmd; systemctl is-active pyswarmd") == "enabled\nactive\n"
     until("an answer of the worker", lambda: node.run("pyswarm", "network", "ls").status == 0)

@@ -24,7 +24,7 @@ def container(machine: Machine) -> str:
     return container_of(machine, "waits")
 
 
-def test_the_daemons_are_the_units(machine: Machine) -> None:
+def test_the_daemons_belong_to_the_systemd_unit(machine: Machine) -> None:
     assert machine.check("systemctl", "is-active", "pyswarmd") == "active\n"
     members = machine.shell(
         "cat $(cat /sys/fs/cgroup/system.slice/pyswarmd.service/cgroup.procs | sed 's|.*|/proc/&/cmdline|')"
@@ -110,7 +110,7 @@ def test_an_oom_kill_is_reported(machine: Machine) -> None:
     assert "out of memory" in until("the task has failed", error)
 
 
-def test_commands_logs_and_statistics_come_through(machine: Machine, container: str) -> None:
+def test_exec_logs_and_stats_work(machine: Machine, container: str) -> None:
     assert machine.check("pyswarm", "container", "exec", container, "echo", "inside") == "inside\n"
     assert "begun" in machine.check("pyswarm", "service", "logs", "waits")
     stats = machine.check("pyswarm", "container", "stats", "--no-stream")

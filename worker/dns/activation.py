@@ -22,7 +22,7 @@ class ServerActivation:
         """The overlay namespace in which the server listens, by its inode."""
         self._lock = asyncio.Lock()
 
-    async def make(self) -> None:
+    async def ensure_started(self) -> None:
         """Return once queries are queued for the server or answered. Raises Unavailable."""
         namespace = self._paths.overlay_namespace.stat().st_ino
         if self._served == namespace:

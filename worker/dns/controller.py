@@ -113,7 +113,7 @@ class DnsController:
         )
         redirected = redirects and [each for each in map(_checked, redirects) if _can_be_redirected(each)]
         await self._in_thread(lambda: self._admit(admitted, redirected))
-        await self._activation.make()
+        await self._activation.ensure_started()
 
     async def dismiss(self, container_id: str) -> None:
         """Forget a container. One that started without a network queries its own servers again."""

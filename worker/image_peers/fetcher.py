@@ -32,7 +32,7 @@ from pyswarm.proto.v1.runtime_pb2 import PullProgress
 from pyswarm.worker.image_peers import speed
 from pyswarm.worker.image_peers.assigned_images import OutOfReach
 from pyswarm.worker.image_peers.pull_status import PullStatus
-from pyswarm.worker.image_peers.source import Shut, Source, TooSlow
+from pyswarm.worker.image_peers.source import PeerPortClosed, Source, TooSlow
 
 log = get_logger(__name__)
 
@@ -216,7 +216,7 @@ class _Attempt:
                         return True
             return False
 
-        async def pieces() -> AsyncIterator[pb.LayerPiece]:
+        async def chunks() -> AsyncIterator[pb.LayerPiece]:
             nonlocal failure
             yield pb.LayerPiece(digest=self._digest, position=layer.position)
             stream = source.layer(layer.diff_id, accepts_slow=self._accepts_slow, is_whole_elsewhere=is_whole_elsewhere)
@@ -234,7 +234,7 @@ class _Attempt:
                 failure = error  # the runtime sees the layer end early, and keeps nothing
 
         try:
-            await self._runtime.AddLayer(pieces())
+            await self._runtime.AddLayer(chunks())
         except SwarmError as error:
             if failure is None and not self._is_wrong(source, error):
                 raise
@@ -265,7 +265,7 @@ def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLa
 
 
 def _describe_failure(source: Source, source_error: SwarmError) -> str:
-    if isinstance(source_error, Shut):
+    if isinstance(source_error, PeerPortClosed):
         return source_error.message
     return (
         f"{source.name}: {source_error.code}: {source_error.message}"
@@ -282,7 +282,7 @@ def _failure(
         [*known, *(_describe_failure(source, source_error) for source, source_error in failures.items())]
     )
     if is_of_cluster and not isinstance(error, ResourceExhausted | Unreachable):
-        is_shut = bool(failures) and all(isinstance(source_error, Shut) for source_error in failures.values())
+        is_shut = bool(failures) and all(isinstance(source_error, PeerPortClosed) for source_error in failures.values())
         return (OutOfReach if is_shut else Unavailable)(
             f"its image is kept by the cluster, and no node gives it: {description or 'all its keepers are down'}",
             remedy="`pyswarm image ls --cluster` shows the nodes that hold it.",

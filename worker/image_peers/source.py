@@ -21,7 +21,7 @@ OPENING_SECONDS = 3.0
 CONNECT_RETRY_SECONDS = 0.05
 
 
-class Shut(Unreachable):
+class PeerPortClosed(Unreachable):
     """The peer does not accept connections on its port."""
 
     remedy = "Let nodes reach each other on that TCP port."
@@ -106,5 +106,5 @@ class Source:
                 return
             except OSError as error:
                 if not isinstance(error, ConnectionRefusedError) or now() >= until:
-                    raise Shut(f"{self.name} cannot be reached on {self._peer.port}") from error
+                    raise PeerPortClosed(f"{self.name} cannot be reached on {self._peer.port}") from error
             await asyncio.sleep(CONNECT_RETRY_SECONDS)

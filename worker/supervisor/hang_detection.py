@@ -155,12 +155,12 @@ def with_baseline(evidence: Evidence, sample: Sample) -> Evidence:
     return replace(evidence, last=replace(sample, at=evidence.last.at, heartbeat=evidence.last.heartbeat))
 
 
-def evaluate(evidence: Evidence, *, patience: float = 1.0) -> Verdict:
+def evaluate(evidence: Evidence, *, limit_factor: float = 1.0) -> Verdict:
     """The keyword argument multiplies the limits that slow but useful work can reach: CPU time and the time
     to start.
     """
     sample = evidence.last
-    if (hang := _hang(evidence, patience)) is not None:
+    if (hang := _hang(evidence, limit_factor)) is not None:
         return Verdict(hang.value, hang)
     is_starting = not evidence.has_started and evidence.blocked_seconds < UNRESPONSIVE_SECONDS
     if evidence.silent_seconds >= (STARTUP_SECONDS if is_starting else UNRESPONSIVE_SECONDS):
@@ -183,18 +183,18 @@ _BLOCKED_STATES: Final = {
 }
 
 
-def _hang(evidence: Evidence, patience: float) -> Hang | None:
+def _hang(evidence: Evidence, limit_factor: float) -> Hang | None:
     sample = evidence.last
     cpu_limit = SPINNING_CPU_SECONDS + SPINNING_CPU_SECONDS_PER_GIB * sample.resident_bytes / _GIB
     if evidence.blocked_seconds >= BLOCKED_SECONDS and _is_mostly_blocked(evidence):
         return _BLOCKED_STATES[sample.state]
-    if evidence.cpu_seconds >= cpu_limit * patience or evidence.silent_seconds >= SILENT_SECONDS_MAX * patience:
+    if evidence.cpu_seconds >= cpu_limit * limit_factor or evidence.silent_seconds >= SILENT_SECONDS_MAX * limit_factor:
         return Hang.SPINNING if evidence.cpu_seconds >= SPINNING_CPU_SECONDS else Hang.BLOCKED
     if sample.socket is SocketState.LOST and evidence.no_socket_seconds >= SOCKET_LOST_SECONDS:
         return Hang.SOCKET_LOST
     if sample.socket is SocketState.AWAITED and (
-        evidence.no_socket_idle_seconds >= STARTUP_IDLE_SECONDS * patience
-        or evidence.no_socket_seconds >= SILENT_SECONDS_MAX * patience
+        evidence.no_socket_idle_seconds >= STARTUP_IDLE_SECONDS * limit_factor
+        or evidence.no_socket_seconds >= SILENT_SECONDS_MAX * limit_factor
     ):
         return Hang.NOT_STARTED
     return None

@@ -312,7 +312,9 @@ class Membership:
         return identity
 
     @staticmethod
-    def _first_manager(identity: NewNodeIdentity, request: requests.Begin, raft_id: str, *, is_new: bool) -> NodeRecord:
+    def _first_manager(
+        identity: NewNodeIdentity, request: requests.NewNodeRequest, raft_id: str, *, is_new: bool
+    ) -> NodeRecord:
         addresses = {"advertise_addr": request.advertise_addr, "listen_addr": request.listen_addr}
         record = transitions.first_manager(identity, **addresses, raft_id=raft_id, is_new=is_new)
         return _with_request_options(record, request)
@@ -371,6 +373,6 @@ def _new_raft_id() -> str:
     return os.urandom(8).hex()
 
 
-def _with_request_options(record: NodeRecord, request: requests.Begin) -> NodeRecord:
+def _with_request_options(record: NodeRecord, request: requests.NewNodeRequest) -> NodeRecord:
     record = transitions.with_data_path(transitions.with_port(record, request.port), request.data_path_addr)
     return transitions.with_labels(record, request.labels)

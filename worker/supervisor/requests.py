@@ -24,7 +24,7 @@ class Status:
 
 
 @dataclass(frozen=True)
-class Begin:
+class NewNodeRequest:
     """Base of the operations that make this machine a node. `options` is the whole request, from which the one-shot
     command that creates the node's keys reads the other fields.
     """
@@ -37,16 +37,16 @@ class Begin:
     labels: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
 
 
-class Init(Begin):
+class Init(NewNodeRequest):
     """Make a cluster."""
 
 
-class Restore(Begin):
+class Restore(NewNodeRequest):
     """Make this machine the first manager of the cluster in a backup."""
 
 
 @dataclass(frozen=True)
-class Join(Begin):
+class Join(NewNodeRequest):
     """Become a node of the cluster that `remote` belongs to."""
 
     remote: str
@@ -144,27 +144,27 @@ Request = (
 )  # fmt: skip
 
 
-def read(said: RawRequest) -> Request:
+def read(raw: RawRequest) -> Request:
     """Return the request in a line from the socket. Raises InvalidArgument naming what is missing or wrong."""
-    match said.get("op"):
+    match raw.get("op"):
         case "status":
             return Status()
         case "init":
-            return Init(*_addresses(said), said, **_new_node_fields(said))
+            return Init(*_addresses(raw), raw, **_new_node_fields(raw))
         case "restore":
-            return Restore(*_addresses(said), said, data_path_addr=_data_path(said))
+            return Restore(*_addresses(raw), raw, data_path_addr=_data_path(raw))
         case "join":
-            return Join(*_addresses(said), said, _text(said, "remote"), **_new_node_fields(said))
+            return Join(*_addresses(raw), raw, _text(raw, "remote"), **_new_node_fields(raw))
         case "force-new-cluster":
-            return ForceNewCluster(said, _data_path(said))
+            return ForceNewCluster(raw, _data_path(raw))
         case "readdress":
-            return Readdress(_required_text(said, "advertise_addr"))
+            return Readdress(_required_text(raw, "advertise_addr"))
         case "leave":
-            return Leave(bool(said.get("force")))
+            return Leave(bool(raw.get("force")))
         case "unlock":
-            return Unlock(_required_text(said, "key"))
+            return Unlock(_required_text(raw, "key"))
         case "end-tasks":
-            return EndTasks(float(_number(said, "seconds")))
+            return EndTasks(float(_number(raw, "seconds")))
         case "joined":
             return Joined()
         case "session":
@@ -174,13 +174,13 @@ def read(said: RawRequest) -> Request:
         case "names":
             return Names()
         case "trouble":
-            return Problem(str(said.get("message") or ""), str(said.get("remedy") or ""))
+            return Problem(str(raw.get("message") or ""), str(raw.get("remedy") or ""))
         case "unlock-keys":
-            return UnlockKeys(tuple(str(key) for key in said.get("keys") or ()))
+            return UnlockKeys(tuple(str(key) for key in raw.get("keys") or ()))
         case "managers":
-            return Managers(_managers(said))
+            return Managers(_managers(raw))
         case "role":
-            return SetRole(_role(said), int(_number(said, "promotions", 0)))
+            return SetRole(_role(raw), int(_number(raw, "promotions", 0)))
         case other:
             raise InvalidArgument(f"pyswarmd knows no operation {other!r}", remedy="Are both of one version?")
 

@@ -123,7 +123,7 @@ class DaemonMonitor:
             return
         if self._resumes and hang_detection.is_suspended(evidence):
             resume(daemon.name, process)
-        verdict = hang_detection.evaluate(evidence, patience=self._limit_factor)
+        verdict = hang_detection.evaluate(evidence, limit_factor=self._limit_factor)
         self._record(verdict, evidence, age_seconds=now - observer.since)
         if verdict.hang is not None:
             self._replacing = process

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.plan.steps import Copy, Mounted, Options, Origin, Run, Source
 from pyswarm.common.dockerfile.flags import Platform, RunMount, changed_mode, run_mount
-from pyswarm.common.dockerfile.image_config import Settings, clean_path
+from pyswarm.common.dockerfile.image_config import ImageConfigBuilder, clean_path
 from pyswarm.common.dockerfile.instructions import flags_of
 from pyswarm.common.dockerfile.lines import Instruction, heredoc_name
 from pyswarm.common.dockerfile.urls import is_web_address, repository_of
@@ -23,7 +23,7 @@ _COMMIT = re.compile(r"[0-9a-f]{4,64}")
 class Scope:
     """The context of an instruction. `origin` resolves what `from` names."""
 
-    settings: Settings
+    settings: ImageConfigBuilder
     options: Options
     platform: Platform
     origin: Callable[[str, Instruction], Origin]
@@ -72,7 +72,7 @@ def _network(instruction: Instruction, flags: dict[str, list[str]], options: Opt
     return options.network if wanted == "default" else wanted
 
 
-def _command(instruction: Instruction, settings: Settings) -> tuple[tuple[str, ...], tuple[str, str] | None]:
+def _command(instruction: Instruction, settings: ImageConfigBuilder) -> tuple[tuple[str, ...], tuple[str, str] | None]:
     if instruction.is_json:
         return instruction.values, None
     (line,), heredocs = instruction.values, instruction.heredocs
@@ -135,7 +135,7 @@ def copy_of(instruction: Instruction, scope: Scope) -> Copy:
     )
 
 
-def _sources(instruction: Instruction, settings: Settings) -> Iterator[Source]:
+def _sources(instruction: Instruction, settings: ImageConfigBuilder) -> Iterator[Source]:
     heredocs = {each.name: each for each in instruction.heredocs}
     words = iter(instruction.values[:-1])
     for word in words:

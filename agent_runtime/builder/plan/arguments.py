@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from pyswarm.agent_runtime.builder.plan.steps import Options
 from pyswarm.common.dockerfile.budget import Budget
-from pyswarm.common.dockerfile.image_config import Settings
+from pyswarm.common.dockerfile.image_config import ImageConfigBuilder
 from pyswarm.common.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_our_frontend
 from pyswarm.common.dockerfile.lines import Instruction
 from pyswarm.common.dockerfile.words import expand
@@ -35,7 +35,11 @@ def outer(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str,
 
 
 def declare(
-    instruction: Instruction, settings: Settings, declared: dict[str, str], outside: Mapping[str, str], options: Options
+    instruction: Instruction,
+    settings: ImageConfigBuilder,
+    declared: dict[str, str],
+    outside: Mapping[str, str],
+    options: Options,
 ) -> str:
     """Add an ARG's variables to a stage, unless ENV defines the same name. Return its history line."""
     history = []

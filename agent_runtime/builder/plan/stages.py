@@ -29,7 +29,7 @@ from pyswarm.agent_runtime.builder.plan.steps import (
 from pyswarm.agent_runtime.bundle.defaults import PATH
 from pyswarm.common.dockerfile.budget import Budget, BudgetExceeded
 from pyswarm.common.dockerfile.flags import Platform, parse_platform
-from pyswarm.common.dockerfile.image_config import Settings
+from pyswarm.common.dockerfile.image_config import ImageConfigBuilder
 from pyswarm.common.dockerfile.instructions import Dockerfile, flags_of, parse_instructions
 from pyswarm.common.dockerfile.lines import Instruction
 from pyswarm.common.dockerfile.location import InvalidDockerfile
@@ -127,7 +127,7 @@ class _Planner:
         triggers = parse_instructions(config.pop("OnBuild", None) or (), f"ONBUILD of {name}")
         if not any(line.startswith("PATH=") for line in config.get("Env") or ()):
             config["Env"] = [*(config.get("Env") or ()), f"PATH={PATH}"]
-        settings = Settings(config, self._budget, self._file.escape)
+        settings = ImageConfigBuilder(config, self._budget, self._file.escape)
         declared = self._declared[number] = dict(self._declared[base] if isinstance(base, int) else {})
         settings.variables = declared | settings.env
         stage_platform = Platform(document["architecture"], document.get("variant", ""))

@@ -17,7 +17,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle import runtime_spec, users
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
-from pyswarm.agent_runtime.bundle.drop_privileges import Steps, explain_failure
+from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process
 from pyswarm.agent_runtime.container.exec.streams import ExecStreams
 from pyswarm.agent_runtime.container.prepare import Preparer, memory_file
@@ -107,7 +107,7 @@ class ExecLauncher:
                         remedy="See whether it still runs.",
                     ) from error
                 raise CannotExecute(
-                    *explain_failure(Steps.of(program), process.args[0], error.index, error.errno)
+                    *explain_failure(ProgramSteps.of(program), process.args[0], error.index, error.errno)
                 ) from error
             except TimeoutError:
                 raise CannotExecute(f"the program was not executed within {EXEC_SECONDS:.0f} s", 126) from None

@@ -135,7 +135,7 @@ class _LogFile:
         self._continued.discard(stream)
         self._without_entry[stream] = 0
 
-    def settle(self) -> bool:
+    def repair_index(self) -> bool:
         """Add entries for bytes that have none. Return whether all bytes that have an entry exist."""
         entries = os.pread(self._index, os.fstat(self._index).st_size, 0)
         if torn := len(entries) % ENTRY.size:
@@ -177,7 +177,7 @@ def _reopened(directory: Path, number: int) -> _LogFile:
     """Continue the file that a previous daemon wrote. If a host crash damaged it, leave it and start the next one."""
     file = _LogFile(directory, number, frozenset())
     try:
-        is_whole = file.settle()
+        is_whole = file.repair_index()
     except BaseException:
         file.close()  # the disk is full: this is retried with each chunk of output
         raise

@@ -38,7 +38,7 @@ _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
 
-class Gate:
+class StartGate:
     """The gate at which a held container waits. The daemon opens it directly, without a request to the spawner.
 
     `record` is its process.json, not yet published; `owned` is the set of containers of the spawner that holds it;
@@ -50,7 +50,7 @@ class Gate:
         container_id: str,
         record: dict[str, Any],
         owned: set[str],
-        gates: dict[str, "Gate"],
+        gates: dict[str, "StartGate"],
         gate: int,
         report: int,
     ) -> None:
@@ -106,7 +106,7 @@ class Started:
 
     process: ProcessId
     at: float
-    gate: Gate | None = None
+    gate: StartGate | None = None
 
 
 class StartFailed(Exception):
@@ -145,7 +145,7 @@ class SpawnerClient:
         self._joins_pids = False
         """Whether the connected spawner can hold a container until we start it; one of an older version cannot."""
         self._starting: dict[str, asyncio.Future[Started]] = {}
-        self._gates: dict[str, Gate] = {}
+        self._gates: dict[str, StartGate] = {}
         self._hello: asyncio.Future[dict[str, Any]] | None = None
         self._connecting = asyncio.Lock()
         self._writable = asyncio.Event()
@@ -290,7 +290,7 @@ class SpawnerClient:
         terminal: bool,
         when_sent: Callable[[], None],
         seconds: float,
-    ) -> Gate:
+    ) -> StartGate:
         """Make a container that waits at its gate; it ends with our connection. Otherwise as `start`."""
         held = await self._begin(
             "hold", container_id, descriptors, when_sent, seconds, into_cgroup=into_cgroup, terminal=terminal
@@ -441,7 +441,7 @@ class SpawnerClient:
         elif not descriptors:
             future.set_exception(StartFailed(-1, errno.EMFILE))
         else:
-            gate = Gate(message["id"], message["record"], self.owned, self._gates, *descriptors)
+            gate = StartGate(message["id"], message["record"], self.owned, self._gates, *descriptors)
             future.set_result(Started(gate.process, 0.0, gate))
 
     def _lost(self) -> None:

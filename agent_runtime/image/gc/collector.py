@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_images import read_kept_images
-from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, why_kept
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, image_retention_reason
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -129,7 +129,9 @@ class ImageCollector:
             pinned = [parse_reference(name) for name in names if "@" in name]
             sources = {f"{each.name}@{each.digest}" for each in pinned}
             sources.update(source for digest in manifests for source in origins.of(digest).digests)
-            reason = next(filter(None, (why_kept(digest, [*names, *sources], kept) for digest in manifests)), "")
+            reason = next(
+                filter(None, (image_retention_reason(digest, [*names, *sources], kept) for digest in manifests)), ""
+            )
             needed_by = "the cluster" if reason == FOR_THE_CLUSTER else reason and f"a {reason}"
             refusals = [self._refusal_of(source) for source in sorted(sources)]
             use_times = [max(origin.tagged_at, origin.used_at) for origin in map(origins.of, manifests)]

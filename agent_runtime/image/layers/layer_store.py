@@ -60,7 +60,7 @@ class LayerStore:
         staged = self.begin()
         try:
             staged.extract(blob, diff_id)
-            staged.settle(diff_id, chain_id, below)
+            staged.commit(diff_id, chain_id, below)
         finally:
             staged.erase()
 
@@ -164,7 +164,7 @@ class StagedLayer:
         except OSError as error:
             raise disk_error(error, "a layer", self._staging.parent) from error
 
-    def settle(self, diff_id: str, chain_id: str, below: Sequence[str]) -> None:
+    def commit(self, diff_id: str, chain_id: str, below: Sequence[str]) -> None:
         """Rename the layer into place. The layers `below`, lowest first, must be committed. Raises ResourceExhausted.
 
         If the layer already exists, from a version that wrote no recipes, it gets what it lacks: its recipe, and the

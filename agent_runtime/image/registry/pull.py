@@ -179,7 +179,7 @@ class Puller:
                             await committed[position - 1].wait()
                         # On cancellation, the cleanup below removes what this leaves.
                         await run_to_completion(
-                            partial(staged.settle, diff_id, chain, chains[:position]), takes_long=True
+                            partial(staged.commit, diff_id, chain, chains[:position]), takes_long=True
                         )
                     finally:
                         await run_to_completion(staged.erase, takes_long=True)

@@ -70,7 +70,7 @@ def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:
         reason = error.strerror if isinstance(error, OSError) else None
         failure = socket.gaierror(socket.EAI_NONAME, f"the address of {host} is not known: {reason or error}")
 
-    def tell() -> None:
+    def deliver() -> None:
         if failure is not None:
             lookup.set_exception(failure)
             lookup.exception()  # mark it as retrieved: the callers may have gone
@@ -78,7 +78,7 @@ def _look_up(host: str, lookup: asyncio.Future[_Addresses]) -> None:
             lookup.set_result(addresses)
 
     with suppress(RuntimeError):  # the loop has ended meanwhile
-        lookup.get_loop().call_soon_threadsafe(tell)
+        lookup.get_loop().call_soon_threadsafe(deliver)
 
 
 _NUMBERS = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV

@@ -21,7 +21,7 @@ from pyswarm.cli.commands.images.cluster_images import image_offers
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
-from pyswarm.common.clients.image_offers import Resolved
+from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.printable import escape_message
 from pyswarm.common.values.image_reference import is_pinned_from, parse_reference, pinned, without_digest
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -114,7 +114,7 @@ async def _resolve_all(
     try:
         async with connect_runtime(Settings(settings.paths)) as runtime, image_offers(settings, client) as offers:
 
-            async def resolve(image: str) -> Resolved:
+            async def resolve(image: str) -> ResolvedImage:
                 ask = partial(_resolve_in_registry, runtime, image)
                 return await offers.resolve(image, await offers.lookup(image), ask, dry_run=only_looks)
 

@@ -16,7 +16,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.pki.image_tickets import make_ticket
 from pyswarm.manager.ca.root import key_from_pem
 from pyswarm.manager.dispatcher.assignments import AssignedTask, Dependency
-from pyswarm.manager.dispatcher.image_needs import ImageNeed, ImagePresence, image_needs, is_digest
+from pyswarm.manager.dispatcher.image_needs import ImageNeed, NodeImageState, image_needs, is_digest
 from pyswarm.manager.dispatcher.image_sources import SOURCES_MAX, SourceTree
 from pyswarm.manager.operations.cluster_images import is_up, reconcile_images
 from pyswarm.manager.store.conflict import Conflict
@@ -114,9 +114,9 @@ class ImageWatch:
         for key, need in sorted(needs.items()):
             current = session.sent[key] = (
                 need,
-                is_shared and is_digest(key) and need.presence is not ImagePresence.UNKNOWN,
+                is_shared and is_digest(key) and need.presence is not NodeImageState.UNKNOWN,
             )
-            is_wanted = need.presence is ImagePresence.WANTS_IT and is_digest(key) and snapshot.count("node") > 1
+            is_wanted = need.presence is NodeImageState.WANTS_IT and is_digest(key) and snapshot.count("node") > 1
             if current == before.get(key) and not (is_due and is_wanted):
                 continue
             if is_wanted:

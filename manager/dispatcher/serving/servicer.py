@@ -44,7 +44,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         first = await anext(requests, None)
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream opens the session")
-        opening = _Opening(dispatcher, caller, first.open)
+        opening = _PendingSession(dispatcher, caller, first.open)
         try:
             async with aclosing(opening.messages()) as messages:
                 async for message in messages:
@@ -85,7 +85,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         return await self._dispatcher().drain(current_caller().node_id, seconds)
 
 
-class _Opening:
+class _PendingSession:
     """A request for a session, until the session is open: it is admitted by the identity guard, then written down."""
 
     def __init__(self, dispatcher: Dispatcher, caller: Caller, request: pb.OpenSessionRequest) -> None:

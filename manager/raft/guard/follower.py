@@ -13,7 +13,7 @@ from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import RaftNode, changing_membership
 from pyswarm.manager.raft.guard.election_handler import ElectionHandler
 from pyswarm.manager.raft.guard.snapshot_traffic import SnapshotIntake
-from pyswarm.manager.raft.records.codec import Append, AppendReply, BadMessage, Heartbeat, HeartbeatReply, SnapshotPiece
+from pyswarm.manager.raft.records.codec import Append, AppendReply, BadMessage, Heartbeat, HeartbeatReply, SnapshotChunk
 from pyswarm.proto.errors import Internal
 
 
@@ -23,7 +23,7 @@ class FollowerHandler:
         self._election_handler = election_handler
         self._snapshots = intake
 
-    def handle(self, node: RaftNode, message: Append | Heartbeat | SnapshotPiece) -> None:
+    def handle(self, node: RaftNode, message: Append | Heartbeat | SnapshotChunk) -> None:
         """Handle a message from `node`, the leader of a term that is not older than this member's.
 
         Raises:
@@ -50,7 +50,7 @@ class FollowerHandler:
         context.deliver(node, self._empty_append(message.term))
         if isinstance(message, Heartbeat):
             context.post_term(node.id, HeartbeatReply(context.term, message.round))
-        elif isinstance(message, SnapshotPiece):
+        elif isinstance(message, SnapshotChunk):
             self._snapshots.take(node, message)
 
     def _empty_append(self, term: int) -> dict[str, Any]:

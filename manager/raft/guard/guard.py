@@ -33,7 +33,7 @@ from pyswarm.manager.raft.records.codec import (
     Message,
     PreVote,
     PreVoteRequest,
-    SnapshotPiece,
+    SnapshotChunk,
     TermNotice,
     TimeoutNow,
     Vote,
@@ -252,7 +252,7 @@ class Guard(Transport):  # type: ignore[misc]
         node = context.nodes.get(member.raft_id) or RaftNode(member)
         if terms.is_outdated(context, message):
             terms.answer_old_term(context, node, message)
-        elif isinstance(message, Append | Heartbeat | SnapshotPiece):
+        elif isinstance(message, Append | Heartbeat | SnapshotChunk):
             self._follower.handle(node, message)
         elif isinstance(message, VoteRequest):
             self._election_handler.on_vote_request(node, message)

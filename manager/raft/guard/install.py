@@ -19,7 +19,7 @@ from pyswarm.manager.raft.disk.snapshots import (
     decode_header,
     encode_header,
 )
-from pyswarm.manager.raft.records.codec import SnapshotPiece
+from pyswarm.manager.raft.records.codec import SnapshotChunk
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import Internal
 
@@ -93,7 +93,7 @@ class SnapshotSender:
         self._frames = frames
         self._number = 0
         self._received = 0
-        self._in_flight: deque[SnapshotPiece] = deque()
+        self._in_flight: deque[SnapshotChunk] = deque()
         self._is_sent = False
         self.is_disconnected = False
         """The link broke: in-flight chunks may be lost, and the follower has not yet reported how far it got."""
@@ -107,16 +107,16 @@ class SnapshotSender:
         """None as long as nothing was sent."""
         return self._frames.header
 
-    def next_chunks(self, term: int, now: float) -> list[SnapshotPiece]:
+    def next_chunks(self, term: int, now: float) -> list[SnapshotChunk]:
         """Return what may be sent now, as far as it was read. Raises OSError, RaftSnapshotDamaged."""
-        chunks: list[SnapshotPiece] = []
+        chunks: list[SnapshotChunk] = []
         while not self.is_disconnected and not self._is_sent and self._number - self._received < INFLIGHT_CHUNKS_MAX:
             data = self._frames.next()
             if data is None:
                 self._progressed_at = now  # a slow local read is not a stalled follower
                 break
             self._is_sent = data.startswith(END)
-            chunks.append(SnapshotPiece(term, self.stream, self._number, self._is_sent, data))
+            chunks.append(SnapshotChunk(term, self.stream, self._number, self._is_sent, data))
             self._number += 1
         self._in_flight += chunks
         return chunks
@@ -126,7 +126,7 @@ class SnapshotSender:
         self.is_disconnected, self._is_probed = True, False
         self._probed_at, self._progressed_at = -math.inf, math.inf
 
-    def probe(self, term: int, now: float) -> SnapshotPiece | None:
+    def probe(self, term: int, now: float) -> SnapshotChunk | None:
         """Return the first chunk again when it is time to probe how many have arrived, or whether they are installed.
 
         The follower reports installation only once, and that reply may be lost with its stream while the leader's
@@ -138,9 +138,9 @@ class SnapshotSender:
             return None
         self._probed_at, self._is_probed = now, True
         self._progressed_at = min(self._progressed_at, now)
-        return SnapshotPiece(term, self.stream, 0, False, encode_header(self.header))
+        return SnapshotChunk(term, self.stream, 0, False, encode_header(self.header))
 
-    def acknowledged(self, received: int, now: float) -> list[SnapshotPiece]:
+    def acknowledged(self, received: int, now: float) -> list[SnapshotChunk]:
         """Record how many chunks have arrived; return those to resend because the link broke."""
         if received > self._received:
             self._received = received
@@ -185,11 +185,11 @@ class SnapshotReceiver:
         self.header: SnapshotHeader | None = None
         self.received = 0
 
-    def begins(self, chunk: SnapshotPiece) -> SnapshotHeader | None:
+    def begins(self, chunk: SnapshotChunk) -> SnapshotHeader | None:
         """Return the header if `chunk` begins a new stream. Raises RaftSnapshotDamaged."""
         return decode_header(chunk.data) if chunk.number == 0 and chunk.stream != self._stream else None
 
-    def start(self, chunk: SnapshotPiece, header: SnapshotHeader) -> None:
+    def start(self, chunk: SnapshotChunk, header: SnapshotHeader) -> None:
         """Start writing the stream that `chunk` opens."""
         self.abort()
         self._writer = self._store.new_writer(header)
@@ -197,7 +197,7 @@ class SnapshotReceiver:
         self.header = header
         self.received = 1
 
-    def take(self, chunk: SnapshotPiece) -> bool:
+    def take(self, chunk: SnapshotChunk) -> bool:
         """Write `chunk` if it is the next one; return whether the snapshot is now complete.
 
         Raises:
@@ -210,7 +210,7 @@ class SnapshotReceiver:
         self.received += 1
         return chunk.is_last
 
-    def is_current(self, chunk: SnapshotPiece) -> bool:
+    def is_current(self, chunk: SnapshotChunk) -> bool:
         return chunk.stream == self._stream
 
     def hand_over(self) -> tuple[SnapshotHeader, SnapshotWriter]:

@@ -11,7 +11,7 @@ from pyswarm.manager.raft.guard.context import GuardContext
 from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, RaftNode
 from pyswarm.manager.raft.guard.install import FramePrefetcher, SnapshotReceiver, SnapshotSender
 from pyswarm.manager.raft.guard.progress import FollowerProgress
-from pyswarm.manager.raft.records.codec import BadMessage, SnapshotPiece, SnapshotReply
+from pyswarm.manager.raft.records.codec import BadMessage, SnapshotChunk, SnapshotReply
 from pyswarm.proto.errors import Internal
 
 
@@ -88,7 +88,7 @@ class SnapshotIntake:
         self.needs_first_snapshot = False
         """No snapshot yet: this member must be given one before it can take entries."""
 
-    def take(self, node: RaftNode, chunk: SnapshotPiece) -> None:
+    def take(self, node: RaftNode, chunk: SnapshotChunk) -> None:
         """Accept a chunk of the leader's stream, and reply with the number received. Raises BadMessage."""
         context, receiver = self._context, self._receiver
         if not self.is_installing:
@@ -114,7 +114,7 @@ class SnapshotIntake:
         if receiver.is_current(chunk):
             context.post(node.id, SnapshotReply(context.term, chunk.stream, receiver.received))
 
-    def _install(self, node: RaftNode, chunk: SnapshotPiece) -> None:
+    def _install(self, node: RaftNode, chunk: SnapshotChunk) -> None:
         """Rule `restore_before_answer` (S11): installation is acknowledged in `installed`, not here."""
         self.is_installing = True
         header, writer = self._receiver.hand_over()
@@ -124,7 +124,7 @@ class SnapshotIntake:
         self._context.host.install(header, writer)
 
     def _reply_already_held(
-        self, node: RaftNode, chunk: SnapshotPiece, header: SnapshotHeader, *, received: int
+        self, node: RaftNode, chunk: SnapshotChunk, header: SnapshotHeader, *, received: int
     ) -> None:
         held = SnapshotReply(self._context.term, chunk.stream, received, installed_index=header.index)
         self._context.post_when_durable(node.id, held)

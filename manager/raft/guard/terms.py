@@ -12,12 +12,12 @@ from pyswarm.manager.raft.records.codec import (
     Heartbeat,
     Message,
     PreVoteRequest,
-    SnapshotPiece,
+    SnapshotChunk,
     TermNotice,
     VoteRequest,
 )
 
-ACCEPTED_FROM_NON_MEMBERS = Append | Heartbeat | SnapshotPiece | VoteRequest | PreVoteRequest
+ACCEPTED_FROM_NON_MEMBERS = Append | Heartbeat | SnapshotChunk | VoteRequest | PreVoteRequest
 """Messages accepted from unknown members. A lagging member does not know who has joined, so it must follow, and may
 vote for, a member that it does not know. All other messages from non-members are replies, and are ignored.
 """

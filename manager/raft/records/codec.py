@@ -138,7 +138,7 @@ class TimeoutNow(Struct, frozen=True, array_like=True, tag="timeout-now"):
     term: int
 
 
-class SnapshotPiece(Struct, frozen=True, array_like=True, tag="snapshot-piece"):
+class SnapshotChunk(Struct, frozen=True, array_like=True, tag="snapshot-piece"):
     """Chunk `number` (from 0) of the snapshot sent as `stream`; chunk 0 is its header."""
 
     term: int
@@ -170,7 +170,7 @@ Message = (
     | PreVote
     | TermNotice
     | TimeoutNow
-    | SnapshotPiece
+    | SnapshotChunk
     | SnapshotReply
 )
 

@@ -34,7 +34,7 @@ async def layers_of(node: BuildHost, image: str) -> list[dict[str, tarfile.TarIn
     return found
 
 
-async def test_a_built_image_runs_and_a_second_build_makes_the_same_without_a_step(node: BuildHost) -> None:
+async def test_a_built_image_runs_and_a_rebuild_is_fully_cached(node: BuildHost) -> None:
     text = """FROM base AS make
 ARG WHO=nobody
 WORKDIR /src
@@ -68,7 +68,7 @@ CMD cat /app/out; id -u
     assert node.temporary_paths() == []
 
 
-async def test_a_tar_is_unpacked_again_only_when_it_is_another(node: BuildHost) -> None:
+async def test_a_tar_is_unpacked_again_only_when_it_changes(node: BuildHost) -> None:
     async def build(data: bytes, dockerfile: str = "") -> tuple[list[str], int]:
         offered, archive = Offered(archive=(data, io.BytesIO())), pb.BuildContext(archive=True)
         built = await node.build("", offered=offered, sent=archive, dockerfile=dockerfile)
@@ -84,7 +84,7 @@ async def test_a_tar_is_unpacked_again_only_when_it_is_another(node: BuildHost) 
     assert (await build(tar_of(files | {"in-too": ""})))[0] == ["in-a-tar", "in-too"]
 
 
-async def test_a_layer_has_what_its_run_has_changed_and_nothing_of_the_runtime(node: BuildHost) -> None:
+async def test_a_layer_has_the_changes_of_its_run_and_no_runtime_files(node: BuildHost) -> None:
     built = await node.build("""FROM base
 RUN mkdir -p /d/old /e /moved && echo 1 >/f && echo 2 >/g && echo 3 >/moved/in && echo 4 >/e/x
 RUN --mount=type=tmpfs,target=/made/for/it rm -r /d /f /e/x && mkdir /d /f && chmod 4711 /g && ln /g /h && mv /moved /to
@@ -128,7 +128,7 @@ one
     assert len(await layers_of(node, built.result.image_id)) == 10
 
 
-async def test_a_source_that_is_a_link_brings_what_it_names_and_nothing_from_outside(node: BuildHost) -> None:
+async def test_a_symlink_source_copies_its_target_and_nothing_outside_the_context(node: BuildHost) -> None:
     outside = node.context({"file": "outside"})
     context = node.context({"l": "-> deep/file", "deep/file": "inside", "out": f"-> {outside}/file"})
     assert (await node.build("FROM scratch\nCOPY l /x", context)).text("x") == "inside"
@@ -144,7 +144,7 @@ async def test_a_linked_copy_is_not_done_again_above_other_layers(node: BuildHos
     assert list((await layers_of(node, other.result.image_id))[-1]) == ["bin", "bin/f"]
 
 
-async def test_mounts_show_their_files_and_leave_none(node: BuildHost) -> None:
+async def test_run_mounts_are_visible_and_leave_no_files_in_the_image(node: BuildHost) -> None:
     text = """FROM base AS tools
 RUN mkdir /t && echo tool >/t/x
 FROM base
@@ -188,7 +188,7 @@ async def until_printed(built: BuildOutcome, text: str, heard: asyncio.Event) ->
             await heard.wait()
 
 
-class Watched(BuildOutcome):
+class NotifyingOutcome(BuildOutcome):
     def __init__(self) -> None:
         super().__init__()
         self.heard = asyncio.Event()
@@ -198,8 +198,8 @@ class Watched(BuildOutcome):
         self.heard.set()
 
 
-async def test_a_secret_is_on_no_disk_and_a_caller_that_goes_away_ends_its_step(node: BuildHost) -> None:
-    text, watched = "FROM base\nRUN --mount=type=secret,id=k,env=K echo $K waits; sleep 1000", Watched()
+async def test_a_secret_is_never_on_disk_and_a_disconnect_cancels_the_step(node: BuildHost) -> None:
+    text, watched = "FROM base\nRUN --mount=type=secret,id=k,env=K echo $K waits; sleep 1000", NotifyingOutcome()
     building = asyncio.create_task(node.build(text, offered=Offered(secrets={"k": b"n0t-on-disk"}), into=watched))
     await until_printed(watched, "n0t-on-disk waits", watched.heard)
     (container,) = (await node.stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
@@ -214,9 +214,15 @@ async def test_a_secret_is_on_no_disk_and_a_caller_that_goes_away_ends_its_step(
             await node.builder.ListBuildCache(pb.ListBuildCacheRequest())
 
 
-@pytest.mark.parametrize(("sharing", "seen"), [("locked", "first"), ("private", "")])
-async def test_a_cache_in_use_is_waited_for_or_doubled(node: BuildHost, sharing: str, seen: str) -> None:
-    run, one, other = f"FROM base\nRUN --mount=type=cache,target=/{sharing},sharing={sharing}", Watched(), Watched()
+@pytest.mark.parametrize(("sharing", "expected"), [("locked", "first"), ("private", "")])
+async def test_a_busy_cache_mount_is_awaited_if_locked_and_duplicated_if_private(
+    node: BuildHost, sharing: str, expected: str
+) -> None:
+    run, one, other = (
+        f"FROM base\nRUN --mount=type=cache,target=/{sharing},sharing={sharing}",
+        NotifyingOutcome(),
+        NotifyingOutcome(),
+    )
     holder_dockerfile = (
         f"{run} touch /{sharing}/early; echo in; until [ -e /go ]; do usleep 2000; done; mv /*/early /{sharing}/first"
     )
@@ -228,10 +234,10 @@ async def test_a_cache_in_use_is_waited_for_or_doubled(node: BuildHost, sharing:
     await (second if sharing == "private" else node.build("FROM base\nRUN true\nRUN :", no_cache=True))
     Path(f"/proc/{container.pid}/root/go").touch()
     await asyncio.gather(first, second)
-    assert other.log_text.strip() == seen
+    assert other.log_text.strip() == expected
 
 
-async def test_stages_run_side_by_side_and_equal_steps_of_two_builds_once(node: BuildHost) -> None:
+async def test_stages_run_in_parallel_and_identical_steps_of_two_builds_run_once(node: BuildHost) -> None:
     meeting = "RUN --mount=type=cache,target=/c touch /c/{} && until [ -e /c/{} ]; do usleep 2000; done; echo met"
     text = f"FROM base AS a\n{meeting.format('a', 'b')}\nFROM base\n{meeting.format('b', 'a')}\nCOPY --from=a /root /r"
     async with asyncio.timeout(TIMEOUT_SECONDS):
@@ -248,14 +254,14 @@ async def test_a_failing_run_reports_its_location_and_stores_nothing(node: Build
         " 3 |   RUN echo why >&2; exit 3",
         "   |   ^",
     ]
-    assert (built.log_text, built.news[-1].exit_code, node.temporary_paths()) == ("why\n", 3, [])
+    assert (built.log_text, built.updates[-1].exit_code, node.temporary_paths()) == ("why\n", 3, [])
     with pytest.raises(FailedPrecondition, match=r"(?s)Dockerfile:2:1: .*nosuch.*in the stage"):
         await node.build('FROM base\nRUN ["nosuch"]')
     with pytest.raises(NotFound, match='Dockerfile:2:1: "/none": not found'):
         await node.build("FROM base\nRUN --mount=source=none,target=/x true")
 
 
-async def test_an_epoch_makes_one_image_of_two_builds_without_a_cache(node: BuildHost) -> None:
+async def test_source_date_epoch_makes_uncached_builds_reproducible(node: BuildHost) -> None:
     text = "FROM base\nWORKDIR /w\nCOPY f .\nRUN mkdir d && cp f d/ && ln -s f l\nENV A=b"
     options = {"arguments": {"SOURCE_DATE_EPOCH": "1000"}, "no_cache": True}
     one, other = await node.build(text, {"f": "x"}, **options), await node.build(text, {"f": "x"}, **options)
@@ -263,13 +269,13 @@ async def test_an_epoch_makes_one_image_of_two_builds_without_a_cache(node: Buil
     assert (one.config["created"], one.files["w/l"].mtime) == ("1970-01-01T00:16:40Z", 1000)
 
 
-async def test_the_triggers_of_a_base_run_first_and_once(node: BuildHost) -> None:
+async def test_onbuild_triggers_run_first_and_once(node: BuildHost) -> None:
     await node.build("FROM base\nONBUILD COPY f /\nONBUILD RUN <<E\ncat /f\nE", tags=["triggers"])
     built = await node.build("FROM triggers\nRUN echo own", {"f": "triggered\n"})
     assert (built.log_text, "OnBuild" in built.config["config"]) == ("triggered\nown\n", False)
 
 
-async def test_a_step_may_have_the_callers_agent_sign_and_cannot_change_it(node: BuildHost) -> None:
+async def test_a_step_can_sign_with_the_callers_ssh_agent_but_not_modify_it(node: BuildHost) -> None:
     sign, remove_all, failure = b"\0\0\0\5\x0dsign", b"\0\0\0\1\x13", b"\0\0\0\1\5"
 
     async def agent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -278,7 +284,7 @@ async def test_a_step_may_have_the_callers_agent_sign_and_cannot_change_it(node:
 
     text, watched = (
         "FROM base\nRUN --mount=type=ssh echo $SSH_AUTH_SOCK; until [ -e /go ]; do usleep 2000; done",
-        Watched(),
+        NotifyingOutcome(),
     )
     async with await asyncio.start_unix_server(agent, node.root / "agent"):
         offered = Offered(agents={"default": str(node.root / "agent")})
@@ -295,7 +301,7 @@ async def test_a_step_may_have_the_callers_agent_sign_and_cannot_change_it(node:
         assert "run" not in (await building).files
 
 
-async def test_addresses_are_fetched_again_only_when_they_have_changed(node: BuildHost, tmp_path: Path) -> None:
+async def test_urls_are_fetched_again_only_when_they_have_changed(node: BuildHost, tmp_path: Path) -> None:
     served = write_files(
         tmp_path / "served", {"f.txt": "web", "c.tar": tar_of({"Dockerfile": "FROM scratch\nADD i /", "i": "1"})}
     )
@@ -331,7 +337,7 @@ async def test_addresses_are_fetched_again_only_when_they_have_changed(node: Bui
         await runner.cleanup()
 
 
-async def test_a_container_becomes_an_image_a_list_of_changes_and_a_tar(node: BuildHost) -> None:
+async def test_commit_diff_and_export_of_a_container(node: BuildHost) -> None:
     mounts = [types_pb2.Mount(type=types_pb2.TMPFS, target="/mounted/here")]
     script = "rm -r /home /bin/vi; mkdir /home; echo new >/tmp/new; touch /mounted/here/x; echo ready; sleep 1000"
     await node.start("live", "sh", "-c", script, image="base", env=["OWN=1"], mounts=mounts)
@@ -398,7 +404,7 @@ async def test_a_list_of_files_that_leads_out_of_its_context_is_refused(node: Bu
     assert not (node.root / "x").is_symlink()
 
 
-async def test_mounts_may_lie_in_each_other_whatever_their_order(node: BuildHost) -> None:
+async def test_mounts_may_be_nested_in_any_order(node: BuildHost) -> None:
     text = """FROM base AS made
 RUN echo made >/README
 FROM base

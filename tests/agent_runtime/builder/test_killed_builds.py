@@ -65,7 +65,7 @@ async def check_recovery(node: BuildHost, context: Path, number: int) -> None:
     assert [len(list((node.paths.runtime / name).iterdir())) for name in ("layers", "build/kept")] == [1, 1]
 
 
-async def test_wherever_it_is_killed_the_next_one_goes_on(layer: Path) -> None:
+async def test_the_next_daemon_recovers_from_a_kill_at_any_step(layer: Path) -> None:
     async with build_host(layer) as node:
         await node.start("live", "sh", "-c", "echo x >/x; sleep 100000", image="base")
         context, last, deaths = node.context({"f": "-2"}), -1, 0

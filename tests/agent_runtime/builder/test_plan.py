@@ -38,7 +38,7 @@ def last(text: str, **options: Any) -> Step:
     return [*planned(text, **options).stages.values()][-1].steps[-1]
 
 
-def test_only_the_stages_that_the_target_needs_are_planned_each_after_its_own() -> None:
+def test_only_the_stages_that_the_target_needs_are_planned_in_dependency_order() -> None:
     text = "FROM a AS one\nCOPY --from=two x y\nFROM b AS two\nFROM c\nRUN --device=x y\n"
     text += "FROM ONE AS end\nCOPY --from=d x y"
     found = planned(text)
@@ -52,7 +52,7 @@ def test_only_the_stages_that_the_target_needs_are_planned_each_after_its_own() 
     assert [step.name for step in found.stages[0].steps][1] == "[one 2/2] COPY --from=two x y"
 
 
-def test_arguments_count_where_they_are_declared_and_env_beats_them() -> None:
+def test_args_apply_from_their_declaration_and_env_overrides_them() -> None:
     text = "ARG V=1 HIDDEN=h\nFROM a:$V AS b\nARG V TARGETARCH OF=arg\nARG W=${V}x${HIDDEN}${OF:?}\nFROM b\nRUN x"
     step = last(text, arguments={"V": "2", "UNDECLARED": "u"})
     assert sorted(step.action.env) == ["OF=base", "PATH=/bin", "TARGETARCH=amd64", "V=2", "W=2xbase"]
@@ -64,7 +64,7 @@ def test_an_image_for_another_platform_is_made_by_a_stage_for_this_one() -> None
     assert [stage.document["architecture"] for stage in found.stages.values()] == ["amd64", "arm64"]
 
 
-def test_named_contexts_stand_for_images_and_stages() -> None:
+def test_named_contexts_replace_images_and_stages() -> None:
     contexts = {"alpine": "docker-image://other:1", "src": ""}
     found = planned("FROM a AS src\nRUN no\nFROM alpine:latest\nCOPY --from=src x y", contexts=contexts)
     assert (found.stages[1].base.reference, found.needed) == ("docker.io/library/other:1", {"src": ("/",)})
@@ -78,13 +78,13 @@ def test_named_contexts_stand_for_images_and_stages() -> None:
         ("<<E\n#!/x\nE", "/dev/pipes/E", ("/dev/pipes/E", "#!/x\n")),
     ],
 )
-def test_a_heredoc_is_a_script_a_file_or_the_shells(heredoc: str, command: str, script: object) -> None:
+def test_a_heredoc_is_a_script_a_file_or_shell_input(heredoc: str, command: str, script: object) -> None:
     action = last(f'FROM a\nSHELL ["sh", "-ec"]\nRUN {heredoc}').action
     assert (action.words, action.script) == (("sh", "-ec", command), script)
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("RUN --security=insecure x", "2:5: RUN --security=insecure is not supported"),
         ("RUN --network=host x", "2:5: network.host is not allowed"),
@@ -103,8 +103,8 @@ def test_a_heredoc_is_a_script_a_file_or_the_shells(heredoc: str, command: str, 
         ("RUN x\n" * 125, "126:1: the image would have more than 125 layers"),
     ],
 )
-def test_what_cannot_be_done_is_refused_by_the_plan(text: str, said: str) -> None:
-    with pytest.raises(InvalidArgument, match=f"^Dockerfile:{said}"):
+def test_planning_rejects_invalid_instructions(text: str, message: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"^Dockerfile:{message}"):
         planned(f"FROM a\n{text}")
 
 
@@ -177,5 +177,5 @@ def _many_records(size: int) -> Any:
 
 
 @pytest.mark.parametrize("shape", [_many_stages, _many_records])
-def test_ten_times_as_much_costs_ten_times_the_steps(shape: Any) -> None:
+def test_planning_cost_grows_linearly(shape: Any) -> None:
     assert growth(shape, (10, 100)) <= GROWTH_MAX

@@ -29,14 +29,14 @@ def repositories(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return make_repositories(tmp_path_factory.mktemp("git"))
 
 
-async def test_a_login_in_an_address_opens_submodules_too_and_is_kept_nowhere(
+async def test_url_credentials_apply_to_submodules_and_are_never_stored(
     node: BuildHost, repositories: Path, tmp_path: Path
 ) -> None:
     async with served_by_http(repositories, {basic("me:pa55/word"), basic("me:next")}) as at:
         text = f'FROM scratch\nADD --keep-git-dir=true "http://me:pa55%2Fword@{at}/top.git#v1" /'
         built = await node.build(text)
         assert (built.text("file"), built.text("sub/inner")) == ("top", "inner")
-        assert (files_with(node, "pa55"), [each for each in built.news if "pa55" in str(each)]) == ([], [])
+        assert (files_with(node, "pa55"), [each for each in built.updates if "pa55" in str(each)]) == ([], [])
         assert (await node.build(text.replace("pa55%2Fword", "next"))).done == []
         plain = await node.build(f"FROM scratch\nADD http://me:next@{at}/top.git /")
         assert list(plain.files) == [".gitmodules", "Dockerfile", "file", "sub", "sub/inner"]
@@ -47,7 +47,7 @@ async def test_a_login_in_an_address_opens_submodules_too_and_is_kept_nowhere(
     assert result.stdout == b"v1\na\n", result.stderr
 
 
-async def test_secrets_open_a_repository_and_no_server_that_it_leads_to(node: BuildHost, repositories: Path) -> None:
+async def test_git_secrets_are_sent_only_to_the_repositorys_own_server(node: BuildHost, repositories: Path) -> None:
     wanted = {basic("x-access-token:t0ken"), "Bearer t0ken"}
     async with served_by_http(repositories, wanted) as other, served_by_http(repositories, wanted, other) as at:
         for secrets in (

@@ -8,7 +8,7 @@ import pytest
 
 from pyswarm.agent_runtime.bundle import build, defaults, etc_files, runtime_spec, users
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
-from pyswarm.agent_runtime.bundle.drop_privileges import Steps, explain_failure
+from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.bundle.handover import Handover, of_daemon
 from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.runtime_spec import Spec, User
@@ -37,7 +37,9 @@ def spec_of(image: dict[str, Any] | None = None, **config: Any) -> Spec:
         pytest.param({"Entrypoint": None, "Cmd": None}, [], ["ls"], ("ls",), id="nulls, as images have them"),
     ],
 )
-def test_what_is_run(image: dict[str, Any], entrypoint: list[str], args: list[str], words: tuple[str, ...]) -> None:
+def test_the_command_combines_entrypoint_and_args(
+    image: dict[str, Any], entrypoint: list[str], args: list[str], words: tuple[str, ...]
+) -> None:
     assert spec_of(image, entrypoint=entrypoint, args=args).process.args == words
 
 
@@ -90,7 +92,7 @@ def test_programs_find_the_host_name_in_their_environment() -> None:
     ],
     ids=str,
 )
-def test_what_can_never_work_is_refused_with_a_remedy(config: dict[str, Any]) -> None:
+def test_an_invalid_config_is_refused_with_a_remedy(config: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument) as refused:
         spec_of(**config)
     assert refused.value.remedy
@@ -120,7 +122,7 @@ def test_capabilities_the_machine_lacks_are_left_out() -> None:
     assert spec.mounts[-1].type == "cgroup2"
 
 
-def test_config_json_is_read_again_as_it_was_written() -> None:
+def test_config_json_round_trips() -> None:
     spec = spec_of(mounts=[types.Mount(type=types.BIND, source="/x", target="/y")], labels={"a": "b"})
     encoded = runtime_spec.encode(spec)
     assert runtime_spec.decode(encoded) == spec
@@ -135,12 +137,12 @@ GROUP = "root:x:0:\nweb:x:1001:\nlogs:x:2000:web,other\nwheel:x:10:web\n"
 @pytest.mark.parametrize(
     ("wanted", "user", "home"),
     [
-        pytest.param("", User(0, 0), "/root", id="nobody asked"),
+        pytest.param("", User(0, 0), "/root", id="no user given"),
         pytest.param("web", User(1000, 1001, (10, 2000)), "/home/web", id="by name, with its groups"),
         pytest.param("1000", User(1000, 1001, (10, 2000)), "/home/web", id="by number"),
         pytest.param("web:logs", User(1000, 2000), "/home/web", id="a group of its own"),
         pytest.param("web:5", User(1000, 5), "/home/web", id="a group number"),
-        pytest.param("4242", User(4242, 0), "/", id="a number nobody has"),
+        pytest.param("4242", User(4242, 0), "/", id="an unknown uid"),
         pytest.param("7", User(70, 70), "/seven", id="a name that looks like a number"),
         pytest.param("1000:", User(1000, 1001, (10, 2000)), "/home/web", id="a group that was left empty"),
         pytest.param(":", User(0, 0), "/root", id="both left empty"),
@@ -176,7 +178,7 @@ def test_a_resolver_on_the_machines_loopback_is_not_handed_to_containers() -> No
     assert etc_files.resolv_conf(own, machine) == "nameserver 1.1.1.1\nsearch x\noptions edns0\n"
 
 
-def test_a_container_on_a_network_asks_names_as_they_are_unless_it_wants_otherwise() -> None:
+def test_a_container_on_a_network_has_ndots_zero_unless_overridden() -> None:
     machine = "nameserver 10.0.0.2\nsearch lan\noptions ndots:5 edns0\n"
     for own, options in (([], "edns0 ndots:0"), (["rotate"], "rotate ndots:0"), (["ndots:2"], "ndots:2")):
         config = pb.ContainerConfig(dns_servers=["127.0.0.11"], dns_options=own)
@@ -233,7 +235,7 @@ def test_privileges_are_dropped_after_the_rootfs_is_ready_and_before_execve() ->
     assert order[-2:] == ["seccomp", "execve"]
 
 
-def test_a_container_and_whatever_joins_it_leaves_the_machines_keys_behind_before_it_executes_anything() -> None:
+def test_containers_and_execs_leave_the_hosts_keyring_before_execve() -> None:
     spec = spec_of()
     joining = compile_exec(spec.process, ExecHandover(cgroup_files=0), seccomp=bytes(16))
     for program in (program_of(spec)[0], joining):
@@ -246,7 +248,7 @@ def test_a_bare_name_is_tried_in_every_directory_of_the_path() -> None:
     assert [o.label for o in program.operations[-2:]] == ["execute /a/web", "execute /b/web"]
 
 
-def test_the_slots_of_what_is_handed_over_do_not_overlap() -> None:
+def test_the_slots_of_passed_descriptors_do_not_overlap() -> None:
     spec = spec_of(network_namespace="/n", mounts=[types.Mount(type=types.BIND, source="/x", target="/data")])
     _, given = program_of(spec)
     assert len(given.names) == 3 + 2 + 1 + 1
@@ -262,23 +264,23 @@ def test_start_failures_have_a_message_and_exit_code(from_end: int, number: int,
     spec = spec_of()
     program, _ = program_of(spec)
     name, index = spec.process.args[0], len(program.operations) - from_end
-    reason, exit_code = explain_failure(Steps.of(program), name, index, number)
+    reason, exit_code = explain_failure(ProgramSteps.of(program), name, index, number)
     assert text in reason
     assert exit_code == code
 
 
-def test_a_failure_on_the_way_names_what_was_being_done() -> None:
+def test_a_setup_failure_names_its_step() -> None:
     spec = spec_of()
     program, _ = program_of(spec)
     index = next(i for i, o in enumerate(program.operations) if o.label == "mount proc on /proc")
-    assert explain_failure(Steps.of(program), spec.process.args[0], index, errno.EPERM) == (
+    assert explain_failure(ProgramSteps.of(program), spec.process.args[0], index, errno.EPERM) == (
         "cannot mount proc on /proc: Operation not permitted",
         128,
     )
 
 
 @pytest.mark.parametrize("key", ["kernel.panic", "vm.swappiness", "net/../kernel/panic", "net.ipv4/../../vm/x", "net"])
-def test_a_setting_of_the_machine_cannot_be_reached_from_a_container(key: str) -> None:
+def test_a_container_cannot_set_a_host_sysctl(key: str) -> None:
     with pytest.raises(InvalidArgument, match="is not the container's own"):
         spec_of(sysctls={key: "1"})
 
@@ -297,7 +299,7 @@ def test_limits_and_settings_are_set_over_our_own() -> None:
         spec_of(ulimits=[types.Ulimit(name="files")])
 
 
-def test_a_container_on_the_machines_network_changes_none_of_its_settings() -> None:
+def test_a_container_on_the_host_network_changes_no_network_sysctls() -> None:
     spec = spec_of(network_namespace="host", sysctls={"kernel.msgmax": "100"})
     assert "network" not in [namespace.type for namespace in spec.linux.namespaces]
     assert spec.linux.sysctl == {"kernel.msgmax": "100"}
@@ -305,6 +307,6 @@ def test_a_container_on_the_machines_network_changes_none_of_its_settings() -> N
         spec_of(network_namespace="host", sysctls={"net.core.somaxconn": "1"})
 
 
-def test_a_container_on_the_machines_network_asks_the_resolver_on_its_loopback() -> None:
+def test_a_container_on_the_host_network_uses_the_loopback_resolver() -> None:
     config = pb.ContainerConfig(network_namespace="host")
     assert etc_files.resolv_conf(config, "nameserver 127.0.0.53\n") == "nameserver 127.0.0.53\n"

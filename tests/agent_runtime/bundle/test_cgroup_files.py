@@ -72,7 +72,7 @@ def test_v2_files_count_swap_alone() -> None:
     ]  # fmt: skip
 
 
-def test_what_is_not_changed_stays_in_force() -> None:
+def test_unchanged_limits_stay_in_force() -> None:
     before = CurrentLimits(cpu_quota=50_000, cpu_period=200_000)
     assert written(v2_files(Resources(cpu=CpuLimit(period=300_000)), before)) == [("cpu.max", "50000 300000")]
     assert written(v2_files(Resources(cpu=CpuLimit(quota=70_000)), before)) == [("cpu.max", "70000 200000")]
@@ -80,7 +80,7 @@ def test_what_is_not_changed_stays_in_force() -> None:
     assert written(v2_files(swap, CurrentLimits(memory=100))) == [("memory.swap.max", "50")]
 
 
-def test_v1_limits_never_exceed_others_on_their_way() -> None:
+def test_v1_limits_stay_consistent_during_an_update() -> None:
     before = CurrentLimits(cpu_quota=50_000, cpu_period=100_000)
     shorter = Resources(cpu=CpuLimit(period=10_000, quota=3000))
     assert written(v1_files(shorter, before)) == [("cpu.cfs_quota_us", "3000"), ("cpu.cfs_period_us", "10000")]
@@ -103,7 +103,7 @@ REST = Resources(
 )
 
 
-def test_what_is_seldom_asked_for_has_its_files_too() -> None:
+def test_rarely_used_resources_have_their_files_too() -> None:
     assert written(v1_files(REST)) == [
         ("memory.kmem.tcp.limit_in_bytes", "2"), ("memory.swappiness", "0"), ("memory.oom_control", "1"),
         ("memory.kmem.limit_in_bytes", "1"), ("cpu.rt_period_us", "5"), ("cpu.rt_runtime_us", "4"),

@@ -88,19 +88,19 @@ def config(path: str, value: Any) -> bytes:
     ("process.selinuxLabel", "system_u:system_r:container_t:s0", "process.selinuxLabel"),
     ("linux.mountLabel", "system_u:object_r:container_file_t:s0", "linux.mountLabel"),
 ])  # fmt: skip
-def test_what_is_wrong_is_named(path: str, value: Any, field: str) -> None:
+def test_the_error_names_the_invalid_field(path: str, value: Any, field: str) -> None:
     with pytest.raises(InvalidConfig) as caught:
         decode(config(path, value))
     assert caught.value.field == field
     assert caught.value.message.startswith(f"config.json: {field}: ")
 
 
-def test_null_stands_for_nothing_given() -> None:
+def test_null_means_unset() -> None:
     assert decode(config("linux.devices", None)).linux.devices == ()
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b"null", b'"x"', b"\xff", b'{"process": 1}', b"[" * 100_000])
-def test_what_is_no_config_is_refused(text: bytes) -> None:
+def test_a_malformed_config_is_refused(text: bytes) -> None:
     with pytest.raises(InvalidConfig):
         decode(text)
 

@@ -40,7 +40,7 @@ def test_only_execve_follows_the_filter(no_new_privileges: bool, uid: int, hold:
     pytest.param(Process(("/x",), capabilities=TRACER, no_new_privileges=True), FILTER, HELD, id="without effect"),
     pytest.param(Process(("/x",)), FILTER, HELD, id="nobody"),
 ])  # fmt: skip
-def test_what_a_profile_has_to_allow_is_what_follows_the_filter(
+def test_a_profile_must_allow_only_the_calls_that_follow_the_filter(
     process: Process, seccomp: Filter, hold: StartBarrier
 ) -> None:
     needed = syscalls_required_by_start(process, listener=seccomp.listener)

@@ -13,7 +13,7 @@ def test_options_are_sorted_out() -> None:
     assert found.data == ("size=4k", "uid=5")
 
 
-def test_the_later_of_two_that_contradict_wins() -> None:
+def test_the_later_of_two_conflicting_options_wins() -> None:
     assert parse(("ro", "rw")).attributes == Attributes(0, n.MOUNT_ATTR_RDONLY)
     assert parse(("rw", "ro")).attributes == Attributes(n.MOUNT_ATTR_RDONLY, 0)
     assert parse(("noatime", "relatime")).attributes == Attributes(0, n.MOUNT_ATTR_ATIME)

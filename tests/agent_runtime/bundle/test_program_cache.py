@@ -31,5 +31,5 @@ def test_tasks_of_a_service_have_one_program_with_their_own_names() -> None:
     assert b"another" not in short.data
 
 
-def test_whatever_else_is_different_makes_another_program() -> None:
+def test_any_other_difference_gives_another_program() -> None:
     assert program_of("a").operations is not program_of("a", user="1000").operations

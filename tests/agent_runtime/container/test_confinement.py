@@ -96,7 +96,7 @@ async def test_a_user_without_rights_can_write_to_its_own_standard_output_by_nam
         pytest.param("ls /sys/firmware/* 2>/dev/null | grep -q .", id="firmware"),
     ],
 )
-async def test_it_is_refused(host: RuntimeHost, attempt: str) -> None:
+async def test_a_forbidden_operation_is_refused(host: RuntimeHost, attempt: str) -> None:
     # Each attempt is harmless to the machine should it ever succeed.
     code, lines = await host.shell(attempt)
     assert code != 0, lines
@@ -116,7 +116,7 @@ async def test_it_cannot_reboot(host: RuntimeHost) -> None:
     assert "survived" in lines
 
 
-async def test_hidden_directories_stay_empty_even_for_one_who_may_mount(host: RuntimeHost) -> None:
+async def test_masked_directories_stay_empty_even_with_the_right_to_mount(host: RuntimeHost) -> None:
     attempts = "ls -A $d; mount -o remount,bind,rw $d; touch $d/x; mkdir $d/x; ls -A $d"
     script = f"for d in /proc/acpi /proc/scsi /sys/firmware; do {attempts}; done 2>/dev/null; echo end"
     assert await host.shell(script, capability_add=["SYS_ADMIN"]) == (0, ["end"])
@@ -208,7 +208,7 @@ async def test_swap_is_written_down_besides_the_memory_limit(host: RuntimeHost) 
     assert file.read_text().strip() == str(value)
 
 
-async def test_the_cpu_limit_is_written_down_for_the_kernel(host: RuntimeHost) -> None:
+async def test_the_cpu_limit_is_written_to_the_cgroup(host: RuntimeHost) -> None:
     await host.start("half", "sleep", "1000", limits=types.Resources(nano_cpus=500_000_000))
     layout = host.cgroups.layout
     if "cpu" in layout.v1:
@@ -254,7 +254,7 @@ async def test_names_are_resolved_as_asked(host: RuntimeHost) -> None:
     assert "127.0.0.1\tlocalhost" in lines
 
 
-async def test_every_container_of_an_image_has_its_etc_as_it_is_there(tmp_path: Path) -> None:
+async def test_every_container_gets_the_images_etc_unchanged(tmp_path: Path) -> None:
     layer = make_rootfs(tmp_path / "layer")
     (layer / "etc/hostname").symlink_to("passwd")
     os.chown(layer / "etc", 7, 8)
@@ -316,7 +316,7 @@ async def test_later_host_mounts_are_visible_only_with_rslave(host: RuntimeHost,
         unmount(tmp_path)
 
 
-async def test_what_watches_the_machine_has_its_sys_where_it_looks_for_it(host: RuntimeHost) -> None:
+async def test_a_monitoring_container_can_mount_the_hosts_sys(host: RuntimeHost) -> None:
     mounts = [types.Mount(type=types.BIND, source="/sys", target="/sys", read_only=True)]
     script = "ls /sys/class/net; mkdir /sys/fs/cgroup/x /sys/fs/cgroup/*/x 2>/dev/null && echo wrote; true"
     assert await host.shell(script, mounts=mounts) == (0, sorted(os.listdir("/sys/class/net")))
@@ -344,7 +344,7 @@ async def test_a_read_only_container_writes_nowhere_but_to_what_is_mounted(host:
     assert "ok" in lines
 
 
-async def test_shared_memory_is_for_everybody_executes_nothing_and_has_an_end(host: RuntimeHost) -> None:
+async def test_shared_memory_is_world_writable_noexec_and_bounded(host: RuntimeHost) -> None:
     script = """
         cd /dev/shm; stat -c %a .
         cp /bin/busybox true; ./true 2>/dev/null; echo $?; rm true
@@ -355,13 +355,13 @@ async def test_shared_memory_is_for_everybody_executes_nothing_and_has_an_end(ho
     assert lines == ["1777", "126", "rw,nosuid,nodev,noexec,relatime", str(64 * MIB)]
 
 
-async def test_what_one_container_writes_no_other_sees(host: RuntimeHost) -> None:
+async def test_containers_do_not_see_each_others_writes(host: RuntimeHost) -> None:
     await host.shell("echo mine > /mark")
     assert await host.shell("cat /mark 2>/dev/null") == (1, [])
     assert not (host.layer / "mark").exists()
 
 
-async def test_a_containers_root_cannot_look_into_our_processes(host: RuntimeHost) -> None:
+async def test_a_containers_root_cannot_inspect_the_runtimes_processes(host: RuntimeHost) -> None:
     spawner = host.spawner_pid()
     assert host.daemon is not None
     for pid in (spawner, host.daemon.pid):
@@ -385,7 +385,7 @@ async def test_a_watcher_that_came_late_still_learns_the_oom_kill(host: RuntimeH
     assert [(c.id, c.oom_killed) for c in listed] == [("late", True)]
 
 
-async def test_kernel_settings_and_limits_are_its_own(host: RuntimeHost) -> None:
+async def test_sysctls_and_ulimits_are_per_container(host: RuntimeHost) -> None:
     before = Path("/proc/sys/kernel/shmmni").read_text()
     code, lines = await host.shell(
         "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/shmmni; ulimit -Sn; ulimit -Hn; ulimit -Hf; "
@@ -398,7 +398,7 @@ async def test_kernel_settings_and_limits_are_its_own(host: RuntimeHost) -> None
     assert Path("/proc/sys/kernel/shmmni").read_text() == before, "the machine keeps its own"
 
 
-async def test_a_kernel_setting_that_does_not_exist_is_not_passed_over(host: RuntimeHost) -> None:
+async def test_an_unknown_sysctl_is_an_error(host: RuntimeHost) -> None:
     with pytest.raises(FailedPrecondition, match=r"cannot set net\.core\.no_such_thing: No such file or directory"):
         await host.start("unset", "true", sysctls={"net.core.no_such_thing": "1"})
     await host.remove("unset")

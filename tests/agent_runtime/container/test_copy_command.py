@@ -55,7 +55,7 @@ async def test_files_are_copied_in_and_out_of_any_container(host: RuntimeHost, t
     assert files(tmp_path / "seen") == ["a", "file"]
 
 
-async def test_what_there_is_decides_where_a_copy_goes(host: RuntimeHost, tmp_path: Path) -> None:
+async def test_the_existing_destination_decides_where_a_copy_goes(host: RuntimeHost, tmp_path: Path) -> None:
     await make(host, "running")
     (tmp_path / "site/css").mkdir(parents=True)
     (tmp_path / "site/css/a").write_bytes(b"a")
@@ -80,7 +80,7 @@ async def test_what_there_is_decides_where_a_copy_goes(host: RuntimeHost, tmp_pa
     assert (tmp_path / "again").read_bytes() == b"a"
 
 
-async def test_a_point_stands_for_what_is_in_the_working_directory(
+async def test_a_dot_means_the_contents_of_the_working_directory(
     host: RuntimeHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await make(host, "running")
@@ -172,7 +172,7 @@ async def test_no_link_leads_out_of_the_container(host: RuntimeHost, tmp_path: P
     assert secret.read_text() == "the machine's"
 
 
-async def test_what_belongs_to_the_kernel_is_left_out(host: RuntimeHost) -> None:
+async def test_kernel_file_systems_are_left_out(host: RuntimeHost) -> None:
     await make(host, "running")
     code, archive, _ = await host.command("cp", "box:/", "-")
     assert code == 0

@@ -230,7 +230,7 @@ async def test_an_image_cannot_put_a_kernels_tree_behind_a_link(layer: Path, tmp
         pytest.param("echo x > /proc/sys/fs/binfmt_misc/register", id="binfmt_misc"),
     ],
 )
-async def test_no_way_out_through_the_kernels_helpers(host: RuntimeHost, attempt: str) -> None:
+async def test_kernel_helpers_allow_no_escape(host: RuntimeHost, attempt: str) -> None:
     code, lines = await host.shell(attempt)
     assert code != 0, lines
 
@@ -277,7 +277,7 @@ async def test_a_set_user_id_program_of_a_volume_gives_no_rights(host: RuntimeHo
 # Exhaustion
 
 
-async def test_output_without_end_fills_neither_disk_nor_memory(host: RuntimeHost) -> None:
+async def test_endless_output_fills_neither_disk_nor_memory(host: RuntimeHost) -> None:
     assert host.daemon is not None
 
     def resident() -> int:
@@ -293,7 +293,7 @@ async def test_output_without_end_fills_neither_disk_nor_memory(host: RuntimeHos
     assert (await host.records("flood", tail=1))[0].data == b"end"
 
 
-async def test_files_without_end_in_memory_count_against_the_memory_limit(host: RuntimeHost) -> None:
+async def test_in_memory_files_count_against_the_memory_limit(host: RuntimeHost) -> None:
     script = "cd /dev/shm; i=0; while :; do mkdir $i $i/{a,b,c,d,e,f,g,h}; i=$((i+1)); done"
     await host.start("inodes", "sh", "-c", script, limits=types.Resources(memory_bytes=16 * MIB))
     ended = await host.wait("inodes")

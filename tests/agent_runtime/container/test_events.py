@@ -84,7 +84,7 @@ async def test_the_oom_event_comes_before_die(box: RuntimeHost) -> None:
 
 @kernel
 @on_one_loop
-async def test_what_cannot_start_dies_with_the_reason(box: RuntimeHost) -> None:
+async def test_a_failed_start_emits_die_with_the_reason(box: RuntimeHost) -> None:
     async with events_until(box, "die") as collecting:
         await box.create("missing", "/no/such/program")
         with pytest.raises(Exception, match="no such"):

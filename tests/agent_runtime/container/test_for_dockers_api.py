@@ -43,7 +43,7 @@ async def test_compressed_archives_are_unpacked_in_a_container_that_has_never_ru
     assert await shared_host.lines("c") == list(modes)
 
 
-async def test_files_go_into_the_mounts_of_one_that_has_never_run_though_its_root_is_read_only(
+async def test_files_are_copied_into_the_mounts_of_a_created_read_only_container(
     shared_host: RuntimeHost, tmp_path: Path
 ) -> None:
     mounts = [

@@ -11,7 +11,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.prepare import memory_file
 from pyswarm.agent_runtime.container.record import ExitRecord
-from pyswarm.agent_runtime.container.spawner.client import Gate, SpawnerClient, StartFailed
+from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, StartFailed, StartGate
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 from pyswarm.agent_runtime.kernel.program import GATE_SLOT, READY, REPORT_SLOT, Slot, Writer
@@ -33,7 +33,7 @@ class Daemon:
     def _on_exit(self, _: str, ended: ExitRecord | None) -> None:
         self.ended.put_nowait(ended)
 
-    async def hold(self, *command: str) -> Gate:
+    async def hold(self, *command: str) -> StartGate:
         await self.spawner.connect()
         folder = self.state.path("box")
         folder.mkdir()
@@ -47,7 +47,7 @@ class Daemon:
         finally:
             close_all(opened)
 
-    async def replaced(self, gate: Gate) -> set[str]:
+    async def replaced(self, gate: StartGate) -> set[str]:
         """Die, and return which containers the spawner has for the next daemon."""
         gate.close()
         self.spawner.close()
@@ -71,12 +71,12 @@ async def daemon(tmp_path: Path, layer: Path, request: pytest.FixtureRequest) ->
     daemon.spawner.close()
 
 
-def start(daemon: Daemon, gate: Gate) -> None:
+def start(daemon: Daemon, gate: StartGate) -> None:
     daemon.state.publish_process("box")
     gate.open()
 
 
-async def test_one_that_was_let_go_is_the_next_daemons(daemon: Daemon) -> None:
+async def test_a_released_container_is_adopted_by_the_next_daemon(daemon: Daemon) -> None:
     gate = await daemon.hold("sh", "-c", "read line; exit 7")
     start(daemon, gate)
     assert await daemon.replaced(gate) == {"box"}
@@ -86,7 +86,7 @@ async def test_one_that_was_let_go_is_the_next_daemons(daemon: Daemon) -> None:
     await daemon.spawner.release("box")
 
 
-async def test_one_whose_daemon_died_before_it_let_it_go_was_never_started(daemon: Daemon) -> None:
+async def test_a_container_whose_daemon_died_before_releasing_it_never_started(daemon: Daemon) -> None:
     gate = await daemon.hold("sleep", "1000")
     daemon.state.publish_process("box")
     assert await daemon.replaced(gate) == set()

@@ -59,7 +59,7 @@ def _shares(pid: int, name: str) -> bool:
     return os.readlink(f"/proc/{pid}/ns/{name}") == os.readlink(f"/proc/self/ns/{name}")
 
 
-async def test_nothing_of_the_machine_is_open_in_one_that_waits(host: RuntimeHost) -> None:
+async def test_a_held_container_has_no_host_descriptors_open(host: RuntimeHost) -> None:
     await host.create("box", "true")
     folder = Path(f"/proc/{held(host, 'box')}/fd")
     opened = {entry.name: os.readlink(entry) for entry in folder.iterdir()}
@@ -96,7 +96,7 @@ async def test_a_problem_at_creation_is_reported_by_the_start_unless_it_is_gone_
     assert await host.lines("late") == ["file"]
 
 
-async def test_one_that_was_killed_while_it_waited_starts_all_the_same(host: RuntimeHost) -> None:
+async def test_a_container_killed_while_held_can_still_start(host: RuntimeHost) -> None:
     await host.create("box", "sh", "-c", "echo up; exit 7")
     pid = held(host, "box")
     os.kill(pid, signal.SIGKILL)
@@ -106,7 +106,7 @@ async def test_one_that_was_killed_while_it_waited_starts_all_the_same(host: Run
     assert await host.lines("box") == ["up"]
 
 
-async def test_the_next_daemon_knows_when_it_was_started_and_not_when_it_was_made_ready(host: RuntimeHost) -> None:
+async def test_the_next_daemon_reports_the_start_time_and_not_the_creation_time(host: RuntimeHost) -> None:
     await host.create("box", "sleep", "1000")
     before = time.time()
     started = await launch(host, "box")
@@ -116,7 +116,7 @@ async def test_the_next_daemon_knows_when_it_was_started_and_not_when_it_was_mad
     assert (await host.get("box")).started_at == started.started_at
 
 
-async def test_removing_one_that_waits_leaves_nothing(host: RuntimeHost) -> None:
+async def test_removing_a_held_container_leaves_nothing(host: RuntimeHost) -> None:
     await host.create("box", "sleep", "1000")
     pid = held(host, "box")
     await host.remove("box")
@@ -126,7 +126,7 @@ async def test_removing_one_that_waits_leaves_nothing(host: RuntimeHost) -> None
     assert await host.clear() == []
 
 
-async def test_the_daemon_keeps_nothing_open_for_one_that_is_gone(host: RuntimeHost) -> None:
+async def test_the_daemon_keeps_no_descriptors_of_a_removed_container(host: RuntimeHost) -> None:
     assert host.daemon is not None
     folder = Path(f"/proc/{host.daemon.pid}/fd")
     await host.run("first", "true")
@@ -148,7 +148,7 @@ async def test_the_daemon_keeps_nothing_open_for_one_that_is_gone(host: RuntimeH
     assert len(list(folder.iterdir())) == at_rest
 
 
-async def test_its_limits_are_changed_while_it_waits(host: RuntimeHost) -> None:
+async def test_limits_can_be_updated_while_held(host: RuntimeHost) -> None:
     await host.create("box", "sleep", "1000", limits=types.Resources(memory_bytes=64 * MIB))
     await host.stub.UpdateContainer(pb.UpdateContainerRequest(id="box", memory_bytes=48 * MIB, pids=9))
     usage = read_usage(host.cgroups, "box")
@@ -197,7 +197,7 @@ async def test_it_ends_with_its_spawner_and_starts_under_the_next(host: RuntimeH
     assert (await host.wait("box")).exit_code == 7
 
 
-async def test_one_with_a_terminal_waits_too(host: RuntimeHost) -> None:
+async def test_a_container_with_a_terminal_is_held_too(host: RuntimeHost) -> None:
     await host.create("box", "sh", "-c", "test -t 0 && echo terminal; exit 3", tty=True)
     held(host, "box")
     await launch(host, "box")
@@ -205,7 +205,7 @@ async def test_one_with_a_terminal_waits_too(host: RuntimeHost) -> None:
     assert [line.strip() for line in await host.lines("box")] == ["terminal"]
 
 
-async def test_one_that_waits_costs_little_memory(layer: Path) -> None:
+async def test_a_held_container_uses_little_memory(layer: Path) -> None:
     async with runtime_host(layer) as host:
         await host.create("first", "true")
         assert host.daemon is not None
@@ -242,7 +242,7 @@ async def test_a_run_returns_the_exit_status_and_removes_only_on_request(host: R
     assert await host.clear() == []
 
 
-async def test_a_name_can_be_run_again_while_what_it_left_is_still_being_erased(host: RuntimeHost) -> None:
+async def test_a_name_can_be_reused_while_the_old_files_are_being_deleted(host: RuntimeHost) -> None:
     folder = host.paths.runtime / "containers"
     many = "mkdir /many && cd /many && touch $(seq 5000)"
     for _ in range(3):
@@ -253,7 +253,7 @@ async def test_a_name_can_be_run_again_while_what_it_left_is_still_being_erased(
     assert list(folder.iterdir()) == []
 
 
-async def test_what_was_not_erased_when_the_daemon_was_killed_is_erased_by_the_next(host: RuntimeHost) -> None:
+async def test_the_next_daemon_finishes_an_interrupted_deletion(host: RuntimeHost) -> None:
     folder = host.paths.runtime / "containers"
     await run(host, "gone", "sh", "-c", "mkdir /many && cd /many && touch $(seq 5000)", remove=True)
     await host.kill_daemon()
@@ -270,7 +270,7 @@ async def test_a_run_that_cannot_start_reports_why_and_is_removed(host: RuntimeH
         await host.get("wrong")
 
 
-async def test_a_run_goes_on_when_its_caller_goes_away(host: RuntimeHost) -> None:
+async def test_a_run_continues_when_its_caller_disconnects(host: RuntimeHost) -> None:
     config = pb.ContainerConfig(image="rootfs", args=["sleep", "1000"])
     request = pb.RunContainerRequest(id="box", config=config, remove=True)
     call = asyncio.ensure_future(host.stub.RunContainer(request, timeout=60))

@@ -29,7 +29,7 @@ async def execute(host: RuntimeHost, script: str) -> str:
     return b"".join(output.stdout for output in outputs).decode().strip()
 
 
-async def test_processes_left_to_it_are_reaped(box: RuntimeHost) -> None:
+async def test_orphans_are_reaped(box: RuntimeHost) -> None:
     await box.start("box", "sh", "-c", ORPHAN, init=True)
     async for record in box.stub.ReadLogs(pb.ReadLogsRequest(id="box", tail=-1, follow=True)):
         orphan = int(record.data)
@@ -53,7 +53,7 @@ async def test_a_signal_that_comes_before_the_init_is_there_is_not_lost(box: Run
     assert (await box.wait("box")).exit_code == 143
 
 
-async def test_signals_are_handed_on_to_the_program_alone(box: RuntimeHost) -> None:
+async def test_signals_are_forwarded_to_the_program_only(box: RuntimeHost) -> None:
     await box.start("box", "sh", "-c", "trap 'exit 5' USR1; echo up; while :; do sleep 1000 & wait; done", init=True)
     await box.follow_until("box", "up")
     await box.kill("box", "USR1")
@@ -61,7 +61,7 @@ async def test_signals_are_handed_on_to_the_program_alone(box: RuntimeHost) -> N
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("words", "code", "output"),
     [
         (("sh", "-c", "echo hi; exit 7"), 7, ["hi"]),
         (("sh", "-c", "kill -SEGV $$"), 139, []),
@@ -71,13 +71,13 @@ async def test_signals_are_handed_on_to_the_program_alone(box: RuntimeHost) -> N
         (("/etc/passwd",), 126, ['pyswarm-init: cannot execute "/etc/passwd": permission denied']),
     ],
 )  # fmt: skip
-async def test_it_ends_as_the_program_does(
-    box: RuntimeHost, words: tuple[str, ...], code: int, said: list[str]
+async def test_init_exits_with_the_programs_status(
+    box: RuntimeHost, words: tuple[str, ...], code: int, output: list[str]
 ) -> None:
-    assert await box.run("box", *words, init=True) == (code, said)
+    assert await box.run("box", *words, init=True) == (code, output)
 
 
-async def test_what_the_program_is_given_is_what_it_would_have_without(box: RuntimeHost) -> None:
+async def test_the_program_starts_the_same_with_and_without_init(box: RuntimeHost) -> None:
     status = "grep -E '^(Sig(Blk|Ign|Cgt)|Cap|NoNew|Seccomp:)' /proc/self/status"
     words = ("sh", "-c", f"id -u; id -g; pwd; echo $A; {status}; ls /proc/self/fd")
     settings = {"user": "7:8", "dir": "/tmp", "env": ["A=b"]}

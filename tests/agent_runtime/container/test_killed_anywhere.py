@@ -197,13 +197,13 @@ async def killed_at_any_step(
 
 
 @pytest.mark.long
-async def test_a_daemon_killed_at_any_step_leaves_what_runs_or_nothing(host: RuntimeHost) -> None:
+async def test_a_daemon_killed_at_any_step_leaves_a_running_container_or_nothing(host: RuntimeHost) -> None:
     seen = await killed_at_any_step(host, run_lifecycle, assert_nothing_is_lost)
     assert {"gone", "created", "running"} <= seen
 
 
 @pytest.mark.long
-async def test_a_daemon_killed_at_any_step_of_a_run_leaves_its_end_or_nothing(host: RuntimeHost) -> None:
+async def test_a_daemon_killed_at_any_step_of_a_run_leaves_an_exit_status_or_nothing(host: RuntimeHost) -> None:
     seen = await killed_at_any_step(host, run, assert_a_run_is_not_lost)
     assert {"gone", "created", "ended"} <= seen
 
@@ -215,7 +215,7 @@ async def test_a_daemon_killed_at_any_step_of_two_runs_leaves_a_restartable_cont
 
 
 @pytest.mark.parametrize("is_restartable", [False, pytest.param(True, marks=pytest.mark.long)])
-async def test_a_spawner_killed_at_any_time_leaves_what_runs_or_nothing(
+async def test_a_spawner_killed_at_any_time_leaves_a_running_container_or_nothing(
     host: RuntimeHost, is_restartable: bool
 ) -> None:
     chance = random.Random(SEED)

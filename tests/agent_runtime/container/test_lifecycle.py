@@ -90,7 +90,7 @@ async def test_it_can_be_asked_to_stop_by_another_signal(host: RuntimeHost) -> N
     assert stopped.exit_code == 5
 
 
-async def test_stopping_takes_everything_in_the_container_along(host: RuntimeHost) -> None:
+async def test_stopping_kills_every_process_in_the_container(host: RuntimeHost) -> None:
     await host.start("family", "sh", "-c", "sleep 1000 & sleep 1000 & echo ready; wait")
     await host.follow_until("family", "ready")
     assert len(host.cgroups.processes("family")) == 3
@@ -155,7 +155,7 @@ async def test_a_program_that_cannot_be_executed_is_explained(
         pytest.param({"mounts": [types.Mount(type=types.BIND, source="x", target="/x")]}, "absolute", id="source"),
     ],
 )
-async def test_what_can_never_work_is_refused_and_nothing_is_made(
+async def test_an_invalid_config_is_refused_and_nothing_is_created(
     host: RuntimeHost, config: dict[str, object], reason: str
 ) -> None:
     with pytest.raises(InvalidArgument, match=reason):
@@ -176,7 +176,7 @@ async def test_an_id_cannot_lead_out_of_the_state_directory(host: RuntimeHost) -
             await host.create(bad, "true")
 
 
-async def test_watching_shows_what_is_there_and_then_every_change(host: RuntimeHost) -> None:
+async def test_watch_sends_the_current_state_and_then_every_change(host: RuntimeHost) -> None:
     await host.create("before", "true")
     seen: list[tuple[str, int, bool]] = []
     wanted = [
@@ -210,7 +210,7 @@ async def test_many_containers_at_once_each_keep_their_own_exit_code(host: Runti
     assert results == [(number, [str(number)]) for number in range(24)]
 
 
-async def test_the_socket_is_the_administrators_alone(host: RuntimeHost) -> None:
+async def test_only_the_administrator_can_use_the_socket(host: RuntimeHost) -> None:
     assert stat.S_IMODE(host.paths.runtime_socket.stat().st_mode) == 0o600
 
 
@@ -263,7 +263,7 @@ async def test_the_list_matches_getting_each_container(host: RuntimeHost) -> Non
     assert [(container.state, container.exit_code) for container in await listed()] == [(pb.STOPPED, 137)]
 
 
-async def test_groups_besides_the_users_own_are_had_also_by_what_is_executed(host: RuntimeHost) -> None:
+async def test_supplementary_groups_also_apply_to_execs(host: RuntimeHost) -> None:
     await host.start("box", "sh", "-c", "id -G; sleep 1000", user="7:8", groups=["44", "8", "45"])
     assert await host.follow_until("box", "8 44 45") == ["8 44 45"]
     start = pb.ExecInput(start=pb.ExecConfig(container="box", args=["id", "-G"]))
@@ -282,7 +282,7 @@ async def test_the_oom_score_is_adjusted(host: RuntimeHost, score: int) -> None:
     assert (code, lines) == (0, [str(score or own)])
 
 
-async def test_what_is_executed_has_the_containers_oom_score(host: RuntimeHost) -> None:
+async def test_an_exec_has_the_containers_oom_score(host: RuntimeHost) -> None:
     await host.start("box", "sleep", "1000", oom_score_adj=700, user="7")
     words = ["cat", "/proc/self/oom_score_adj"]
     start = pb.ExecInput(start=pb.ExecConfig(container="box", args=words))

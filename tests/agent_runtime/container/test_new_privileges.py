@@ -38,7 +38,7 @@ async def test_a_user_becomes_root_only_where_it_is_allowed(
         assert "must be suid" in lines[-1]
 
 
-async def test_a_program_that_joins_may_do_the_same(shared_host: RuntimeHost, mounts: list[types.Mount]) -> None:
+async def test_an_exec_follows_the_same_rule(shared_host: RuntimeHost, mounts: list[types.Mount]) -> None:
     await shared_host.start("box", "sleep", "1000", mounts=mounts, user="web", new_privileges=True)
     code, out, _ = await shared_host.command("exec", "box", "/v/busybox", "su", "-c", "id -u")
     assert (code, out) == (0, b"0\n")

@@ -42,8 +42,8 @@ async def test_a_kill_is_reported_while_the_container_runs_and_not_again_at_its_
     await box.follow_until("box", "up")
     await box.kill("box", "USR1")
     assert await asyncio.to_thread(Path(f"/proc/{started.pid}/root/told").read_text) == "killed\n"
-    *_, told = await box.hear(since, "oom")
-    assert told.attributes["oomKills"] == "1"
+    *_, oom_event = await box.hear(since, "oom")
+    assert oom_event.attributes["oomKills"] == "1"
     running = await box.get("box")
     assert (running.state, running.oom_killed) == (pb.CONTAINER_RUNNING, True)
     await box.kill("box")
@@ -92,7 +92,7 @@ async def test_a_kill_without_a_daemon_is_reported_only_by_the_next_one(host: Ru
     assert [event.action for event in await host.hear(1.0, "die")] == ["kill", "die"]
 
 
-async def test_containers_that_have_used_up_inotify_keep_no_daemon_from_starting(
+async def test_exhausted_inotify_limits_do_not_prevent_the_daemon_from_starting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse() -> Inotify:

@@ -50,7 +50,7 @@ for attempt in (
 
 
 @dataclass(frozen=True)
-class Theft:
+class ExecutableOverwriteSetup:
     """A daemon run by a Python of its own, so that no other process keeps that file from being written."""
 
     host: RuntimeHost
@@ -67,17 +67,17 @@ class Theft:
 
 
 @pytest.fixture
-async def theft(layer: Path, tmp_path: Path) -> AsyncIterator[Theft]:
+async def theft(layer: Path, tmp_path: Path) -> AsyncIterator[ExecutableOverwriteSetup]:
     program = tmp_path / "venv/bin/python"
     program.parent.mkdir(parents=True)
     shutil.copy2(os.path.realpath(sys.executable), program)
     shutil.copy2(Path(sys.prefix) / "pyvenv.cfg", tmp_path / "venv")
     (tmp_path / "venv/lib").symlink_to(Path(sys.prefix) / "lib")
     async with runtime_host(layer, python=program) as host:
-        yield Theft(host, program)
+        yield ExecutableOverwriteSetup(host, program)
 
 
-async def test_a_container_cannot_change_the_file(theft: Theft) -> None:
+async def test_a_container_cannot_change_the_file(theft: ExecutableOverwriteSetup) -> None:
     before, facts = theft.program.read_bytes(), theft.program.stat()
     await theft.start("thief", _CHANGE)
     assert (await theft.host.wait("thief")).exit_code == 0
@@ -87,7 +87,7 @@ async def test_a_container_cannot_change_the_file(theft: Theft) -> None:
     assert (after.st_mode, after.st_uid, after.st_mtime) == (facts.st_mode, facts.st_uid, facts.st_mtime)
 
 
-async def test_not_even_when_no_process_executes_the_file_any_more(theft: Theft) -> None:
+async def test_not_even_when_no_process_executes_the_file_any_more(theft: ExecutableOverwriteSetup) -> None:
     before = theft.program.read_bytes()
     await theft.start("thief", _HOLD_AND_WRITE)
     await theft.host.follow_until("thief", "holding")
@@ -107,7 +107,7 @@ async def test_not_even_when_no_process_executes_the_file_any_more(theft: Theft)
     assert (await theft.host.get("thief")).state == pb.CONTAINER_RUNNING
 
 
-async def test_a_joining_process_has_no_other_one(theft: Theft) -> None:
+async def test_a_joining_process_has_no_other_one(theft: ExecutableOverwriteSetup) -> None:
     await theft.host.start("box", "sleep", "1000")
     spawner = theft.host.spawner_pid()
     assert os.path.samefile(f"/proc/{spawner}/exe", theft.program)

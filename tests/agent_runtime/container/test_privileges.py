@@ -66,7 +66,7 @@ async def test_devices_are_there_with_the_rights_that_were_asked_for(shared_host
      r'could not select device driver "acme" with capabilities: \[\[gpu\]\]'),
     (types.Confinement(pid_namespace="container:gone"), "cannot join PID namespace of a non running container"),
 ])  # fmt: skip
-async def test_what_the_node_lacks_is_named(shared_host: RuntimeHost, wanted: types.Confinement, words: str):
+async def test_the_error_names_what_the_node_lacks(shared_host: RuntimeHost, wanted: types.Confinement, words: str):
     with pytest.raises(FailedPrecondition, match=words):
         await shared_host.start("box", "true", confinement=wanted)
 
@@ -156,7 +156,7 @@ async def test_paths_names_and_mounts_are_as_they_were_asked_for(shared_host: Ru
 
 
 @pytest.mark.long
-async def test_a_tuning_is_in_force_and_an_update_outlives_the_daemon(shared_host: RuntimeHost):
+async def test_resource_tuning_applies_and_an_update_outlives_the_daemon(shared_host: RuntimeHost):
     script = "grep Cpus_allowed_list /proc/self/status | cut -f 2"
     tuning = types.Tuning(cpuset_cpus="0", cgroup_parent="mine", cpu_shares=512)
     assert await shared_host.shell(script, tuning=tuning) == (0, ["0"])
@@ -208,7 +208,7 @@ async def test_block_io_and_real_time_are_set_where_the_kernel_has_them(shared_h
 
 
 @pytest.mark.long
-async def test_mounts_below_a_directory_come_and_go_as_its_options_say(layer: Path, tmp_path: Path):
+async def test_submounts_follow_the_bind_options(layer: Path, tmp_path: Path):
     for name in ("shared/inner", "shared/made", "private"):
         (tmp_path / name).mkdir(parents=True)
     shared = tmp_path / "shared"

@@ -32,7 +32,7 @@ def test_every_image_has_a_signal_to_stop_with(of_the_image: str | None, number:
     assert record.stop_signal == number
 
 
-def test_no_entrypoint_does_without_the_images_entrypoint_and_command() -> None:
+def test_clearing_the_entrypoint_drops_the_images_entrypoint_and_command() -> None:
     image = Created(1.0, "sha256:x", (), {"Entrypoint": ["/enter"], "Cmd": ["serve"]})
     for args, command in ((["ls"], ["ls"]), ([], [])):
         record = ContainerRecord("c", pb.ContainerConfig(args=args, no_entrypoint=True), image)

@@ -5,7 +5,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.container.prepare import host_resolv_conf
 
 
-def test_where_systemd_resolved_answers_containers_ask_the_servers_that_it_asks(tmp_path: Path) -> None:
+def test_containers_use_the_upstream_servers_of_systemd_resolved(tmp_path: Path) -> None:
     """Else a container on such a machine, as every Ubuntu is, finds no name at all."""
     etc, resolved = tmp_path / "etc", tmp_path / "resolved"
     etc.write_text("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n")

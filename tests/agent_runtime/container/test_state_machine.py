@@ -102,13 +102,13 @@ def test_a_failed_start_emits_die_and_its_exit_only_releases_it() -> None:
 @pytest.mark.parametrize(
     "fact", [EXITED, Paused(), Unpaused(), EXAMPLES[LimitsUpdated]], ids=lambda fact: type(fact).__name__
 )
-def test_what_comes_after_the_end_changes_nothing(phase: Phase, fact: StateChange) -> None:
+def test_changes_after_the_exit_are_ignored(phase: Phase, fact: StateChange) -> None:
     record, move = apply_change(IN_PHASE[phase], fact)
     assert record is IN_PHASE[phase]
     assert isinstance(move, Ignored)
 
 
-def test_a_container_that_may_run_again_keeps_what_it_is_and_forgets_how_it_ran() -> None:
+def test_a_restartable_container_keeps_its_config_and_resets_its_run_state() -> None:
     stopped = after(EXAMPLES[LimitsUpdated], STARTED, OomKilled(1), EXITED, ENDED)
     renewed, _ = apply_change(stopped, ResetForRestart(NEW.config, None))
     assert renewed == after(EXAMPLES[LimitsUpdated])
@@ -126,7 +126,7 @@ def test_every_transition_leads_to_its_declared_phase(phase: Phase, kind: type[S
 
 
 @pytest.mark.parametrize(
-    ("wish", "answers"),
+    ("requested", "answers"),
     [
         (Request.START, "LAUNCH NOTHING NOTHING NOTHING -"),
         (Request.STOP, "NOTHING END END END NOTHING"),
@@ -141,15 +141,15 @@ def test_every_transition_leads_to_its_declared_phase(phase: Phase, kind: type[S
         (Request.REMOVE_BY_FORCE, "ACT KILL KILL KILL ACT"),
     ],
 )
-def test_the_action_for_each_request(wish: Request, answers: str) -> None:
+def test_the_action_for_each_request(requested: Request, answers: str) -> None:
     phases = (Phase.CREATED, Phase.RUNNING, Phase.PAUSED, Phase.ENDING, Phase.STOPPED)
-    assert [answer(IN_PHASE[phase], wish) for phase in phases] == answers.split()
-    assert answer(IN_PHASE[Phase.GONE_EARLY], wish) == answers.split()[0]
+    assert [answer(IN_PHASE[phase], requested) for phase in phases] == answers.split()
+    assert answer(IN_PHASE[Phase.GONE_EARLY], requested) == answers.split()[0]
 
 
-def answer(record: ContainerRecord, wish: Request) -> str:
+def answer(record: ContainerRecord, requested: Request) -> str:
     try:
-        return action_for(record, wish).name
+        return action_for(record, requested).name
     except FailedPrecondition:
         return "-"
 

@@ -23,18 +23,18 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 kernel = pytest.mark.kernel
 
 # Prints before and after it receives SIGUSR1, then exits with a distinctive code.
-PATIENT = "trap 'echo after; exit 7' USR1; echo before; while :; do sleep 1000 & wait; done"
+EXIT_ON_SIGUSR1 = "trap 'echo after; exit 7' USR1; echo before; while :; do sleep 1000 & wait; done"
 
 
 async def begin(host: RuntimeHost, name: str = "patient") -> int:
-    running = await host.start(name, "sh", "-c", PATIENT)
+    running = await host.start(name, "sh", "-c", EXIT_ON_SIGUSR1)
     await host.follow_until(name, "before")
     return running.pid
 
 
 @kernel
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["SIGTERM", "SIGKILL"])
-async def test_a_new_daemon_adopts_what_runs(host: RuntimeHost, number: signal.Signals) -> None:
+async def test_a_new_daemon_adopts_running_containers(host: RuntimeHost, number: signal.Signals) -> None:
     pid = await begin(host)
     spawner = host.spawner_pid()
     await host.kill_daemon(number)
@@ -62,7 +62,9 @@ async def test_an_exit_without_a_daemon_keeps_its_exit_code_and_last_output(host
 
 @kernel
 @pytest.mark.parametrize("environment", [{}, {runtime_process.OLD_KERNEL: "yes"}], ids=["this kernel", "Linux 6.1"])
-async def test_what_outlives_its_spawner_keeps_its_exit_code(host: RuntimeHost, environment: dict[str, str]) -> None:
+async def test_a_container_that_outlives_its_spawner_keeps_its_exit_code(
+    host: RuntimeHost, environment: dict[str, str]
+) -> None:
     await host.kill_daemon()
     host.environment = environment
     await host.start_daemon()
@@ -101,7 +103,7 @@ async def test_daemon_and_spawner_killed_together(host: RuntimeHost) -> None:
 
 
 @kernel
-async def test_a_talkative_container_is_neither_killed_nor_stopped_by_the_loss_of_both(host: RuntimeHost) -> None:
+async def test_a_container_that_writes_output_survives_the_loss_of_daemon_and_spawner(host: RuntimeHost) -> None:
     script = "i=0; while [ $i -lt 20000 ]; do echo line-$i; i=$((i+1)); done; echo done; sleep 1000"
     await host.start("talk", "sh", "-c", script)
     await host.follow_until("talk", "line-100")
@@ -176,7 +178,7 @@ DEEPER_THAN_ANY_STACK = "i=0; while [ $i -lt 1200 ]; do mkdir d && cd d || exit 
 
 
 @kernel
-async def test_no_container_can_leave_what_keeps_the_node_from_serving(host: RuntimeHost) -> None:
+async def test_files_left_by_a_container_cannot_stop_the_node_from_serving(host: RuntimeHost) -> None:
     """One that anybody may run, and one that may nearly everything."""
     own_cgroup = "mkdir /m && mount -t cgroup -o memory none /m || mount -t cgroup2 none /m; mkdir /m/below"
     for name, script, rights in [("deep", DEEPER_THAN_ANY_STACK, []), ("nested", own_cgroup, ["ALL"])]:
@@ -191,7 +193,7 @@ async def test_no_container_can_leave_what_keeps_the_node_from_serving(host: Run
 
 
 @kernel
-async def test_a_spawner_that_may_open_no_more_refuses_containers_and_keeps_those_it_has(host: RuntimeHost) -> None:
+async def test_a_spawner_out_of_descriptors_refuses_new_containers_and_keeps_existing_ones(host: RuntimeHost) -> None:
     await begin(host)
     spawner = host.spawner_pid()
     assert spawner is not None
@@ -222,7 +224,7 @@ def test_a_container_on_a_full_disk_is_refused_with_the_reason_and_leaves_nothin
 
 
 @kernel
-async def test_what_cannot_be_erased_keeps_no_daemon_from_serving(host: RuntimeHost) -> None:
+async def test_undeletable_files_do_not_stop_the_daemon_from_serving(host: RuntimeHost) -> None:
     """A file that a container has made unchangeable in its volume, and a cgroup that the kernel does not let go."""
     await host.kill_daemon()
     file = host.paths.runtime / "containers/.dead-x/file"
@@ -301,20 +303,22 @@ def stored(
     [
         pytest.param(stored(cloned=False), False, False, RecoveredState.SETTLED, id="never cloned"),
         pytest.param(
-            stored(outcome=ContainerOutcome(0, 0.0)), False, False, RecoveredState.SETTLED, id="ended and said so"
+            stored(outcome=ContainerOutcome(0, 0.0)), False, False, RecoveredState.SETTLED, id="exit was recorded"
         ),
         pytest.param(stored(exited=True), False, True, RecoveredState.ENDED, id="the spawner wrote its end"),
         pytest.param(stored(), True, True, RecoveredState.RUNNING, id="runs under its spawner"),
         pytest.param(stored(), True, False, RecoveredState.RUNNING, id="runs without its spawner"),
-        pytest.param(stored(), False, True, RecoveredState.RUNNING, id="its exit is about to be told"),
-        pytest.param(stored(), False, False, RecoveredState.LOST, id="gone without a word"),
+        pytest.param(stored(), False, True, RecoveredState.RUNNING, id="its exit is about to be reported"),
+        pytest.param(stored(), False, False, RecoveredState.LOST, id="gone without an exit status"),
         pytest.param(stored(machine="before"), True, True, RecoveredState.LOST, id="a pid of another boot"),
         pytest.param(
             stored(machine="before", exited=True), False, False, RecoveredState.ENDED, id="ended before the reboot"
         ),
     ],
 )
-def test_what_became_of_a_container(container: StoredContainer, alive: bool, owned: bool, fate: RecoveredState) -> None:
+def test_the_recovered_state_of_a_container(
+    container: StoredContainer, alive: bool, owned: bool, fate: RecoveredState
+) -> None:
     assert classify(container, alive=alive, owned=owned, machine="now")[0] is fate
 
 

@@ -68,7 +68,7 @@ async def test_a_pause_outlives_the_daemon(host: RuntimeHost) -> None:
     assert (await host.follow_until("box", "heard"))[-1] == "heard"
 
 
-async def test_what_is_paused_can_be_stopped_killed_and_removed(host: RuntimeHost) -> None:
+async def test_a_paused_container_can_be_stopped_killed_and_removed(host: RuntimeHost) -> None:
     for name in ("stopped", "killed", "removed"):
         await host.start(name, "sh", "-c", "trap 'exit 7' TERM; echo up; while :; do sleep 0.05; done")
         await host.follow_until(name, "up")
@@ -110,7 +110,7 @@ async def test_a_running_container_gets_other_limits(host: RuntimeHost) -> None:
     assert (usage.memory_limit, usage.pids_limit) == (0, 0)
 
 
-async def test_other_limits_hold_for_a_container_that_starts_later_and_after_the_daemon(host: RuntimeHost) -> None:
+async def test_updated_limits_apply_to_a_later_start_and_survive_the_daemon(host: RuntimeHost) -> None:
     config = {"limits": types.Resources(memory_bytes=64 * MIB)}
     await host.create("box", "sleep", "1000", **config)
     await update(host, "box", memory_bytes=48 * MIB, pids=7)

@@ -38,7 +38,7 @@ async def test_what_one_container_writes_another_reads_until_the_volume_is_remov
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="kept"))
 
 
-async def test_a_new_volume_has_what_the_image_has_there_with_its_owners(host: RuntimeHost) -> None:
+async def test_a_new_volume_is_populated_from_the_image_with_its_owners(host: RuntimeHost) -> None:
     inside = await host.shell("stat -c '%n %a %u' /etc /etc/passwd; ls -A /etc | sort")
     copied = await host.shell(
         "cd /; stat -c '%n %a %u' /etc /etc/passwd; ls -A /etc | sort", mounts=[volume("etc", "/etc")]
@@ -49,7 +49,7 @@ async def test_a_new_volume_has_what_the_image_has_there_with_its_owners(host: R
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="etc"))
 
 
-async def test_a_volume_that_is_empty_yet_begins_with_what_the_next_image_has_there(host: RuntimeHost) -> None:
+async def test_a_still_empty_volume_is_populated_from_the_next_image(host: RuntimeHost) -> None:
     script = (
         "ls -A /data; echo waits; until test -e /data/passwd; do sleep 0.05; done; stat -c %a /data; exec sleep 1000"
     )
@@ -70,7 +70,7 @@ async def test_containers_that_start_together_share_one_volume(host: RuntimeHost
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="together"))
 
 
-async def test_a_file_can_be_mounted_where_an_images_link_leads_to_nothing(layer: Path, tmp_path: Path) -> None:
+async def test_a_file_can_be_mounted_on_a_dangling_link_of_the_image(layer: Path, tmp_path: Path) -> None:
     image, zone = tmp_path / "image", tmp_path / "zone"
     shutil.copytree(layer, image, symlinks=True)
     (image / "etc/localtime").symlink_to("/usr/share/zoneinfo/Etc/UTC")
@@ -80,7 +80,7 @@ async def test_a_file_can_be_mounted_where_an_images_link_leads_to_nothing(layer
         assert await own.shell("cat /etc/localtime", mounts=[mount]) == (0, ["zone"])
 
 
-async def test_a_volume_without_a_name_goes_with_its_container(host: RuntimeHost) -> None:
+async def test_an_anonymous_volume_is_removed_with_its_container(host: RuntimeHost) -> None:
     before = await names(host)
     assert await host.shell("touch /a/x /b/y; ls /a /b", mounts=[volume("", "/a"), volume("", "/b")]) == (
         0,
@@ -90,7 +90,7 @@ async def test_a_volume_without_a_name_goes_with_its_container(host: RuntimeHost
     assert not any(host.paths.containers.glob("[!.]*/volumes"))
 
 
-async def test_what_the_image_declares_is_a_volume_also_of_a_read_only_container(host: RuntimeHost) -> None:
+async def test_a_read_only_container_gets_the_images_declared_volumes(host: RuntimeHost) -> None:
     (_, etc) = await host.shell("stat -c '%a %u' /etc; ls /etc | wc -l")
     script = "echo kept > /data/x; cat /data/x; stat -c '%a %u' /etc; ls /etc | wc -l; touch /x || echo refused"
     await host.start("db", "sh", "-c", f"{script}; exec sleep 1000", image="database", read_only=True)
@@ -108,13 +108,13 @@ async def test_what_the_image_declares_is_a_volume_also_of_a_read_only_container
     assert not Path(data.directory).exists()
 
 
-async def test_what_is_mounted_there_takes_the_place_of_a_declared_volume(host: RuntimeHost) -> None:
+async def test_a_mount_overrides_a_declared_volume(host: RuntimeHost) -> None:
     assert await host.shell("echo mine > /data/x", mounts=[volume("mine")], image="database") == (0, [])
     assert await host.shell("cat /data/x", mounts=[volume("mine")]) == (0, ["mine"])
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="mine"))
 
 
-async def test_a_volume_that_a_container_has_is_not_removed(host: RuntimeHost) -> None:
+async def test_a_volume_in_use_is_not_removed(host: RuntimeHost) -> None:
     await host.create("holder", "true", mounts=[volume("held")])
     with pytest.raises(FailedPrecondition, match="in use by holder"):
         await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="held"))

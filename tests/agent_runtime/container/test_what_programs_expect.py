@@ -36,7 +36,7 @@ async def test_programs_of_32_bits_run(shared_host: RuntimeHost, tmp_path: Path)
     assert await shared_host.run("old", "/hello", mounts=mounts) == (0, ["32 bits run"])
 
 
-async def test_mounts_and_groups_are_where_programs_look(shared_host: RuntimeHost) -> None:
+async def test_mounts_and_groups_are_at_their_standard_paths(shared_host: RuntimeHost) -> None:
     _, lines = await shared_host.shell("readlink /etc/mtab; grep Groups: /proc/self/status", user="7:8", groups=["9"])
     assert [line.split() for line in lines] == [["/proc/mounts"], ["Groups:", "8", "9"]]
 

@@ -92,9 +92,9 @@ CONFIG = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("said", "comes_to"), CONFIG)
-def test_each_config_field_takes_effect(said: Any, comes_to: Any) -> None:
-    assert said() == comes_to
+@pytest.mark.parametrize(("get_value", "expected"), CONFIG)
+def test_each_config_field_takes_effect(get_value: Any, expected: Any) -> None:
+    assert get_value() == expected
 
 
 REFUSED = [
@@ -156,7 +156,7 @@ def device(name: str, major: int, minor: int) -> Member:
 
 LONG = "d" * 120 + "/" + "f" * 120
 NOTE = {"SCHILY.xattr.user.n": "v"}
-HOME = [folder("tmp", 0o1777), folder("home"), folder("home/app", 0o750, owner=(1000, 1000), moment=1e9)]
+HOME = [folder("tmp", 0o1777), folder("home"), folder("home/app", 0o750, owner=(1000, 1000), mtime=1e9)]
 LAYERS: list[Any] = [
     pytest.param(
         [layer_tar(*HOME), layer_tar(entry("tmp/foo"), entry("home/app/x"))],
@@ -245,7 +245,7 @@ LAYERS: list[Any] = [
         [layer_tar(entry("s", mode=0o4755, owner=(10, 20)))], {"s": "-rwsr-xr-x 10:20 ''"}, id="owners and modes"
     ),
     pytest.param(
-        [layer_tar(entry("a", moment=-5), entry("b", headers={"mtime": "1700000000.123456789"}))],
+        [layer_tar(entry("a", mtime=-5), entry("b", headers={"mtime": "1700000000.123456789"}))],
         {"a": "-rw-r--r-- 0:0 '' @-5", "b": "-rw-r--r-- 0:0 '' @1700000000.123456789"},
         id="times",
     ),
@@ -309,7 +309,9 @@ def describe(path: Path, wanted: str) -> str | None:
 
 @pytest.mark.kernel
 @pytest.mark.parametrize(("tars", "expected"), LAYERS)
-def test_what_layers_come_to_in_a_container(tmp_path: Path, tars: list[bytes], expected: dict[str, str | None]) -> None:
+def test_layers_produce_the_expected_files_in_a_container(
+    tmp_path: Path, tars: list[bytes], expected: dict[str, str | None]
+) -> None:
     store, blob = LayerStore(tmp_path / "layers"), tmp_path / "blob"
     chains = chain_ids([digest_of(tar) for tar in tars])
     for position, tar in enumerate(tars):
@@ -337,13 +339,13 @@ BAD_LAYERS = [
 
 
 @pytest.mark.parametrize(("tar", "words"), BAD_LAYERS)
-def test_what_no_layer_may_have_is_refused(tmp_path: Path, tar: bytes, words: str) -> None:
+def test_forbidden_layer_entries_are_refused(tmp_path: Path, tar: bytes, words: str) -> None:
     (tmp_path / "blob").write_bytes(tar)
     with pytest.raises(BadLayer, match=words):
         LayerStore(tmp_path / "layers").unpack(tmp_path / "blob", digest_of(tar), digest_of(tar))
 
 
-def test_the_root_directory_looks_as_in_the_layer_below(tmp_path: Path) -> None:
+def test_the_root_directory_inherits_from_the_layer_below(tmp_path: Path) -> None:
     tars = layer_tar(folder(".", 0o711, owner=(5, 6))), layer_tar(entry("a"))
     store, chains = LayerStore(tmp_path / "layers"), chain_ids(list(map(digest_of, tars)))
     for position, tar in enumerate(tars):

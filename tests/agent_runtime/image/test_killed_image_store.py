@@ -110,7 +110,7 @@ async def test_a_killed_load_leaves_nothing_that_counts_as_complete(tmp_path: Pa
     assert found == sorted(found)
 
 
-async def test_a_killed_removal_has_happened_or_has_not(tmp_path: Path) -> None:
+async def test_a_killed_removal_is_atomic(tmp_path: Path) -> None:
     archive = tmp_path / "image.tar"
     archive.write_bytes(oci_layout(("web:1", MADE)))
 
@@ -133,7 +133,7 @@ async def test_a_killed_garbage_collection_removes_an_image_completely_or_not_at
 
 @pytest.mark.long
 @pytest.mark.parametrize("operation", ["push", "save"])
-async def test_killed_while_it_hands_an_image_over_it_keeps_it_and_gives_no_half(
+async def test_a_kill_during_a_push_or_save_keeps_the_image_and_leaves_no_partial_copy(
     tmp_path: Path, operation: str
 ) -> None:
     with docker_registry() as registry:

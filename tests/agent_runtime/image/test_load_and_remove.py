@@ -78,7 +78,7 @@ async def test_an_oci_layout_brings_its_images_by_name(store: ImageStore, tmp_pa
     assert on_disk(tmp_path) == (4, 3), "the common layer is there once"
 
 
-async def test_what_docker_saves_is_loaded(store: ImageStore) -> None:
+async def test_a_docker_save_archive_is_loaded(store: ImageStore) -> None:
     tars = (COMMON, layer_tar(entry("two", b"two")))
 
     (image,) = await store.load(chunks(docker_save("web:1", TWO, tars)))
@@ -204,7 +204,7 @@ async def test_an_archive_may_not_point_at_other_files_of_the_machine(store: Ima
             await store.load(chunks(archive))
 
 
-async def test_removing_takes_what_no_other_image_needs(store: ImageStore, tmp_path: Path) -> None:
+async def test_removal_deletes_layers_that_no_other_image_needs(store: ImageStore, tmp_path: Path) -> None:
     await load(store, ("one:1", ONE), ("two:1", TWO))
 
     assert await store.remove("one:1", force=False, in_use=unused) == (["docker.io/library/one:1"], [ONE.id])
@@ -226,7 +226,7 @@ async def test_one_of_several_names_is_untagged_only(store: ImageStore) -> None:
     assert (await store.resolve(ONE.id)).references == ("docker.io/library/one:1",)
 
 
-async def test_what_a_service_has_pulled_is_removed_by_the_name_that_is_listed(store: ImageStore) -> None:
+async def test_an_image_pulled_for_a_service_is_removed_by_its_listed_name(store: ImageStore) -> None:
     first, second = f"one:1@{'sha256:' + 'a' * 64}", f"one:1@{'sha256:' + 'b' * 64}"
     await load(store, (first, ONE), ("two:1", TWO))
 
@@ -310,7 +310,7 @@ async def test_removing_during_a_pull_leaves_the_layers_it_shares(store: ImageSt
     assert on_disk(tmp_path) == (2, 2), "what the pull kept from being collected is collected when it ends"
 
 
-async def test_a_removal_whose_caller_has_gone_still_keeps_others_from_taking_up_what_it_deletes(
+async def test_a_cancelled_removal_still_blocks_reuse_of_the_layers_it_deletes(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await load(store, ("one:1", ONE))

@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.image.manifest import choose_platform, digest_of, thi
         pytest.param("aarch64", ["arm/v7", "arm64/v9", "arm64/v8"], "arm64/v8", id="64-bit ARM"),
         pytest.param("armv7l", ["arm/v5", "arm/v6", "arm/v7", "arm64/v8"], "arm/v7", id="the best of 32-bit ARM"),
         pytest.param("armv7l", ["arm/v5", "arm/v6"], "arm/v6", id="the next best of 32-bit ARM"),
-        pytest.param("riscv64", ["amd64", "riscv64/rva22"], "riscv64/rva22", id="a variant nobody knows"),
+        pytest.param("riscv64", ["amd64", "riscv64/rva22"], "riscv64/rva22", id="an unknown variant"),
     ],
 )
 def test_the_variant_is_one_that_the_machine_runs(

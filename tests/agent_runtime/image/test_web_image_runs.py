@@ -54,7 +54,7 @@ async def fetch(pid: int, path: str) -> bytes:
 
 
 @pytest.mark.parametrize("version", ["", "1; rm -rf /", "$(id)", "a b"])
-def test_a_version_that_is_none_is_refused(version: str) -> None:
+def test_an_invalid_version_is_refused(version: str) -> None:
     with pytest.raises(ValueError, match="is no version"):
         lab_images.web_image(version)
 

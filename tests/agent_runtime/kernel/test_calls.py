@@ -66,7 +66,7 @@ def test_an_expected_failure_is_a_result(tmp_path: Path, native: bool) -> None:
 
 
 @EITHER
-def test_what_does_not_fit_on_the_disk_is_a_failure(native: bool) -> None:
+def test_a_write_to_a_full_disk_is_a_failure(native: bool) -> None:
     together = SyscallBatch()
     together.write_file(n.AT_FDCWD, b"/dev/full", b"x")
     with pytest.raises(OSError, match="write") as raised:

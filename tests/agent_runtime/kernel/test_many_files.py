@@ -31,6 +31,6 @@ def test_a_missing_file_is_none_and_the_others_are_read(tmp_path: Path, native: 
 
 
 @EITHER
-def test_what_is_there_but_cannot_be_read_is_an_error_that_names_it(tmp_path: Path, native: bool) -> None:
+def test_an_unreadable_file_is_an_error_that_names_it(tmp_path: Path, native: bool) -> None:
     with pytest.raises(IsADirectoryError, match=str(tmp_path)):
         read_files([str(tmp_path)], native=native)

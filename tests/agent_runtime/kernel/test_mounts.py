@@ -51,7 +51,7 @@ def test_layers_are_stacked_and_nothing_is_mounted_on_the_machine(folders: Path,
 
 
 @either_way
-def test_an_overlay_does_not_wait_for_the_disk_and_can_be_mounted_again(folders: Path, make: Overlay) -> None:
+def test_an_overlay_is_volatile_and_can_be_mounted_again(folders: Path, make: Overlay) -> None:
     for _ in range(2):
         root = make([folders / "low"], folders / "upper", folders / "work", folders / "point")
         os.close(root)

@@ -32,7 +32,7 @@ def test_wait_statuses_become_exit_codes(status: int, code: int) -> None:
     assert exit_code(status) == code
 
 
-def test_a_process_is_its_pid_and_its_start() -> None:
+def test_a_process_is_identified_by_pid_and_start_time() -> None:
     child = started("input()")
     ticks = start_ticks(child.pid)
     assert ticks
@@ -47,7 +47,7 @@ def test_a_process_is_its_pid_and_its_start() -> None:
     assert start_ticks(child.pid) is None
 
 
-def test_a_pid_that_a_thread_has_by_now_is_no_process() -> None:
+def test_a_pid_reused_by_a_thread_is_not_a_process() -> None:
     has_ended = threading.Event()
     thread = threading.Thread(target=has_ended.wait)
     thread.start()
@@ -80,7 +80,7 @@ def test_the_machine_is_the_same_until_it_reboots() -> None:
 
 @pytest.mark.parametrize("version", [kernel_version(), (6, 1)], ids=str)
 @pytest.mark.parametrize(("ending", "code"), [("raise SystemExit(7)", 7), ("import os; os.kill(os.getpid(), 9)", 137)])
-async def test_the_end_of_somebody_elses_child_is_learned_once_it_is_reaped(
+async def test_the_exit_of_a_foreign_child_is_detected_once_it_is_reaped(
     ending: str, code: int, version: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(process, "kernel_version", lambda: version)

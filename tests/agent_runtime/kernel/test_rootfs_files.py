@@ -35,7 +35,7 @@ def test_a_file_is_read(root: int, tmp_path: Path) -> None:
     assert read_file(root, "/etc/passwd") == "root:x:0:0:::\n"
 
 
-def test_what_is_no_regular_file_is_never_opened(root: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_regular_file_is_never_opened(root: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An image may have a device there, and to open some devices is to use them."""
     os.mkfifo(tmp_path / "rootfs/etc/passwd")
     asked, real = [], rootfs_files.openat2

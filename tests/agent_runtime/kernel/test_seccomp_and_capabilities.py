@@ -33,7 +33,7 @@ DANGEROUS = {
 }
 
 
-def test_by_default_nothing_dangerous_is_open() -> None:
+def test_by_default_no_dangerous_call_is_allowed() -> None:
     opened = profile(capabilities.DEFAULT, "x86_64")
     assert not DANGEROUS & set(opened.allow)
     assert "clone3" in opened.not_implemented
@@ -41,7 +41,7 @@ def test_by_default_nothing_dangerous_is_open() -> None:
     assert (clone.mask, clone.value) == (CLONE_NAMESPACES, 0)
 
 
-def test_no_call_is_both_open_and_conditional() -> None:
+def test_no_call_is_both_allowed_and_conditional() -> None:
     opened = profile(capabilities.DEFAULT, "x86_64")
     assert not {rule.call for rule in opened.rules} & set(opened.allow)
 
@@ -60,7 +60,7 @@ def test_sockets_of_risky_families_stay_closed(family: int) -> None:
         ("CAP_SYSLOG", "syslog"),
     ],
 )
-def test_a_capability_opens_what_it_is_good_for(capability: str, call: str) -> None:
+def test_a_capability_allows_its_system_calls(capability: str, call: str) -> None:
     assert call not in profile(capabilities.DEFAULT, "x86_64").allow
     assert call in profile(capabilities.DEFAULT | {capability}, "x86_64").allow
 

@@ -18,7 +18,7 @@ def systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeSys
         yield running
 
 
-def test_a_scope_begins_around_processes_with_its_properties(systemd: FakeSystemd) -> None:
+def test_a_scope_starts_with_its_processes_and_properties(systemd: FakeSystemd) -> None:
     with Manager(of_user=True) as manager:
         manager.start_scope("a.scope", [12, 13], [("Delegate", ("b", True))])
         manager.set_properties("a.scope", [("MemoryMax", ("t", 5))])

@@ -11,7 +11,7 @@ EITHER = pytest.mark.parametrize("native", [False, True])
 
 
 @EITHER
-def test_everything_in_a_tree_is_removed_but_nothing_that_a_link_in_it_shows(tmp_path: Path, native: bool) -> None:
+def test_a_tree_is_removed_without_following_links(tmp_path: Path, native: bool) -> None:
     outside, tree = tmp_path / "outside", tmp_path / "tree"
     (outside / "kept").mkdir(parents=True)
     (tree / "upper/etc/empty").mkdir(parents=True)
@@ -42,7 +42,7 @@ def test_a_directory_of_many_files_is_emptied(tmp_path: Path, native: bool) -> N
         pytest.param("d", 5000, id="than any stack"),
     ],
 )
-def test_a_tree_is_removed_that_is_deeper(tmp_path: Path, native: bool, name: str, levels: int) -> None:
+def test_a_very_deep_tree_is_removed(tmp_path: Path, native: bool, name: str, levels: int) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     at = os.open(tree, os.O_RDONLY)
@@ -62,7 +62,9 @@ def test_a_tree_is_removed_that_is_deeper(tmp_path: Path, native: bool, name: st
     ("name", "error"),
     [pytest.param("missing", FileNotFoundError, id="nothing"), pytest.param("file", NotADirectoryError, id="a file")],
 )
-def test_what_is_no_tree_is_an_error(tmp_path: Path, native: bool, name: str, error: type[OSError]) -> None:
+def test_a_path_that_is_not_a_directory_is_an_error(
+    tmp_path: Path, native: bool, name: str, error: type[OSError]
+) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(error):
         trees.remove_tree(str(tmp_path / name), native=native)

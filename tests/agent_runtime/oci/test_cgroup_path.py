@@ -36,7 +36,7 @@ def test_a_frozen_cgroup_is_refused_and_stays(oci: OciCommand, frozen: Path) -> 
     assert "is frozen already" in oci.run("a", "/bin/true").stderr
 
 
-def test_who_shares_a_cgroup_is_warned(oci: OciCommand) -> None:
+def test_sharing_a_cgroup_gives_a_warning(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     path = f"/pyswarm-oci-test-{os.getpid()}/a"
     done = oci.run("b", "/bin/true", edit=lambda config: config["linux"].update(cgroupsPath=path))

@@ -213,7 +213,7 @@ def test_options_of_mounts(oci: OciCommand, tmp_path: Path) -> None:
     assert lines[-1] == "refused"
 
 
-def test_what_is_mounted_behind_a_link_into_nothing_is_there(oci: OciCommand, tmp_path: Path) -> None:
+def test_a_mount_on_a_dangling_link_works(oci: OciCommand, tmp_path: Path) -> None:
     rootfs, source = tmp_path / "rootfs", tmp_path / "source"
     shutil.copytree(oci.layer, rootfs, symlinks=True)
     source.write_text("zone")
@@ -308,7 +308,7 @@ def test_device_nodes_and_rules(oci: OciCommand) -> None:
 _NO_LIMIT = "9223372036854771712"
 
 
-def test_resources_are_the_cgroups(oci: OciCommand) -> None:
+def test_resources_are_written_to_the_cgroup(oci: OciCommand) -> None:
     def edit(config: Config) -> None:
         config["linux"]["resources"] |= {
             "memory": {"limit": 64 << 20, "swap": 64 << 20, "reservation": 32 << 20},
@@ -475,7 +475,7 @@ def test_a_hook_inside_has_no_more_rights_than_the_container(oci: OciCommand) ->
     assert [output[output.index(name) + 1] for name in ("CapEff:", "Seccomp:")] == ["0000000020000420", "2"]
 
 
-def test_a_failing_hook_fails_the_create_with_its_words(oci: OciCommand) -> None:
+def test_a_failing_hook_fails_the_create_with_its_output(oci: OciCommand) -> None:
     def edit(config: Config) -> None:
         config["hooks"] = {"createRuntime": [{"path": "/bin/sh", "args": ["sh", "-c", "echo sorry; exit 3"]}]}
 
@@ -522,7 +522,7 @@ def test_a_terminal_is_handed_over_with_its_size(oci: OciCommand, tmp_path: Path
     assert output.startswith(b"/dev/pts/0\r\n33 77\r\nto-console\r\n")
 
 
-def test_a_terminal_needs_somebody_to_take_it(oci: OciCommand) -> None:
+def test_a_terminal_needs_a_console_socket(oci: OciCommand) -> None:
     bundle = oci.bundle("a", "/bin/sh", edit=lambda config: config["process"].update(terminal=True))
     assert "--console-socket" in oci.attempt("create", "--bundle", str(bundle), "a").stderr
 

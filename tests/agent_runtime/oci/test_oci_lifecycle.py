@@ -41,7 +41,7 @@ def test_a_container_waits_for_its_start_and_is_deleted_when_it_has_ended(oci: O
     assert oci.attempt("state", "a").returncode == 1
 
 
-def test_paths_on_the_command_line_begin_where_it_is_called(oci: OciCommand, tmp_path: Path) -> None:
+def test_relative_paths_resolve_from_the_callers_directory(oci: OciCommand, tmp_path: Path) -> None:
     output = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     bundle = oci.bundle("a", "/bin/sleep", "1000", edit=lambda config: config["process"].update(terminal=True))
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as console:
@@ -59,7 +59,7 @@ def _wait(pidfd: int) -> None:
     os.close(pidfd)
 
 
-def test_what_a_status_does_not_allow_is_refused_with_the_reason(oci: OciCommand) -> None:
+def test_a_command_in_the_wrong_status_is_refused_with_the_reason(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     for words, reason in (
         (("start", "a"), "it is running"),
@@ -77,7 +77,7 @@ def test_what_a_status_does_not_allow_is_refused_with_the_reason(oci: OciCommand
     oci("kill", "--all", "a", "0")
 
 
-def test_a_paused_container_stands_still_and_can_be_killed(oci: OciCommand) -> None:
+def test_a_paused_container_is_frozen_and_can_be_killed(oci: OciCommand) -> None:
     oci.start("a", "/bin/sleep", "1000")
     oci("pause", "a")
     assert oci.state("a")["status"] == "paused"
@@ -193,7 +193,7 @@ def _is_left(oci: OciCommand) -> bool:
 
 
 @pytest.mark.parametrize("words", [("delete", "a"), ("delete", "--force", "a")], ids=" ".join)
-def test_what_a_killed_creator_left_can_be_deleted(oci: OciCommand, tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_leftovers_of_a_killed_create_can_be_deleted(oci: OciCommand, tmp_path: Path, words: tuple[str, ...]) -> None:
     with hanging_creator(oci, tmp_path):
         pass
     assert (oci("list", "--quiet"), _is_left(oci)) == ("", True)
@@ -203,14 +203,14 @@ def test_what_a_killed_creator_left_can_be_deleted(oci: OciCommand, tmp_path: Pa
     assert json.loads((tmp_path / "poststop").read_text())["status"] == "stopped"
 
 
-def test_what_a_killed_creator_left_gives_way_to_the_next(oci: OciCommand, tmp_path: Path) -> None:
+def test_leftovers_of_a_killed_create_do_not_block_the_next(oci: OciCommand, tmp_path: Path) -> None:
     with hanging_creator(oci, tmp_path):
         pass
     oci("run", "--bundle", str(oci.bundle("b", "/bin/true")), "a")
     assert not _is_left(oci)
 
 
-def test_a_creator_that_lives_is_left_alone(oci: OciCommand, tmp_path: Path) -> None:
+def test_a_running_create_is_left_alone(oci: OciCommand, tmp_path: Path) -> None:
     with hanging_creator(oci, tmp_path) as creator:
         assert "already exists" in oci.attempt("create", "--bundle", str(oci.bundle("b", "/bin/true")), "a").stderr
         assert "does not exist" in oci.attempt("delete", "a").stderr
@@ -219,7 +219,7 @@ def test_a_creator_that_lives_is_left_alone(oci: OciCommand, tmp_path: Path) -> 
     oci("delete", "a")
 
 
-def test_a_process_that_waits_is_no_more_when_what_its_creator_left_is_deleted(oci: OciCommand) -> None:
+def test_deleting_the_leftovers_of_a_create_kills_its_waiting_process(oci: OciCommand) -> None:
     oci.create("a", "/bin/true")
     waiting = os.pidfd_open(oci.state("a")["pid"])
     # As if it had been killed between the two.
@@ -339,7 +339,7 @@ def test_signals_reach_a_container_that_has_our_terminal(oci: OciCommand) -> Non
     assert json.loads(oci("list", "--format", "json")) == []
 
 
-def test_a_root_is_entered_without_pivot_root_where_that_cannot_be(oci: OciCommand) -> None:
+def test_a_root_is_entered_without_pivot_root_where_that_is_unavailable(oci: OciCommand) -> None:
     bundle = oci.bundle("a", "/bin/sh", "-c", "ls /; ls /../..; cut -d' ' -f5 /proc/self/mountinfo")
     seen = oci("run", "--no-pivot", "--bundle", str(bundle), "a").splitlines()
     own = sorted(path.name for path in oci.layer.iterdir())

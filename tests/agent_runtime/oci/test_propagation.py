@@ -55,7 +55,7 @@ def test_a_bind_mount_and_what_is_mounted_in_it(
 
 
 @pytest.mark.parametrize("of_root", ["rshared", "rslave", "rprivate"])
-def test_what_is_asked_for_a_mount_holds_whatever_is_asked_for_the_rootfs(
+def test_a_mounts_propagation_is_independent_of_the_rootfs_propagation(
     beside: OciCommand, source: Path, of_root: str
 ) -> None:
     def edit(config: Config) -> None:

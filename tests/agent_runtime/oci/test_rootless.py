@@ -93,13 +93,13 @@ def test_ids_that_are_not_granted_are_refused_by_newuidmap(user: OrdinaryUser, o
 
 @kernel
 @pytest.mark.parametrize(
-    ("member", "said"),
+    ("member", "message"),
     [
         ("namespaces", "linux.namespaces: an ordinary user's container needs a user namespace"),
         ("uidMappings", f"linux.uidMappings: does not map 0 to {UID}, who calls"),
     ],
 )
-def test_what_an_ordinary_user_cannot_have_is_refused(oci: OciCommand, member: str, said: str) -> None:
+def test_settings_that_need_root_are_refused(oci: OciCommand, member: str, message: str) -> None:
     def edit(config: Config) -> None:
         linux = config["linux"]
         if member == "namespaces":
@@ -108,7 +108,7 @@ def test_what_an_ordinary_user_cannot_have_is_refused(oci: OciCommand, member: s
         else:
             linux["uidMappings"] = [{"containerID": 0, "hostID": FIRST_SUBID, "size": 10}]
 
-    assert said in oci.run("a", "true", edit=edit).stderr
+    assert message in oci.run("a", "true", edit=edit).stderr
     assert oci("list", "--quiet") == ""
 
 
@@ -125,7 +125,7 @@ def test_limits_are_refused_where_no_cgroup_is_delegated(oci: OciCommand) -> Non
 
 @kernel
 @on_v2
-def test_a_delegated_subtree_limits(user: OrdinaryUser, layer: Path) -> None:
+def test_limits_apply_in_a_delegated_subtree(user: OrdinaryUser, layer: Path) -> None:
     assert _LAYOUT.unified is not None
     delegated = _LAYOUT.unified / f"pyswarm-user-{os.getpid()}"
     (delegated / "own").mkdir(parents=True)

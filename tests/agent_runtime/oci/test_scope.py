@@ -23,7 +23,7 @@ def test_a_scope_is_named_by_its_path(wanted: str, name: str, slice_name: str) -
 
 
 @pytest.mark.parametrize("wanted", ["/docker/4f", "a:b", "system:docker:4f", "system.slice:docker:", "a.slice:b:../c"])
-def test_what_is_no_scope_is_refused(wanted: str) -> None:
+def test_an_invalid_scope_path_is_refused(wanted: str) -> None:
     with pytest.raises(InvalidConfig, match=r"linux\.cgroupsPath"):
         scope_of(wanted, "c1")
 
@@ -32,7 +32,7 @@ def test_what_is_no_scope_is_refused(wanted: str) -> None:
     ("name", "folder"),
     [("system.slice", "system.slice"), ("a-b-c.slice", "a.slice/a-b.slice/a-b-c.slice"), ("-.slice", "")],
 )
-def test_a_slice_lies_in_those_it_is_named_after(name: str, folder: str) -> None:
+def test_a_slice_is_nested_according_to_its_name(name: str, folder: str) -> None:
     assert folder_of(name) == folder
 
 

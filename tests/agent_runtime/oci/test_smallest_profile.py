@@ -41,7 +41,7 @@ def test_a_container_starts(oci: OciCommand, no_new_privileges: bool, names: str
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_what_it_takes_to_install_a_filter_is_gone_in_the_program(oci: OciCommand) -> None:
+def test_the_privileges_needed_to_install_a_filter_are_dropped_before_the_program(oci: OciCommand) -> None:
     def edit(config: Config) -> None:
         config["process"]["noNewPrivileges"] = False
         config["process"]["capabilities"] = {"bounding": ["CAP_KILL"], "permitted": ["CAP_KILL"]}
@@ -66,7 +66,7 @@ def test_a_profile_that_lets_nothing_begin_is_refused_with_the_reason(oci: OciCo
     assert "config.json: linux.seccomp: does not allow execve: no program begins without it" in stderr
 
 
-def test_a_start_that_fails_ends_although_the_profile_does_not_let_it(oci: OciCommand, tmp_path: Path) -> None:
+def test_a_failed_start_exits_even_if_the_profile_forbids_exit(oci: OciCommand, tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("#!/no/such/interpreter\n")
     script.chmod(0o755)

@@ -60,7 +60,7 @@ def memory_limit(host: RuntimeHost, cgroup: str = "") -> Path:
     return cgroup_file(host, cgroup or host.cgroup_parent, "memory.limit_in_bytes", "memory.max")
 
 
-def holding(mib: int) -> tuple[str, ...]:
+def hold_memory_command(mib: int) -> tuple[str, ...]:
     """Return a command that holds this much memory: dd blocks on a pipe with its buffer full."""
     return "sh", "-c", f"dd if=/dev/zero bs={mib}M count=1 | (head -c 1 > /dev/null; echo holding; exec sleep 999)"
 
@@ -78,7 +78,7 @@ async def test_a_memory_hog_and_a_fork_bomb_stop_at_the_caps(host: RuntimeHost, 
         "privileged": {"confinement": types.Confinement(privileged=True)},
         "foreign parent": {"tuning": types.Tuning(cgroup_parent=f"/{host.cgroup_parent}.foreign")},
     }[kind]
-    await host.start("holder", *holding(40))
+    await host.start("holder", *hold_memory_command(40))
     await host.follow_until("holder", "holding")
     hog = ("dd", "if=/dev/zero", "of=/dev/null", "count=1")
 
@@ -95,7 +95,7 @@ async def test_a_memory_hog_and_a_fork_bomb_stop_at_the_caps(host: RuntimeHost, 
 @pytest.mark.long
 async def test_a_cap_waits_for_containers_that_are_above_it_and_is_restored_when_changed(host: RuntimeHost):
     await restart(host, is_capped=False)
-    await host.start("large", *holding(120))
+    await host.start("large", *hold_memory_command(120))
     await host.follow_until("large", "holding")
 
     await restart(host, is_capped=True)
@@ -119,7 +119,7 @@ async def test_a_lower_limit_that_the_parent_had_before_it_was_capped_stays(host
 
 @pytest.mark.long
 async def test_the_parent_gets_its_share_back_when_a_privileged_container_ends(host: RuntimeHost):
-    await host.start("holder", *holding(40), confinement=types.Confinement(privileged=True))
+    await host.start("holder", *hold_memory_command(40), confinement=types.Confinement(privileged=True))
     await eventually(lambda: int(memory_limit(host).read_text()) <= MEMORY_CAP - 40 * MIB)
     await host.remove("holder", force=True)
     await eventually(lambda: int(memory_limit(host).read_text()) == MEMORY_CAP)

@@ -27,7 +27,7 @@ def test_places_that_an_image_declares(image: dict[str, Any], places: list[str])
 
 
 @pytest.mark.parametrize("kind", [types.VOLUME, types.BIND, types.TMPFS])
-def test_what_the_service_mounts_there_wins(kind: "types.MountType.ValueType") -> None:
+def test_a_service_mount_overrides_a_declared_volume(kind: "types.MountType.ValueType") -> None:
     asked = types.Mount(type=kind, source="mine", target="/var/lib/db/")
     assert mounts_of(pb.ContainerConfig(mounts=[asked]), DATABASE) == [
         asked,

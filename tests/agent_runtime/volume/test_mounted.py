@@ -64,7 +64,7 @@ def volume(options: dict[str, str], name: str = "data") -> list[types.Mount]:
     ]
 
 
-async def test_the_first_container_has_it_mounted_and_the_last_unmounted(tmp_path: Path) -> None:
+async def test_the_first_container_mounts_a_volume_and_the_last_unmounts_it(tmp_path: Path) -> None:
     kernel = Kernel()
     async with daemon(tmp_path, kernel) as volumes:
         await asyncio.gather(*(volumes.hold(name, volume(NFS)) for name in "ab"))
@@ -79,7 +79,7 @@ async def test_the_first_container_has_it_mounted_and_the_last_unmounted(tmp_pat
         assert [wanted.source for wanted in kernel.mounts.values()] == ["nas:/other"]
 
 
-async def test_a_new_daemon_keeps_what_running_containers_have_and_nothing_else(tmp_path: Path) -> None:
+async def test_a_new_daemon_keeps_only_the_mounts_of_running_containers(tmp_path: Path) -> None:
     kernel = Kernel()
     async with daemon(tmp_path, kernel) as volumes:
         await volumes.hold("a", volume(NFS))
@@ -102,7 +102,7 @@ async def test_a_refused_mount_fails_its_container_alone(tmp_path: Path) -> None
         await volumes.hold("b", volume(NFS))
 
 
-async def test_a_server_that_does_not_answer_holds_up_its_volume_alone_and_leaves_no_mount(tmp_path: Path) -> None:
+async def test_an_unresponsive_server_blocks_only_its_volume_and_leaves_no_mount(tmp_path: Path) -> None:
     kernel = Kernel()
     async with daemon(tmp_path, kernel, seconds=0.05) as volumes:
         kernel.answers.clear()

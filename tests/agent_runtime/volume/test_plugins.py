@@ -44,7 +44,7 @@ async def test_a_volume_that_its_driver_does_not_remove_stays(node: NodeVolumes,
     assert [(volume.name, volume.driver) for volume in await node.all()] == [("data", "sshfs")]
 
 
-def test_what_is_no_plugin_is_named(tmp_path: Path) -> None:
+def test_an_unknown_plugin_is_named_in_the_error(tmp_path: Path) -> None:
     with volume_plugin(tmp_path / "gone.sock"):
         pass
     with pytest.raises(

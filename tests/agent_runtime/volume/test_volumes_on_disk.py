@@ -41,7 +41,7 @@ async def test_a_container_that_comes_during_a_removal_has_a_volume_that_stays(v
     assert [volume.labels for volume in volumes.all()] == [{"made": "second"}]
 
 
-def test_a_volume_whose_record_was_lost_with_the_power_is_there_all_the_same(volumes: Volumes) -> None:
+def test_a_volume_whose_record_was_lost_in_a_power_cut_still_exists(volumes: Volumes) -> None:
     volumes.create("data", {"made": "before"})
     record = volumes.directory("data").with_name("volume.json")
     record.write_bytes(b"")

@@ -31,7 +31,7 @@ def test_words_after_the_image_are_the_containers():
     assert (made.name, made.auto_remove, inner.hostname, inner.args) == ("", True, "box", ("sh", "-c", "--name"))
 
 
-def test_flags_win_over_files_and_a_name_alone_hands_our_variable_on():
+def test_flags_override_env_files_and_a_bare_name_inherits_its_value():
     inner = spec("--env-file app.env -e B=flag -e HOME -e UNSET --label-file labels -l a web").container_spec
     assert (inner.env, inner.labels) == (("A=file", "B=flag", "HOME=/home/me"), {"tier": "web", "a": ""})
 
@@ -57,7 +57,7 @@ def test_network_flags_apply_to_the_first_network():
     assert made.endpoints == (OwnEndpoint("front", ("www",), "172.18.0.9"), OwnEndpoint("back", ("db",)))
 
 
-def test_a_source_that_begins_with_a_dot_lies_where_the_command_is_typed():
+def test_a_relative_source_is_resolved_against_the_working_directory():
     line = "-v ./site:/site:ro -v data:/data -v /cache --mount type=bind,src=..,dst=/up --tmpfs /run:size=1m web"
     mounts = {mount.target: mount.source for mount in spec(line).container_spec.mounts}
     assert mounts == {"/site": "/home/me/app/site", "/data": "data", "/cache": "", "/run": "", "/up": "/home/me"}
@@ -78,7 +78,7 @@ def test_limits_health_and_confinement():
 
 
 @pytest.mark.parametrize(("flags", "ends_with_ours"), [("-i", True), ("-di", False), ("", False)])
-def test_its_input_ends_with_ours_only_while_we_are_attached(flags, ends_with_ours):
+def test_container_stdin_closes_with_the_clients_only_when_attached(flags, ends_with_ours):
     assert spec(f"{flags} web").stdin_once is ends_with_ours
 
 

@@ -37,14 +37,14 @@ def read(path: Path, key: bytes = KEY) -> tuple[BackupMetadata, list[bytes]]:
         return backup.metadata, list(backup.chunks())
 
 
-def test_what_was_written_is_read(tmp_path: Path):
+def test_a_backup_round_trips(tmp_path: Path):
     path = written(tmp_path)
     assert read(path) == (METADATA, CHUNKS)
     assert path.stat().st_mode & 0o7777 == 0o600
     assert b"cluster1" not in path.read_bytes()
 
 
-def test_another_key_opens_nothing(tmp_path: Path):
+def test_a_wrong_key_cannot_decrypt_a_backup(tmp_path: Path):
     with pytest.raises(BackupUnreadable, match="another key"):
         read(written(tmp_path), parse_key(new_key()))
 

@@ -62,7 +62,9 @@ def test_several_files_add_to_each_other_whatever_their_spelling() -> None:
         ("db", "f0:2:33", "services.web.depends_on must be a list", ""),
     ],
 )
-def test_what_can_never_be_is_refused_where_it_stands(text: str, place: str, message: str, remedy: str) -> None:
+def test_an_impossible_dependency_is_rejected_with_its_location(
+    text: str, place: str, message: str, remedy: str
+) -> None:
     with pytest.raises(InvalidStackFile) as refused:
         parsed(web(text))
     assert refused.value.message.startswith(f"{place}: ")
@@ -86,7 +88,7 @@ def test_a_file_that_docker_deploys_is_deployed_with_a_warning(text: str, warnin
     assert [each.service for each in of_web(found)] == ["s_db"]
 
 
-def test_services_that_wait_for_each_other_are_named_in_their_order() -> None:
+def test_a_dependency_cycle_is_reported_in_order() -> None:
     circle = {"a": "b", "b": "c", "c": "a", "d": "a"}
     text = "services:\n" + "".join(f"  {n}:\n    image: i\n    depends_on: [{o}]\n" for n, o in circle.items())
     found = parsed(text)
@@ -96,7 +98,7 @@ def test_services_that_wait_for_each_other_are_named_in_their_order() -> None:
     assert [len(spec.depends_on) for spec in found.services] == [0, 0, 0, 1], "who only waits for the circle still does"
 
 
-def test_what_starts_again_whenever_it_has_completed_is_warned_of() -> None:
+def test_a_dependency_that_restarts_after_completion_causes_a_warning() -> None:
     (warning,) = parsed(web("{db: {condition: service_completed_successfully}}")).warnings
     assert warning.startswith("f0:2:21: services.web.depends_on: db is started again whenever it has completed")
 

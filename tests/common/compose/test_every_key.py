@@ -99,7 +99,7 @@ def spec(service: str) -> ServiceSpec:
 
 
 @pytest.mark.parametrize("key", CARRIED_OUT)
-def test_what_is_carried_out_changes_the_service_and_warns_of_nothing(key: str) -> None:
+def test_a_supported_key_changes_the_service_without_a_warning(key: str) -> None:
     image = "" if key == "image" else "image: web:1, "
     found = parsed(f"{{{image}{key}: {CARRIED_OUT[key]}}}")
     assert found.services != (spec("{image: web:1}"),)
@@ -107,12 +107,12 @@ def test_what_is_carried_out_changes_the_service_and_warns_of_nothing(key: str) 
 
 
 @pytest.mark.parametrize("key", DEPLOY_CARRIED_OUT)
-def test_what_is_carried_out_of_deploy_changes_the_service(key: str) -> None:
+def test_a_supported_deploy_key_changes_the_service(key: str) -> None:
     assert spec(f"{{image: web:1, deploy: {{{key}: {DEPLOY_CARRIED_OUT[key]}}}}}") != spec("{image: web:1}")
 
 
 @pytest.mark.parametrize("key", IGNORED)
-def test_what_docker_ignores_is_ignored_and_named(key: str) -> None:
+def test_a_key_that_docker_ignores_is_ignored_with_a_warning(key: str) -> None:
     found = parsed(f"{{image: web:1, {key}: x}}")
     assert found.services == (spec("{image: web:1}"),)
     (warning,) = found.warnings
@@ -120,7 +120,7 @@ def test_what_docker_ignores_is_ignored_and_named(key: str) -> None:
 
 
 @pytest.mark.parametrize("key", REFUSED)
-def test_what_is_not_available_is_refused_and_named(key: str) -> None:
+def test_an_unsupported_key_is_rejected_by_name(key: str) -> None:
     with pytest.raises(InvalidStackFile) as raised:
         parsed(f"{{image: web:1, {key}: x}}")
     assert f"services.web.{key} is not supported" in raised.value.message

@@ -47,12 +47,12 @@ def test_a_label_that_is_not_there_is_empty_and_warned_of_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("tier", "times", "said"),
+    ("tier", "times", "message"),
     [
         pytest.param("{{.Node.ID}}", 1, "would be taken for a placeholder", id="braces"),
         pytest.param("x" * 1000, 100, "more than 65536 characters", id="many times a long one"),
     ],
 )
-def test_a_label_that_cannot_be_filled_in_is_refused_with_the_line(tier: str, times: int, said: str) -> None:
-    with pytest.raises(InvalidStackFile, match=f"a.yaml:3:.*{said}"):
+def test_a_label_that_cannot_be_filled_in_is_refused_with_the_line(tier: str, times: int, message: str) -> None:
+    with pytest.raises(InvalidStackFile, match=f"a.yaml:3:.*{message}"):
         container(f"environment: {{A: '{'{{.Service.Labels.tier}}' * times}'}}", tier=tier)

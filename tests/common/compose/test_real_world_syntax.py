@@ -62,7 +62,7 @@ def test_restart_gives_way_to_deploy_with_a_warning() -> None:
         ("':/data'", "has an empty source"),
     ],
 )
-def test_a_source_that_a_variable_left_out_is_no_throw_away_volume(volume: str, cause: str) -> None:
+def test_a_source_emptied_by_a_variable_is_not_an_anonymous_volume(volume: str, cause: str) -> None:
     error = refusal(f"volumes: [{volume}]" if volume[0] in "{'" else f'volumes: ["{volume}"]')
     assert cause in error.message
     assert error.remedy
@@ -83,7 +83,7 @@ def test_variables_elsewhere_in_a_mount_may_be_unset() -> None:
         ("${B:+5$}", "5$"),
     ],
 )
-def test_a_default_may_have_dollar_signs_of_its_own(written: str, value: str) -> None:
+def test_a_default_may_contain_dollar_signs(written: str, value: str) -> None:
     assert service(f"hostname: x\n    user: '{written}'", B="b")[0].task_template.container_spec.user == value
 
 
@@ -142,7 +142,7 @@ def test_a_port_for_one_address_is_published_with_a_warning(port: str, address: 
     assert [f"the address {address} is ignored" in warning for warning in warnings] == [True] * bool(address)
 
 
-def test_a_port_in_host_mode_may_leave_its_number_to_us() -> None:
+def test_a_host_mode_port_may_omit_the_published_port() -> None:
     found, _ = service("ports: [{target: 80, mode: host}, {target: 81, published: 81, mode: host}]")
     assert found.endpoint_spec.ports == (
         PortConfig(target_port=80),
@@ -150,7 +150,7 @@ def test_a_port_in_host_mode_may_leave_its_number_to_us() -> None:
     )
 
 
-def test_spreading_over_nodes_is_what_happens_anyway() -> None:
+def test_spreading_over_nodes_is_the_default() -> None:
     found, _ = service(
         "deploy: {endpoint_mode: vip, placement: {preferences: [{spread: node.labels.zone}, {spread: node.id}]}}"
     )
@@ -163,7 +163,7 @@ def test_a_volume_may_be_called_after_its_task() -> None:
     assert found.task_template.container_spec.mounts[0].source == "{{.Service.Name}}-{{.Task.Slot}}"
 
 
-def test_what_docker_refuses_of_env_file_is_written_as_variables() -> None:
+def test_env_files_that_docker_rejects_are_inlined_as_variables() -> None:
     files = {"a.env": "A='1 $x'\nB=2\n", "b.env": "B='3'\n"}
     text = """services:
   long: {image: "web:1", env_file: [{path: a.env}, b.env], environment: {C: "4"}}
@@ -180,7 +180,7 @@ def test_a_log_may_be_compressed() -> None:
     assert not warnings
 
 
-def test_a_tab_behind_a_value_is_a_blank() -> None:
+def test_a_tab_after_a_value_is_whitespace() -> None:
     assert service("user:\t'7'\t# root\n    hostname: a\t")[0].task_template.container_spec.user == "7"
 
 
@@ -240,7 +240,7 @@ def test_a_rollback_that_is_to_be_rolled_back_pauses() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "setting",
     [
         "mode: ''",
         "endpoint_mode: ''",
@@ -249,5 +249,5 @@ def test_a_rollback_that_is_to_be_rolled_back_pauses() -> None:
         "rollback_config: {failure_action: ''}",
     ],
 )
-def test_an_empty_word_under_deploy_is_the_default(said: str) -> None:
-    assert service(f"deploy: {{{said}}}") == service("")
+def test_an_empty_string_under_deploy_is_the_default(setting: str) -> None:
+    assert service(f"deploy: {{{setting}}}") == service("")

@@ -95,7 +95,7 @@ def in_service(body: str) -> str:
         pytest.param("services:\n  'a b': {image: c}\n", "2:3", "DNS name", id="bad name"),
     ],
 )
-def test_a_file_that_is_no_stack_is_refused(text: str, place: str, message: str) -> None:
+def test_an_invalid_stack_file_is_rejected(text: str, place: str, message: str) -> None:
     error = refusal(text)
     assert error.message.startswith(f"web.yaml:{place}: "), error.message
     assert message in error.message
@@ -169,7 +169,7 @@ def test_a_file_that_is_no_stack_is_refused(text: str, place: str, message: str)
         ("deploy: {rollback_config: {failure_action: restart}}", "4:48", "must be one of pause, continue"),
     ],
 )
-def test_a_mistake_in_a_service_is_named_where_it_stands(body: str, place: str, message: str) -> None:
+def test_a_service_error_is_reported_with_its_location(body: str, place: str, message: str) -> None:
     error = refusal(in_service(body))
     assert message in error.message
     assert error.message.startswith(f"web.yaml:{place}: "), error.message
@@ -197,7 +197,7 @@ def test_the_remedy_shows_what_to_write_instead(body: str, remedy: str) -> None:
         ("```yaml\nservices: {web: {image: a}}\n```\n", "Remove the lines with ```"),
     ],
 )
-def test_characters_that_came_with_copying_are_named(text: str, remedy: str) -> None:
+def test_stray_characters_from_copy_and_paste_are_named(text: str, remedy: str) -> None:
     assert remedy in refusal(text).remedy
 
 
@@ -225,7 +225,7 @@ def test_a_stack_needs_a_name_that_services_can_start_with(name: str) -> None:
         parse_stack([("f", in_service(""))], stack=name, environment={})
 
 
-def test_a_file_of_laughs_is_refused_before_it_fills_memory() -> None:
+def test_a_billion_laughs_file_is_rejected_before_it_fills_memory() -> None:
     lines = ["x-0: &a0 [" + ",".join(["lol"] * 10) + "]"]
     lines += [f"x-{n}: &a{n} [" + ",".join([f"*a{n - 1}"] * 10) + "]" for n in range(1, 10)]
     assert "once aliases are expanded" in refusal("\n".join(lines)).message
@@ -345,9 +345,7 @@ def test_any_tree_in_a_service_is_either_a_spec_or_refused_with_its_line(tree: d
     ],
     ids=["not there", "a line that is no variable", "quoted in the long spelling", "required", "without a path"],
 )
-def test_a_file_of_variables_that_cannot_be_read_is_named_where_it_stands(
-    written: str, content: str | None, message: str
-) -> None:
+def test_an_unreadable_env_file_is_reported_with_its_location(written: str, content: str | None, message: str) -> None:
     def read(file: str) -> str:
         if content is None:
             raise FileNotFoundError(2, "No such file or directory", file)
@@ -384,11 +382,11 @@ include: [a]
     ]
 
 
-def test_a_variable_without_a_value_is_named_where_its_place_is_wrong() -> None:
+def test_an_unset_variable_is_named_in_the_error_that_it_causes() -> None:
     error = refusal(in_service("deploy:\n  replicas: ${REPLICAS}"), OTHER="x")
     assert 'services.web.deploy.replicas must be a whole number, not ""' in error.message
     assert "Variables without a value: REPLICAS." in error.remedy
 
 
-def test_a_volume_that_the_file_does_not_list_is_to_be_listed() -> None:
+def test_an_undeclared_volume_must_be_declared() -> None:
     assert "`volumes: {data: }`" in refusal(in_service("volumes: ['data:/data']")).remedy

@@ -50,7 +50,7 @@ def test_a_hook_and_a_delay_before_the_stop_are_read(written: str, command: tupl
 
 
 @pytest.mark.parametrize(
-    ("lines", "said"),
+    ("lines", "message"),
     [
         (
             ("healthcheck:", "  test: [curl, localhost]"),
@@ -63,8 +63,8 @@ def test_a_hook_and_a_delay_before_the_stop_are_read(written: str, command: tupl
         (("healthcheck:", '  test: ["TCP", "http"]'), "probes 'http'"),
     ],
 )
-def test_what_cannot_be_is_refused(lines: tuple[str, ...], said: str):
-    with pytest.raises((InvalidStackFile, InvalidArgument), match=said):
+def test_invalid_settings_are_rejected(lines: tuple[str, ...], message: str):
+    with pytest.raises((InvalidStackFile, InvalidArgument), match=message):
         web(*lines)
 
 

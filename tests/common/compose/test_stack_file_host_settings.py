@@ -63,7 +63,7 @@ def test_limits_are_one_number_or_two():
 
 
 @pytest.mark.parametrize(
-    ("written", "said"),
+    ("written", "message"),
     [
         ("sysctls: {kernel.panic: 1}", r"services\.web.*sysctl 'kernel.panic' is not the container's own"),
         ("ulimits: {nofile: {soft: 5}}", "needs soft and hard"),
@@ -71,12 +71,12 @@ def test_limits_are_one_number_or_two():
         ("extra_hosts: [db]", "extra host 'db' is none"),
     ],
 )
-def test_what_makes_no_sense_is_refused(written: str, said: str):
-    with pytest.raises((InvalidStackFile, InvalidArgument), match=said):
+def test_invalid_settings_are_rejected(written: str, message: str):
+    with pytest.raises((InvalidStackFile, InvalidArgument), match=message):
         web(written)
 
 
-def test_a_terminal_and_an_open_stdin_are_asked_for():
+def test_tty_and_stdin_open_are_read():
     container = web("tty: true", "stdin_open: true", "oom_score_adj: -7")
     assert (container.tty, container.open_stdin, container.oom_score_adj) == (True, True, -7)
     assert parsed("tty: true", "stdin_open: true").warnings == ()
@@ -88,7 +88,7 @@ def test_a_log_driver_is_read_with_its_options():
 
 
 @pytest.mark.parametrize(
-    ("written", "said"),
+    ("written", "message"),
     [
         ("logging: {driver: splunk}", "no log driver named 'splunk' is registered"),
         ("logging: {options: {max-sise: 1m}}", "unknown log opt 'max-sise' for json-file log driver"),
@@ -96,6 +96,6 @@ def test_a_log_driver_is_read_with_its_options():
         ("logging: {drivers: local}", "services.web.logging.drivers"),
     ],
 )
-def test_a_log_driver_that_makes_no_sense_is_refused(written: str, said: str):
-    with pytest.raises((InvalidArgument, InvalidStackFile), match=re.escape(said)):
+def test_an_invalid_log_driver_is_rejected(written: str, message: str):
+    with pytest.raises((InvalidArgument, InvalidStackFile), match=re.escape(message)):
         parsed(written)

@@ -27,7 +27,7 @@ def test_a_service_is_merged_whatever_it_is_called(name: str) -> None:
 
 
 @pytest.mark.parametrize("later", ["env_file: b.env", "env_file: [b.env]"])
-def test_files_of_variables_add_up(later: str) -> None:
+def test_env_files_accumulate(later: str) -> None:
     assert merged("env_file: a.env", later).env == ("A=1", "B=2")
 
 
@@ -41,7 +41,7 @@ def test_kernel_settings_add_up_in_either_spelling() -> None:
     assert found.sysctls == {"net.core.somaxconn": "1", "net.ipv4.tcp_syncookies": "0"}
 
 
-def test_another_log_driver_has_none_of_the_options_of_the_one_before() -> None:
+def test_changing_the_log_driver_drops_the_earlier_options() -> None:
     syslog = "logging: {driver: syslog, options: {syslog-address: 'udp://10.0.0.1:514'}}"
     assert service(syslog, "logging: {driver: json-file}").task_template.log_driver == LogDriver("json-file")
     more = service("logging: {driver: json-file, options: {max-size: 1m}}", "logging: {options: {max-file: 2}}")

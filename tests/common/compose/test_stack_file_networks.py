@@ -85,14 +85,14 @@ def test_a_built_in_network_is_named_as_external_or_as_the_mode(name: str) -> No
         assert (names(found), found.networks, found.external_networks, found.warnings) == ([{name: []}], (), {}, ())
 
 
-def test_the_mode_bridge_is_no_network_so_that_tasks_from_before_networks_stay() -> None:
+def test_bridge_mode_adds_no_network_so_that_older_tasks_are_kept() -> None:
     found = parse(file("network_mode: bridge"))
     assert (names(found), found.networks, found.warnings) == ([{}], (), ())
     assert names(parse(file("networks: [bridge]", "{bridge: {external: true}}"))) == [{"bridge": []}]
 
 
 @pytest.mark.parametrize(
-    ("web", "top", "said"),
+    ("web", "top", "message"),
     [
         ("", "{default: {driver: bridge}}", "bridge is taken as overlay"),
         ("", "{default: {driver_opts: {com.docker.network.bridge.name: br0}}}", "an overlay network has no bridge"),
@@ -107,16 +107,16 @@ def test_the_mode_bridge_is_no_network_so_that_tasks_from_before_networks_stay()
         ("links: db", "", "it is no list"),
     ],
 )
-def test_what_cannot_be_as_written_is_warned_of_and_leaves_the_default_network(web: str, top: str, said: str) -> None:
+def test_unusable_settings_warn_and_fall_back_to_the_default_network(web: str, top: str, message: str) -> None:
     found = parse(file(web, top))
     assert (names(found), found.networks) == ([{"s_default": ["web"]}], (DEFAULT,))
     (warning,) = found.warnings
-    assert said in warning
+    assert message in warning
     assert warning.startswith("0.yaml:2:" if web else "0.yaml:4:")
 
 
 @pytest.mark.parametrize(
-    ("web", "top", "said"),
+    ("web", "top", "message"),
     [
         ("", "{default: {external: true, attachable: true}}", "an external network is as it was made"),
         ("", "{default: {driver_opts: {encrypted: 'false'}}}", "encrypted with any value"),
@@ -124,13 +124,13 @@ def test_what_cannot_be_as_written_is_warned_of_and_leaves_the_default_network(w
         ("networks: [host], ports: ['81:80']", "{host: {external: true}}", "reached at the ports that it listens on"),
     ],
 )
-def test_what_has_another_effect_than_it_seems_is_warned_of(web: str, top: str, said: str) -> None:
+def test_misleading_settings_cause_a_warning(web: str, top: str, message: str) -> None:
     (warning,) = parse(file(web, top)).warnings
-    assert said in warning
+    assert message in warning
 
 
 @pytest.mark.parametrize(
-    ("web", "top", "line", "said"),
+    ("web", "top", "line", "message"),
     [
         ("networks: [frnt]", "{front: }", 2, "Did you mean front?"),
         ("networks: [host]", "", 2, "network_mode: host"),
@@ -153,14 +153,14 @@ def test_what_has_another_effect_than_it_seems_is_warned_of(web: str, top: str, 
         ("", "{default: {ipam: {config: [{subnet: 10.0.0.0/33}]}}}", 4, "is no subnet"),
     ],
 )
-def test_what_cannot_work_is_refused_with_its_line(web: str, top: str, line: int, said: str) -> None:
+def test_invalid_settings_are_rejected_with_their_line(web: str, top: str, line: int, message: str) -> None:
     with pytest.raises(InvalidStackFile) as raised:
         parse(file(web, top))
     assert raised.value.message.startswith(f"0.yaml:{line}:")
-    assert said in str(raised.value)
+    assert message in str(raised.value)
 
 
-def test_bridge_beside_a_network_with_a_way_out_is_left_out_with_a_warning() -> None:
+def test_bridge_beside_a_network_with_egress_is_dropped_with_a_warning() -> None:
     found = parse(file("networks: [out, a, b]", "{out: {external: {name: bridge}}, a: {internal: true}, b: }"))
     assert (names(found), found.external_networks) == ([{"s_a": ["web"], "s_b": ["web"]}], {})
     (warning,) = found.warnings

@@ -47,7 +47,7 @@ def test_services_of_the_same_file_are_meant_by_their_short_names(written: str, 
     assert web(written).task_template.placement.affinities == (meant,)
 
 
-def test_an_affinity_that_is_none_is_refused_with_its_service():
+def test_an_invalid_affinity_is_rejected_with_its_service():
     with pytest.raises(InvalidStackFile, match=r"shop\.yaml:\d+:\d+.*services\.web.*'db' is no affinity"):
         web("db")
 

@@ -46,7 +46,7 @@ def container(body: str, **environment: str) -> ContainerSpec:
     return service(body, **environment).task_template.container_spec
 
 
-def test_the_least_service_has_swarms_defaults() -> None:
+def test_a_minimal_service_has_swarms_defaults() -> None:
     spec = service("")
     assert spec.name == "s_web"
     assert spec.labels == {STACK_LABEL: "s"}
@@ -102,7 +102,7 @@ def test_environment_may_be_a_mapping_or_a_list(body: str) -> None:
     assert container(body, C="from outside").env == ("A=1", "B=true", "C=from outside", "D=x=y", "E=")
 
 
-def test_files_of_variables_come_before_the_environment_and_later_ones_after_earlier_ones() -> None:
+def test_environment_overrides_env_files_and_later_files_override_earlier_ones() -> None:
     files = {"a.env": "# both\nA=1\nB=1\nC=1\nP\n", "./b.env": "B=2\nC=2\n"}
     text = "services: {web: {image: a, env_file: [a.env, ./b.env], environment: {C: 3}}}"
     for environment, passed in (({"P": "outside"}, ("P=outside",)), ({}, ())):
@@ -112,7 +112,7 @@ def test_files_of_variables_come_before_the_environment_and_later_ones_after_ear
     assert found.warnings == ("f:1:39: variable P is not set: leaving it out",)
 
 
-def test_one_file_of_variables_may_be_named_alone() -> None:
+def test_a_single_env_file_needs_no_list() -> None:
     text = "services: {web: {image: a, env_file: one.env}}"
     found = parse_stack([("f", text)], stack="s", environment={}, read_text=lambda file: f"FILE={file}")
     assert found.services[0].task_template.container_spec.env == ("FILE=one.env",)
@@ -210,7 +210,7 @@ volumes:
     assert ["volumes.old.labels is ignored" in warning for warning in found.warnings] == [True]
 
 
-def test_a_mount_may_hear_of_what_the_node_mounts_later() -> None:
+def test_mount_propagation_is_read() -> None:
     body = "volumes:\n- /:/host:ro,rslave\n- {type: bind, source: /a, target: /b, bind: {propagation: rslave}}"
     assert container(body).mounts == (
         Mount(MountType.BIND, "/", "/host", True, rslave=True),
@@ -252,7 +252,7 @@ services:
     assert 'option "z" is ignored' in parsed.warnings[0]
 
 
-def test_the_rest_of_a_container() -> None:
+def test_the_remaining_container_keys_are_read() -> None:
     body = (
         "user: 1000:1000\nworking_dir: /srv\nhostname: web\nstop_signal: SIGINT\nstop_grace_period: 1m30s\n"
         "cap_add: [NET_ADMIN]\ncap_drop: [ALL]\nread_only: true\ninit: yes\ntty: 'true'"
@@ -264,7 +264,7 @@ def test_the_rest_of_a_container() -> None:
     assert (found.read_only, found.init, found.tty) == (True, True, True)
 
 
-def test_deploy_in_full() -> None:
+def test_all_deploy_keys_are_read() -> None:
     spec = service(
         """deploy:
   replicas: 3
@@ -374,7 +374,7 @@ def test_a_variable_that_is_not_set_is_empty_with_a_warning() -> None:
     assert parsed.warnings == ("a.yaml:4:15: variable NOPE is not set: using an empty text",)
 
 
-def test_extension_fields_and_anchors_are_what_they_are_for() -> None:
+def test_extension_fields_and_anchors_are_supported() -> None:
     text = """
 x-anything: &base
   image: web:1

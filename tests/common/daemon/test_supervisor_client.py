@@ -50,30 +50,30 @@ async def a_supervisor(socket: Path) -> AsyncIterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def looks(monkeypatch: pytest.MonkeyPatch) -> asyncio.Semaphore:
+def polls(monkeypatch: pytest.MonkeyPatch) -> asyncio.Semaphore:
     """Released each time the socket is polled."""
-    looks, look = asyncio.Semaphore(0), supervisor_client._identity
+    polls, look = asyncio.Semaphore(0), supervisor_client._identity
 
     def counted(socket: Path) -> tuple[int, int] | None:
-        looks.release()
+        polls.release()
         return look(socket)
 
     monkeypatch.setattr(supervisor_client, "_identity", counted)
-    # Files are stamped every 10 ms at worst: in three looks, so that no socket is taken for the one before it.
+    # Files are stamped every 10 ms at worst: in three polls, so that no socket is taken for the one before it.
     monkeypatch.setattr(supervisor_client, "POLL_SECONDS", 0.005)
-    return looks
+    return polls
 
 
-async def test_each_supervisor_is_notified_once(tmp_path: Path, looks: asyncio.Semaphore):
+async def test_each_supervisor_is_notified_once(tmp_path: Path, polls: asyncio.Semaphore):
     socket = tmp_path / "pyswarmd.sock"
     async with notifying(socket) as notifier:
         for number in (1, 2, 3):
             async with a_supervisor(socket):
                 await notifier.until_called(number)
-                while not looks.locked():
-                    await looks.acquire()
+                while not polls.locked():
+                    await polls.acquire()
                 for _ in range(3):
-                    await looks.acquire()
+                    await polls.acquire()
                 assert notifier.calls == number
 
 

@@ -120,7 +120,7 @@ def given_back(body: Json, **how: bool) -> Json:
     return shown_spec(spec, as_sent_of(request.recorded, spec), **how)
 
 
-def test_every_member_of_dockers_is_in_the_spec() -> None:
+def test_every_docker_field_is_in_the_spec() -> None:
     spec = read_service(RecordingObject(EVERYTHING))
     validate_service_spec(spec)
     assert docker_spec(spec) == EVERYTHING
@@ -145,18 +145,18 @@ def test_defaults_are_shown_only_when_they_were_sent_or_are_asked_for() -> None:
     assert at(given_back(with_member(LEAST, grace, 10 * SECOND)), grace) == 10 * SECOND
 
 
-def test_members_without_effect_are_given_back() -> None:
+def test_fields_without_effect_are_returned() -> None:
     mounts = [{"Type": "bind", "Source": "/a", "Target": "/a", "Consistency": "cached"}]
     body = with_member(with_member(LEAST, f"{CONTAINER}.Mounts", mounts), f"{CONTAINER}.Init", False)
     assert [at(given_back(body), f"{CONTAINER}.{name}") for name in ("Mounts", "Init")] == [mounts, False]
 
 
-def test_what_was_sent_costs_the_store_some_bytes_and_holds_no_value() -> None:
+def test_the_record_of_sent_fields_is_small_and_holds_no_value() -> None:
     request = RecordingObject(EVERYTHING)
     assert len(msgspec.msgpack.encode(as_sent_of(request.recorded, read_service(request)))) < 40
 
 
-def test_what_was_sent_counts_no_more_once_the_spec_is_another() -> None:
+def test_the_record_of_sent_fields_is_ignored_once_the_spec_changes() -> None:
     request = RecordingObject(LEAST)
     spec = read_service(request)
     other = replace(spec, update_config=model.UpdateConfig(parallelism=3))
@@ -275,7 +275,7 @@ def test_what_an_old_client_does_not_know_stays_and_a_new_one_can_take_it_away()
     assert updated(OURS, without(body, (f"{CONTAINER}.Mounts.VolumeOptions",)), (1, 41)) == OURS
 
 
-def test_a_member_changes_beside_those_that_only_pyswarm_has() -> None:
+def test_changing_a_field_keeps_the_pyswarm_only_fields() -> None:
     body = with_member(docker_spec(OURS), f"{CONTAINER}.Privileges.Seccomp", {"Mode": "unconfined"})
     at(body, f"{CONTAINER}.Secrets")[0]["SecretID"] = "s2"
     before = OURS.task_template.container_spec.confinement
@@ -316,7 +316,7 @@ def test_a_task_that_is_not_ready_is_not_reported_as_running() -> None:
 # -- the cluster and its nodes
 
 
-def test_the_clusters_spec_comes_back_as_it_was_and_keeps_what_is_ours() -> None:
+def test_the_cluster_spec_round_trips_and_keeps_pyswarm_settings() -> None:
     stored = ClusterSpec(mesh_nodes=("node.role==worker",), hidden_from_workers=True, autolock=True, subnet_size=24)
     assert read_cluster(RecordingObject(cluster_json(a_cluster(spec=stored), {})["Spec"]), stored) == stored
     assert read_cluster(RecordingObject({}), stored) == stored

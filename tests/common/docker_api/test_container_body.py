@@ -61,7 +61,7 @@ def inspected(spec: OwnSpec, **image: object) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("is_kept", [True, False], ids=["as it was sent", "from the spec alone"])
-def test_inspect_gives_back_every_member(is_kept: bool) -> None:
+def test_inspect_returns_every_field(is_kept: bool) -> None:
     spec = read(HOST, **CONFIG)
     output = inspected(spec if is_kept else replace(spec, as_sent=""))
     assert {name: output["HostConfig"][name] for name in HOST} == HOST
@@ -121,7 +121,7 @@ def test_the_image_supplies_missing_values() -> None:
         ({"Mounts": [{"Type": "volume", "Target": "/x", "BindOptions": {}}]}, "field BindOptions must not be"),
     ],
 )
-def test_what_cannot_be_is_refused_by_name(host: dict[str, Any], words: str) -> None:
+def test_invalid_host_config_is_rejected_by_name(host: dict[str, Any], words: str) -> None:
     with pytest.raises(InvalidArgument, match=words):
         read(host)
 
@@ -144,7 +144,7 @@ def test_several_networks_need_1_44_and_the_mode_comes_first() -> None:
         read(None, (1, 43), NetworkingConfig=both)
 
 
-def test_a_read_only_directory_is_so_all_the_way_down_from_1_44_on() -> None:
+def test_a_read_only_mount_is_recursive_from_1_44_on() -> None:
     mounts = [read({"Binds": ["/a:/a:ro"]}, version).container_spec.mounts[0] for version in ((1, 43), (1, 44))]
     assert [mount.read_only_non_recursive for mount in mounts] == [True, False]
 
@@ -180,6 +180,6 @@ _VALUES = st.recursive(
 
 @settings(max_examples=60)
 @given(st.sampled_from([*HOST, *CONFIG]), _VALUES)
-def test_any_value_of_any_member_is_refused_or_can_be_inspected(member: str, value: object) -> None:
+def test_any_value_of_any_field_is_rejected_or_can_be_inspected(member: str, value: object) -> None:
     with suppress(InvalidArgument):
         assert inspected(read({member: value}, **{member: value}))["Name"] == "/web"

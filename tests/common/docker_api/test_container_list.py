@@ -79,7 +79,7 @@ def test_filters_of_containers(wanted: str, found: str) -> None:
 
 
 @pytest.mark.parametrize("wanted", ["status=x", "health=x", "exited=x", "is-task=x", "publish=x"])
-def test_a_value_that_is_none_is_refused(wanted: str) -> None:
+def test_an_invalid_filter_value_is_rejected(wanted: str) -> None:
     with pytest.raises(InvalidArgument):
         container_list.filter_containers(node(), IMAGES, filters(wanted), include_all=False)
 
@@ -93,7 +93,7 @@ def test_a_row_shows_status_ports_and_the_id_of_an_image_that_has_lost_its_name(
     assert web["NetworkSettings"]["Networks"]["front"]["DNSNames"] == ["web", "a" * 12]
 
 
-def test_rows_that_are_kept_follow_the_clock_the_records_and_the_names_of_images() -> None:
+def test_cached_rows_follow_the_clock_the_records_and_image_names() -> None:
     rows, seen, images = RowCache(), node(), dict(IMAGES)
     changes = [
         lambda: None,
@@ -117,7 +117,7 @@ def test_a_tasks_container_is_inspected_without_a_spec() -> None:
     )
 
 
-def test_a_list_costs_as_much_for_each_container_however_many_containers_and_images_there_are() -> None:
+def test_listing_cost_per_container_is_constant() -> None:
     def work(count: int) -> partial[object]:
         images = {f"sha256:{n}": pb.Image(id=f"sha256:{n}", references=[f"r.test/a:{n}"]) for n in range(count)}
         seen = [

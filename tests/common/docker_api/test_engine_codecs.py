@@ -70,8 +70,8 @@ def test_any_json_is_read_or_refused(value: object) -> None:
 
 @FEW
 @given(st.floats(1, 4e9))
-def test_a_timestamp_round_trips(moment: float) -> None:
-    assert parse_timestamp(rfc3339(moment), what="since") == pytest.approx(moment, abs=2e-6)
+def test_a_timestamp_round_trips(timestamp: float) -> None:
+    assert parse_timestamp(rfc3339(timestamp), what="since") == pytest.approx(timestamp, abs=2e-6)
 
 
 @pytest.mark.parametrize("text", ["nan", "1e9", "yesterday", "9" * 30, "0000-01-01"])
@@ -97,7 +97,7 @@ def test_each_line_of_a_log_has_a_frame() -> None:
     assert log_bytes(LOG, (1, 2), framed=False) == b"one\r\n\ntwo\nhi"
 
 
-def test_time_and_details_stand_before_each_line() -> None:
+def test_timestamp_and_details_prefix_each_line() -> None:
     before = b"1970-01-01T00:00:01.500000000Z a=b+c "
     output = log_bytes(LOG, (1,), framed=False, timestamps=True, details=True)
     assert output == before + b"one\r\n" + before + b"\n" + before + b"two\n"
@@ -177,7 +177,7 @@ def test_any_arguments_of_ps_are_understood_or_refused(ps_args: str) -> None:
         assert len(output["Titles"]) == len(output["Processes"][0]) > 0
 
 
-def test_clients_that_take_the_cache_off_arrive_at_what_is_used() -> None:
+def test_memory_usage_minus_cache_is_the_used_memory() -> None:
     sample = pb.ContainerStats(read_at=1, memory_bytes=10, details=pb.StatsDetails(memory={"inactive_file": 5}))
     memory = stats_json(sample, pb.ContainerStats(), shown_id="a", name="b")["memory_stats"]
     assert memory["usage"] - memory["stats"]["inactive_file"] == 10

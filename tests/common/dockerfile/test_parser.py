@@ -57,13 +57,13 @@ def test_generated_files_are_read_as_buildkit_reads_them(lines: list[str]) -> No
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_KEYWORDS | _WORDS | st.sampled_from(["\n", " ", "<<", "ONBUILD ", '"']) | st.text(max_size=3)))
-def test_any_text_ends_in_stages_or_a_message(pieces: list[str]) -> None:
+def test_any_text_ends_in_stages_or_a_message(fragments: list[str]) -> None:
     with suppress(InvalidDockerfile):
-        assert parse_dockerfile("FROM a\n" + "".join(pieces)).stages
+        assert parse_dockerfile("FROM a\n" + "".join(fragments)).stages
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("FROM a\nRNU x", "2:1: unknown instruction: RNU"),
         ("RUN x", "1:1: no build stage"),
@@ -80,8 +80,8 @@ def test_any_text_ends_in_stages_or_a_message(pieces: list[str]) -> None:
         ("# syntax=other/frontend\nFROM a", "1:10: the frontend other/frontend is not supported"),
     ],
 )
-def test_errors_have_line_and_column(text: str, said: str) -> None:
-    with pytest.raises(InvalidDockerfile, match=f"^Dockerfile:{said}"):
+def test_errors_have_line_and_column(text: str, message: str) -> None:
+    with pytest.raises(InvalidDockerfile, match=f"^Dockerfile:{message}"):
         parse_dockerfile(text)
 
 
@@ -91,13 +91,13 @@ def test_the_caret_stands_under_the_word_also_in_a_continued_line() -> None:
     assert failure.value.message == "app.Dockerfile:4:2: unknown flag: --form\n 4 |  --form=b c d\n   |  ^"
 
 
-def test_dockers_frontend_of_any_version_is_ours_and_checks_are_passed_over() -> None:
+def test_any_docker_frontend_version_is_accepted_and_checks_are_ignored() -> None:
     parsed = parse_dockerfile("#syntax=mirror.example/docker/dockerfile:1.7-labs@sha256:0\n#check=error=true\nFROM a")
     assert len(parsed.warnings) == 1
 
 
 @pytest.mark.parametrize(("text", "named"), [("FROM\xa0a", "no-break space"), ("```dockerfile\nFROM a", "copied from")])
-def test_what_came_with_copying_is_named(text: str, named: str) -> None:
+def test_stray_characters_from_copy_and_paste_are_named(text: str, named: str) -> None:
     with pytest.raises(InvalidDockerfile) as failure:
         parse_dockerfile(text)
     assert named in failure.value.remedy
@@ -106,7 +106,7 @@ def test_what_came_with_copying_is_named(text: str, named: str) -> None:
 @pytest.mark.parametrize(
     ("text", "named"), [("FROM a\r\nRUN <<E\r\nset -e\r\nE\r\n", "CR LF"), ("FROM a\nENV A=M\ufffdller", "not UTF-8")]
 )
-def test_what_an_editor_has_spoilt_is_warned_of(text: str, named: str) -> None:
+def test_damage_by_an_editor_causes_a_warning(text: str, named: str) -> None:
     (warning,) = parse_dockerfile(text).warnings
     assert warning.startswith("Dockerfile:2: ")
     assert named in warning

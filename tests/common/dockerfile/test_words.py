@@ -90,7 +90,7 @@ def test_instructions_change_a_config() -> None:
     assert changed_config({}, ['CMD ["c"]', 'ENTRYPOINT ["e"]'])["Cmd"] == ["c"]
 
 
-def test_an_ignore_file_never_ignores_nothing_for_how_it_was_saved() -> None:
+def test_an_ignore_file_works_however_it_was_saved() -> None:
     assert ignore_patterns("# keys\r*.key\r") == ignore_patterns("\ufeff*.key\r\n") == ["*.key"]
     with pytest.raises(InvalidArgument, match="NUL"):
         ignore_patterns("*.key\n".encode("utf-16").decode(errors="surrogateescape"))

@@ -22,7 +22,7 @@ BY_RELEASE_7DE8CBA = """{
 }"""
 
 
-def test_what_the_first_release_wrote_is_read_and_can_be_read_by_it():
+def test_the_record_is_compatible_with_the_first_release_both_ways():
     stored = json.loads(BY_RELEASE_7DE8CBA)
     assert from_json(stored) == MANAGER
     assert to_json(MANAGER) == {**stored, "promotions": 0}

@@ -33,7 +33,7 @@ def labels(paths: NodePaths) -> dict[str, str]:
     return dict(load_startup_settings(paths, component="worker").labels)
 
 
-def test_a_node_goes_on_with_what_was_in_force_while_the_file_has_a_mistake(
+def test_a_node_keeps_its_last_valid_settings_while_the_file_is_invalid(
     paths: NodePaths, capfd: pytest.CaptureFixture[str]
 ):
     paths.config_file.write_text('labels = ["disk=ssd"]')
@@ -69,7 +69,7 @@ def test_a_machine_that_is_to_become_a_node_is_refused_with_all_its_mistakes(pat
     assert refused.value.remedy
 
 
-def test_settings_hold_without_a_disk_to_write_them_down_on(paths: NodePaths, monkeypatch: pytest.MonkeyPatch):
+def test_settings_apply_even_if_they_cannot_be_saved(paths: NodePaths, monkeypatch: pytest.MonkeyPatch):
     paths.state.parent.mkdir(parents=True)
     paths.state.touch()  # nothing can be made in there
     paths.config_file.write_text('labels = ["disk=ssd"]')

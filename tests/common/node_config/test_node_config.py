@@ -97,7 +97,7 @@ def test_how_an_editor_saves_the_file_does_not_matter(saved: bytes):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ('insecure-registry = ["a"]', "there is no setting insecure-registry: did you mean insecure-registries?"),
         ('log_level = "info"', "there is no setting log_level: did you mean log-level?"),
@@ -124,10 +124,10 @@ def test_how_an_editor_saves_the_file_does_not_matter(saved: bytes):
         ('labels = ["a"]\nlabels = ["b"]', "it is not TOML: Cannot overwrite a value (at"),
     ],
 )
-def test_a_mistake_is_named_with_what_is_right(text: str, said: str):
+def test_an_error_names_the_valid_values(text: str, message: str):
     reading = read_text(text.encode())
     (mistake,) = reading.mistakes
-    assert mistake.startswith(said)
+    assert mistake.startswith(message)
     assert reading.settings == DEFAULT_SETTINGS
 
 
@@ -177,7 +177,7 @@ def test_a_lab_hosts_settings_are_right():
     assert read_text(config_toml(LabPlan("lab", (host,)), host).encode()).mistakes == ()
 
 
-def test_what_is_in_force_can_be_copied_into_the_file():
+def test_the_effective_settings_can_be_copied_into_the_file():
     shown = "\n".join(f"{name} = {as_toml(value)}" for name, value in complete({}).items())
     assert tomllib.loads(shown)
     assert read_text(shown.encode()).settings == DEFAULT_SETTINGS

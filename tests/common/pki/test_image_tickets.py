@@ -29,18 +29,18 @@ def test_five_minutes_of_clock_skew_are_tolerated(later: int) -> None:
         ({"now": NOW - 301}, "another hour"),
     ],
 )
-def test_one_for_something_else_is_refused(other: dict[str, Any], words: str) -> None:
+def test_a_ticket_for_something_else_is_rejected(other: dict[str, Any], words: str) -> None:
     with pytest.raises(PermissionDenied, match=words):
         check_ticket(make_ticket(KEY, **RIGHT), ROOT, **{**RIGHT, **other})
 
 
-def test_one_of_another_cluster_is_refused() -> None:
+def test_a_ticket_of_another_cluster_is_rejected() -> None:
     with pytest.raises(PermissionDenied, match="not from this cluster"):
         check_ticket(make_ticket(OTHER_KEY, **RIGHT), ROOT, **RIGHT)
 
 
 @pytest.mark.parametrize(("member", "value"), [("node_id", "n2"), ("digest", "x"), ("until", 1), ("signature", b"")])
-def test_one_that_was_changed_is_refused(member: str, value: object) -> None:
+def test_a_modified_ticket_is_rejected(member: str, value: object) -> None:
     ticket = make_ticket(KEY, **RIGHT)
     setattr(ticket, member, value)
     with pytest.raises(PermissionDenied, match="not from this cluster"):

@@ -6,7 +6,7 @@ from pyswarm.common.pki.unlock_key import format_unlock_key, parse_unlock_key
 from pyswarm.proto.errors import InvalidArgument
 
 
-def test_a_key_reads_as_it_was_written():
+def test_a_key_round_trips():
     for key in (bytes(range(32)), b"\xff" * 32, b"\0" * 32):
         text = format_unlock_key(key)
         assert text.startswith("SWMKEY-1-")
@@ -31,7 +31,7 @@ def test_a_key_of_dockers_is_read():
         ("SWMKEY-1-fySn8TY4w5lKcWcJPIpKufejh9hxx5KYwx6XZigx3Qé", "not copied whole"),
     ],
 )
-def test_what_is_no_key_is_refused_without_being_repeated(text: str, message: str):
+def test_an_invalid_key_is_rejected_without_being_echoed(text: str, message: str):
     with pytest.raises(InvalidArgument, match=message) as refused:
         parse_unlock_key(text)
     assert "fySn8TY4" not in str(refused.value)

@@ -73,7 +73,7 @@ def test_names_of_cdi_become_one_request_and_the_rest_reads_back():
     (Tuning(blkio_weight=5), "Range of blkio weight"),
     (Tuning(cgroup_parent="a/../.."), "cgroup parent"),
 ])  # fmt: skip
-def test_records_that_no_node_could_honour_are_named(record, words):
+def test_unsatisfiable_records_are_reported(record, words):
     limits = Resources(nano_cpus=10**9, memory_bytes=1 << 26)
     problems = tuning_problems(record, limits) if isinstance(record, Tuning) else confinement_problems(record)
     assert words in next(problems).message

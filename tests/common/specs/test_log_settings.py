@@ -19,7 +19,7 @@ MIB = 1024 * 1024
 @pytest.mark.parametrize(
     ("driver", "options", "expected"),
     [
-        pytest.param("", {}, LogSettings(), id="nothing said is json-file, limited"),
+        pytest.param("", {}, LogSettings(), id="the default is json-file, limited"),
         pytest.param(
             "json-file", {"max-size": "10k", "max-file": "2"},
             LogSettings(largest_file_bytes=10240, most_files=2), id="rotation by size and count",
@@ -46,7 +46,7 @@ MIB = 1024 * 1024
                 driver="syslog", address=LogAddress("tcp", host="logs", port=514), is_blocking=False,
                 buffer_bytes=4 * MIB,
             ),
-            id="its usual port; never waiting for it",
+            id="its default port; never waiting for it",
         ),
         pytest.param(
             "gelf", {"gelf-address": "udp://logs", "gelf-compression-type": "none", "gelf-tcp-max-reconnect": "9"},
@@ -71,7 +71,7 @@ MIB = 1024 * 1024
         ),
     ],
 )  # fmt: skip
-def test_options_stand_for_settings(driver: str, options: dict[str, str], expected: LogSettings) -> None:
+def test_options_are_parsed_into_settings(driver: str, options: dict[str, str], expected: LogSettings) -> None:
     assert log_settings(LogDriver(driver, options)) == expected
 
 
@@ -104,7 +104,7 @@ def test_options_stand_for_settings(driver: str, options: dict[str, str], expect
         ("syslog", {"tag": "a\nb"}, "log opt tag: a tag has characters that cannot be printed"),
     ],
 )
-def test_what_cannot_be_carried_out_is_refused_by_name(driver: str, options: dict[str, str], message: str) -> None:
+def test_unsupported_options_are_rejected_by_name(driver: str, options: dict[str, str], message: str) -> None:
     (problem,) = log_driver_problems(LogDriver(driver, options))
     assert problem.message == message
     with pytest.raises(InvalidArgument, match=r".+") as raised:

@@ -19,7 +19,7 @@ from pyswarm.proto.model.states import MountType
         {"type": "none", "o": "bind", "device": "{{.Service.Name}}"},
     ],
 )
-def test_what_docker_takes_is_taken(options: dict[str, str]) -> None:
+def test_options_that_docker_accepts_are_accepted(options: dict[str, str]) -> None:
     assert not [*volume_problems("local", options)]
 
 
@@ -38,13 +38,13 @@ def test_what_docker_takes_is_taken(options: dict[str, str]) -> None:
         ("", {"type": "nfs\0", "device": "nas:/"}, "NUL"),
     ],
 )
-def test_what_cannot_be_mounted_is_refused_with_a_way_out(driver: str, options: dict[str, str], message: str) -> None:
+def test_unmountable_options_are_rejected_with_a_remedy(driver: str, options: dict[str, str], message: str) -> None:
     problem = next(volume_problems(driver, options))
     assert message in problem.message
     assert problem.remedy
 
 
-def test_options_of_other_drivers_are_theirs() -> None:
+def test_options_of_other_drivers_are_not_validated() -> None:
     assert not [*volume_problems("sshfs", {"to": "nas", "size": "1g"})]
     assert not is_node_local_volume(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec("sshfs")))
 
@@ -59,5 +59,5 @@ def test_options_of_other_drivers_are_theirs() -> None:
         ({"type": "none", "device": "/mnt/shared", "o": "bind"}, False),
     ],
 )
-def test_only_data_that_no_other_node_has_keeps_a_service_there(options: dict[str, str], stays: bool) -> None:
+def test_only_node_local_data_pins_a_service(options: dict[str, str], stays: bool) -> None:
     assert is_node_local_volume(Mount(MountType.VOLUME, "d", "/d", volume=VolumeSpec(options=options))) is stays

@@ -33,12 +33,12 @@ def within(*subnets: Subnet | str, **more: Any) -> dict[str, Any]:
         {"config_from": "base", "attachable": True},
     ],
 )
-def test_networks_that_are_taken(members: dict[str, Any]):
+def test_valid_networks_are_accepted(members: dict[str, Any]):
     validate_network(NetworkSpec(**{"name": "net", **members}))
 
 
 @pytest.mark.parametrize(
-    ("members", "told"),
+    ("members", "message"),
     [
         ({"name": ""}, "name is missing"),
         *[({"name": name}, "pre-defined") for name in ("bridge", "Host", "none", "ingress", "docker_gwbridge")],
@@ -73,8 +73,8 @@ def test_networks_that_are_taken(members: dict[str, Any]):
         (within(V4, config_from="base"), "takes those from base"),
     ],
 )
-def test_networks_that_are_refused(members: dict[str, Any], told: str):
-    with pytest.raises(InvalidArgument, match=told):
+def test_invalid_networks_are_rejected(members: dict[str, Any], message: str):
+    with pytest.raises(InvalidArgument, match=message):
         validate_network(NetworkSpec(**{"name": "net", **members}))
 
 
@@ -92,12 +92,12 @@ def with_aliases(network: str, *aliases: str) -> ServiceSpec:
         a_service_spec(networks=("a", "b"), endpoint_mode="", container=ContainerSpec(sysctls={"net.core.x": "1"})),
     ],
 )
-def test_references_that_are_taken(spec: ServiceSpec):
+def test_valid_references_are_accepted(spec: ServiceSpec):
     validate_service_spec(spec)
 
 
 @pytest.mark.parametrize(
-    ("spec", "told"),
+    ("spec", "message"),
     [
         (a_service_spec(networks=("net", "NET")), "twice"),
         (a_service_spec(networks=("",)), "has no name"),
@@ -111,12 +111,12 @@ def test_references_that_are_taken(spec: ServiceSpec):
         *[(with_aliases("net", alias), "no name that can be") for alias in ("", "a b", "a..b", ".a", "a" * 254)],
     ],
 )
-def test_references_that_are_refused(spec: ServiceSpec, told: str):
-    with pytest.raises(InvalidArgument, match=told):
+def test_invalid_references_are_rejected(spec: ServiceSpec, message: str):
+    with pytest.raises(InvalidArgument, match=message):
         validate_service_spec(spec)
 
 
-def test_a_cluster_may_have_pools_a_port_and_entry_nodes_of_its_own():
+def test_a_cluster_may_have_custom_pools_port_and_entry_nodes():
     pools, entries = ("172.20.0.0/16", "192.168.8.0/24"), ("node.labels.edge==yes",)
     validate_cluster_spec(
         ClusterSpec(default_address_pools=pools, subnet_size=24, data_path_port=1024, mesh_nodes=entries)
@@ -124,7 +124,7 @@ def test_a_cluster_may_have_pools_a_port_and_entry_nodes_of_its_own():
 
 
 @pytest.mark.parametrize(
-    ("members", "told"),
+    ("members", "message"),
     [
         *[({"data_path_port": port}, "from 1024 to 49151") for port in (-1, 1023, 49152)],
         *[({"subnet_size": size}, "from 8 to 29") for size in (-1, 7, 30)],
@@ -135,6 +135,6 @@ def test_a_cluster_may_have_pools_a_port_and_entry_nodes_of_its_own():
         ({"mesh_nodes": ("edge",)}, "edge"),
     ],
 )
-def test_settings_that_are_refused(members: dict[str, Any], told: str):
-    with pytest.raises(InvalidArgument, match=told):
+def test_invalid_cluster_settings_are_rejected(members: dict[str, Any], message: str):
+    with pytest.raises(InvalidArgument, match=message):
         validate_cluster_spec(ClusterSpec(**members))

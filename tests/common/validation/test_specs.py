@@ -101,7 +101,7 @@ GOOD: Mapping[str, ServiceSpec] = {
 
 
 @pytest.mark.parametrize("spec", GOOD.values(), ids=GOOD)
-def test_a_sound_spec_is_accepted(spec: ServiceSpec) -> None:
+def test_a_valid_spec_is_accepted(spec: ServiceSpec) -> None:
     validate_service_spec(spec)
 
 
@@ -205,11 +205,11 @@ BAD: list[tuple[str, ServiceSpec]] = [
 ]
 
 
-@pytest.mark.parametrize(("told", "spec"), BAD, ids=[f"{n} {told}" for n, (told, _) in enumerate(BAD)])
-def test_an_unsound_spec_is_refused_with_cause_and_remedy(told: str, spec: ServiceSpec) -> None:
+@pytest.mark.parametrize(("cause", "spec"), BAD, ids=[f"{n} {cause}" for n, (cause, _) in enumerate(BAD)])
+def test_an_invalid_spec_is_rejected_with_cause_and_remedy(cause: str, spec: ServiceSpec) -> None:
     with pytest.raises(InvalidArgument) as raised:
         validate_service_spec(spec)
-    assert told in raised.value.message
+    assert cause in raised.value.message
     assert "problems" not in raised.value.message, "one mistake is one problem"
     assert raised.value.remedy
 

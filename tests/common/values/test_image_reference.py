@@ -38,7 +38,7 @@ def test_a_reference_is_normalised(typed: str, meant: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("", "empty"),
         (" busybox", "white space"),
@@ -59,8 +59,8 @@ def test_a_reference_is_normalised(typed: str, meant: str) -> None:
         ("r.lab/" + "a" * 300, "more than 255"),
     ],
 )
-def test_the_error_names_the_invalid_part(typed: str, told: str) -> None:
-    with pytest.raises(InvalidReference, match=told) as raised:
+def test_the_error_names_the_invalid_part(typed: str, message: str) -> None:
+    with pytest.raises(InvalidReference, match=message) as raised:
         parse_reference(typed)
     assert raised.value.remedy
 
@@ -90,4 +90,4 @@ def test_a_pinned_reference_keeps_the_tag():
     assert not is_pinned_from(f"r:5000/web:1@{digest}", "r:5000/web:2")
     assert not is_pinned_from("r:5000/web:1", "r:5000/web:1")
     assert without_digest(f"r:5000/web:1@{digest}") == "r:5000/web:1"
-    assert without_digest(f"r:5000/web@{digest}") == f"r:5000/web@{digest}", "nothing else tells which one it is"
+    assert without_digest(f"r:5000/web@{digest}") == f"r:5000/web@{digest}", "nothing else identifies the image"

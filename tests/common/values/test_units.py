@@ -19,18 +19,18 @@ from pyswarm.proto.errors import InvalidArgument
     ("text", "seconds"),
     [("1m30s", 90), ("500ms", 0.5), ("0", 0), ("1.5h", 5400), ("10us", 1e-5), ("2160h", 7776000), (".5s", 0.5)],
 )
-def test_a_length_of_time_is_read_as_go_writes_it(text: str, seconds: float) -> None:
+def test_a_duration_is_parsed_in_gos_format(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "5", "5 s", "-1s", "1d", "s", "1m30", "٣s", "9" * 30 + "h"])
-def test_what_is_no_length_of_time_is_refused(text: str) -> None:
+def test_an_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_duration(text)
 
 
 @given(st.integers(0, 10**15))
-def test_a_written_length_of_time_reads_back(nanoseconds: int) -> None:
+def test_a_duration_round_trips(nanoseconds: int) -> None:
     seconds = nanoseconds / 1e9
     assert parse_duration(format_duration(seconds)) == pytest.approx(seconds, abs=1e-9)
 
@@ -43,19 +43,19 @@ def test_a_size_counts_in_powers_of_1024(text: str, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "M", "-1", "1 MX", "1e3", "9" * 40, "1,5M"])
-def test_what_is_no_size_is_refused(text: str) -> None:
+def test_an_invalid_size_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_bytes(text)
 
 
 @pytest.mark.parametrize(("text", "nano"), [("0.5", 500_000_000), ("2", 2 * 10**9), ("0.000000001", 1)])
-def test_cpus_are_billionths(text: str, nano: int) -> None:
+def test_cpus_are_parsed_as_nano_cpus(text: str, nano: int) -> None:
     assert parse_nano_cpus(text) == nano
     assert format_nano_cpus(nano) == text
 
 
 @pytest.mark.parametrize("text", ["", "-1", "nan", "inf", "0.0000000001", "two", "1e999999"])
-def test_what_is_no_number_of_cpus_is_refused(text: str) -> None:
+def test_an_invalid_cpu_count_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_nano_cpus(text)
 

@@ -79,7 +79,7 @@ def test_a_package_that_is_not_there_is_refused_and_one_out_of_reach_is_warned_o
         checks.package_warnings(aws, "s3://far/there")
 
 
-def test_a_machine_that_its_hook_holds_is_leaving() -> None:
+def test_a_machine_held_by_its_lifecycle_hook_is_leaving() -> None:
     instance = {"InstanceId": "i-1", "State": {"Name": "running"}, "Placement": {"AvailabilityZone": "a"}}
     instance |= {
         "InstanceType": "t3.small",
@@ -90,7 +90,7 @@ def test_a_machine_that_its_hook_holds_is_leaving() -> None:
     assert (machine.state, machine.is_spot, machine.public_address) == (MachineState.LEAVING, True, "")
 
 
-def test_a_rate_is_that_of_the_usage_and_never_nothing() -> None:
+def test_a_rate_matches_the_usage_and_is_never_zero() -> None:
     products = [product("PublicIPv4:IdleAddress", "Hrs", 9), product("PublicIPv4:InUseAddress", "Hrs", 0.005)]
     assert rate_in(products, unit="Hrs", usage="InUseAddress") == 0.005
     assert rate_in(products, unit="GB-Mo", usage="InUseAddress") is None
@@ -99,7 +99,7 @@ def test_a_rate_is_that_of_the_usage_and_never_nothing() -> None:
 
 @settings(max_examples=40)
 @given(st.integers(0, 200), st.integers(0, 30), st.text(max_size=5))
-def test_a_damaged_price_list_is_an_error_of_ours(start: int, length: int, text: str) -> None:
+def test_a_damaged_price_list_raises_a_pyswarm_error(start: int, length: int, text: str) -> None:
     whole = product("BoxUsage", "Hrs", 1)
     with suppress(DeployError):
         rate_in([whole[:start] + text + whole[start + length :]], unit="Hrs", usage="BoxUsage")

@@ -91,7 +91,7 @@ def test_errors_are_classified_and_hold_no_secret(status: int, body: bytes, kind
 
 @settings(max_examples=50)
 @given(st.lists(st.sampled_from([b"{", b"}", b'"__type":', b'"a"', b"1", b"<Code>", b"<", b"\xff", b"[" * 5000])))
-def test_any_failed_answer_is_an_error_of_ours(parts: list[bytes]) -> None:
+def test_any_error_response_raises_a_pyswarm_error(parts: list[bytes]) -> None:
     with pytest.raises(SwarmError):
         parse_response("Put", 400, b"".join(parts)).raise_for_error()
 
@@ -123,7 +123,7 @@ async def test_a_spot_notice_gives_the_seconds_that_are_left(session, server: Me
         await metadata.spot_seconds_left()
 
 
-async def test_no_answer_and_missing_settings_are_errors_of_ours(session) -> None:
+async def test_no_response_and_missing_settings_raise_pyswarm_errors(session) -> None:
     with served(MetadataServer(("127.0.0.1", 0), lambda _: {})) as gone:
         pass
     with pytest.raises(Unavailable, match="does not answer"):

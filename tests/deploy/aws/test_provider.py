@@ -122,15 +122,15 @@ def test_up_resumes_after_an_interruption_and_after_machines_that_fail(aws: AwsM
     with pytest.raises(DeployError, match=f"{manager.id} said: pyswarm-install: the disk is full\n.*again"):
         provider.apply(desired)
     assert manager in deployment.machines(), "its log can no longer be read"
-    assert any("made anew" in each and isinstance(each, DataLossWarning) for each in provider.check(desired))
+    assert any("recreated" in each and isinstance(each, DataLossWarning) for each in provider.check(desired))
 
     stacks = len(aws.stacks.all)
 
-    def once_it_is_made_anew(call: Call) -> None:
+    def once_it_is_recreated(call: Call) -> None:
         if len(aws.stacks.all) > stacks:
             signal(aws, deployment, failing="worker")
 
-    aws.meddle = once_it_is_made_anew
+    aws.meddle = once_it_is_recreated
     with pytest.raises(DeployError, match="WorkerGroup: create failed"):
         provider.apply(desired)
     (second,) = deployment.machines("manager")
@@ -169,7 +169,7 @@ def test_machines_that_aws_does_not_start_are_explained(aws: AwsMock, deployment
     assert deployment.machines(), "the stack of somebody else was deleted"
 
 
-def test_what_would_fail_is_refused_before_anything_is_made(aws: AwsMock, deployment: Deployment) -> None:
+def test_invalid_input_is_rejected_before_anything_is_created(aws: AwsMock, deployment: Deployment) -> None:
     for options, quotas, words in [
         ({"worker_size": "t9.medium"}, {}, "eu-west-1 has no machines of the size t9.medium"),
         ({"manager_size": "t4g.medium"}, {}, "another kind of processor"),
@@ -184,7 +184,7 @@ def test_what_would_fail_is_refused_before_anything_is_made(aws: AwsMock, deploy
     assert everything(aws, deployment.stack) == []
 
 
-def test_what_cannot_be_read_is_a_warning_or_unknown_and_never_made_up(aws: AwsMock, deployment: Deployment) -> None:
+def test_unreadable_data_is_a_warning_or_unknown_and_never_guessed(aws: AwsMock, deployment: Deployment) -> None:
     provider, desired = deployment.provider(admin_from="198.51.100.9", spot="true"), deployment.desired_state()
     price = provider.price(desired)
     assert [(each.count, each.dollars_an_hour) for each in price.items if "spot" not in each.what] == [

@@ -137,7 +137,7 @@ def test_workers_have_the_sizes_that_are_given_and_are_spot_if_asked_for(spot: s
     assert policy["InstancesDistribution"]["OnDemandPercentageAboveBaseCapacity"] == on_demand
 
 
-def test_all_that_takes_tags_names_the_cluster() -> None:
+def test_every_taggable_resource_has_the_cluster_tag() -> None:
     takes_none = ("Attachment", "Route", "Association", "Ingress", "ParameterPath", "InstanceProfile", "LifecycleHook")
     taking = {name: each for name, each in resources().items() if not each["Type"].endswith(takes_none)}
     assert [name for name, each in taking.items() if f"'{shape.CLUSTER_TAG}', 'Value': 'shop'" not in str(each)] == []

@@ -35,7 +35,7 @@ def test_a_failed_up_reports_why_shows_consoles_and_down_leaves_nothing(azure: F
     assert "retail prices for westeurope" in output
     assert "no manager answers" in output
     worker = list(azure.world.machines.values())[-1]
-    worker.console = "what cloud-init said"
+    worker.console = "cloud-init output"
     assert worker.console in deploy("logs", worker.name)
     deploy("down", "--name", "pyswarm", "--yes")
     assert (azure.world.groups, azure.world.deleted_vaults) == ({}, {})

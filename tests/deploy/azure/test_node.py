@@ -46,7 +46,7 @@ async def nodes(azure: FakeAzure, admin: Administrator) -> AsyncIterator[Nodes]:
         yield Nodes(session, machines, clouds[:3], clouds[3:])
 
 
-async def test_a_machine_knows_who_it_is(nodes: Nodes) -> None:
+async def test_a_machine_reads_its_identity(nodes: Nodes) -> None:
     machine = nodes.machines[4]
     assert await nodes.workers[1].identity() == Identity(
         machine.name, machine.address, "westeurope-2", "Standard_D2s_v5", is_spot=True
@@ -112,7 +112,7 @@ async def test_the_installer_fetches_an_uploaded_package_as_the_machine(
             assert answer.read() == PACKAGE
 
 
-async def test_a_role_that_does_not_hold_yet_is_a_refusal_and_no_lost_election(nodes: Nodes, azure: FakeAzure) -> None:
+async def test_a_role_not_yet_in_effect_is_a_denial_and_not_a_lost_election(nodes: Nodes, azure: FakeAzure) -> None:
     azure.world.role_refusals = 1
     with pytest.raises(PermissionDenied, match="10 minutes"):
         await nodes.managers[0].create("claim-1", "x")
@@ -134,7 +134,7 @@ async def test_a_machine_heeds_the_events_that_end_it_and_approves_no_other(node
     assert azure.world.approved == {second}
 
 
-async def test_a_token_is_kept_until_it_ends_or_is_refused(nodes: Nodes, azure: FakeAzure) -> None:
+async def test_a_token_is_cached_until_it_expires_or_is_rejected(nodes: Nodes, azure: FakeAzure) -> None:
     def asked() -> int:
         return sum(each.path.endswith("/token") for each in azure.requests)
 
@@ -154,7 +154,7 @@ async def test_a_token_is_kept_until_it_ends_or_is_refused(nodes: Nodes, azure: 
     assert asked() == 3
 
 
-async def test_whatever_else_goes_wrong_may_pass(nodes: Nodes, azure: FakeAzure) -> None:
+async def test_other_errors_are_transient(nodes: Nodes, azure: FakeAzure) -> None:
     manager = nodes.managers[0]
     await manager.read("a")
     await manager.read_secret("worker")

@@ -50,7 +50,7 @@ def test_check_price_and_plan_change_nothing(azure: FakeAzure, admin: Administra
     assert changes(azure) == []
 
 
-def test_just_the_machines_that_are_named_go_and_none_by_azures_choice(azure: FakeAzure, admin: Administrator) -> None:
+def test_only_the_named_machines_are_deleted(azure: FakeAzure, admin: Administrator) -> None:
     provider = admin.provider()
     provider.apply(replace(DESIRED, workers=4))
     provider.apply(DESIRED)
@@ -72,7 +72,7 @@ def test_a_local_package_is_uploaded_once_when_the_role_holds(azure: FakeAzure, 
     assert sum(each.body == PACKAGE for each in azure.requests) == 1
 
 
-def test_another_package_is_for_the_machines_to_come(azure: FakeAzure, admin: Administrator) -> None:
+def test_a_new_package_applies_to_future_machines(azure: FakeAzure, admin: Administrator) -> None:
     provider, old = admin.provider(), admin.with_local_package()
     provider.apply(old)
     new = replace(admin.with_local_package(b"newer"), workers=3)
@@ -202,7 +202,7 @@ def test_a_subscription_that_the_login_does_not_see_does_not_look_empty(admin: A
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "message"),
     [
         ({"subscription": "../x"}, "--subscription cannot be"),
         ({"region": "West Europe"}, "small letters"),
@@ -222,10 +222,10 @@ def test_a_subscription_that_the_login_does_not_see_does_not_look_empty(admin: A
         ({"image": "Debian:debian-12:12-arm64:latest"}, "does not run on Standard_D2s_v5"),
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_is_made(
-    azure: FakeAzure, admin: Administrator, given: dict[str, str], said: str
+def test_invalid_input_is_rejected_before_anything_is_created(
+    azure: FakeAzure, admin: Administrator, given: dict[str, str], message: str
 ) -> None:
-    with pytest.raises(DeployError, match=said):
+    with pytest.raises(DeployError, match=message):
         admin.provider(**given).check(DESIRED)
     assert changes(azure) == []
 
@@ -258,13 +258,13 @@ def test_the_quota_has_to_hold_the_machines_that_are_missing(azure: FakeAzure, a
 
 def test_what_a_scale_set_cannot_change_is_refused(admin: Administrator) -> None:
     admin.provider().apply(DESIRED)
-    for given, said in (
+    for given, message in (
         ({"zones": "1,2"}, "Give --zones 1,2,3"),
         ({"spot": "true"}, "--no-spot"),
         ({"region": "westus"}, "Give --region westeurope"),
         ({"worker_size": "Standard_Z9"}, "no size"),
     ):
-        with pytest.raises(DeployError, match=said):
+        with pytest.raises(DeployError, match=message):
             admin.provider(**given).check(DESIRED)
 
 

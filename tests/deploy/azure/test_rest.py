@@ -70,7 +70,7 @@ def test_the_login_of_az_is_used_and_a_missing_one_has_a_remedy(
         ({"code": "Unheard"}, "it goes on"),
     ],
 )
-def test_the_cause_is_found_under_its_wrappings_and_has_its_remedy(cause: dict[str, str], remedy: str) -> None:
+def test_a_nested_cause_is_reported_with_its_remedy(cause: dict[str, str], remedy: str) -> None:
     wrapped = {"code": "Conflict", "message": json.dumps({"status": "Failed", "error": cause})}
     refused = AzureError("deploy", {"error": {"code": "DeploymentFailed", "details": [wrapped, wrapped]}})
     assert refused.message == f"cannot deploy: {': '.join(cause.values())}"

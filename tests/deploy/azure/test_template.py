@@ -134,7 +134,7 @@ def test_what_is_typed_into_the_portal_stays_text() -> None:
     assert settings_of(profiles(deployed(package=typed))[0]).artefact == typed
 
 
-def test_all_that_can_have_tags_has_the_clusters() -> None:
+def test_every_taggable_resource_has_the_cluster_tag() -> None:
     with_place = [each for each in deployed(name="shop").resources.values() if "location" in each]
     assert [each["tags"]["pyswarm-cluster"] for each in with_place] == ["shop"] * 9
 

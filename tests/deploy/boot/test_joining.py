@@ -11,7 +11,7 @@ ROSTER = Roster("digest", ("b:2377", "c:2377"), has_room=True, rotated_at=0.0)
 
 
 @pytest.mark.parametrize(
-    ("standing", "step"),
+    ("status", "step"),
     [
         (NodeStatus("worker", ("a:2377",), "no manager answers"), joining.Abandon),
         (NodeStatus("worker", ("a:2377", "b:2377"), "no manager answers"), joining.Stay),
@@ -19,13 +19,13 @@ ROSTER = Roster("digest", ("b:2377", "c:2377"), has_room=True, rotated_at=0.0)
         (NodeStatus("manager", ("a:2377",), "no manager answers"), joining.Stay),
     ],
 )
-def test_only_a_worker_that_is_cut_off_from_all_present_managers_starts_over(standing: NodeStatus, step: type) -> None:
+def test_only_a_worker_that_is_cut_off_from_all_present_managers_starts_over(status: NodeStatus, step: type) -> None:
     assert isinstance(
-        joining.decide(Observation("i", "worker", BootState(was_member=True), standing, ROSTER), now=0.0), step
+        joining.decide(Observation("i", "worker", BootState(was_member=True), status, ROSTER), now=0.0), step
     )
 
 
-def test_later_claimants_have_longer() -> None:
+def test_later_claimants_get_a_longer_timeout() -> None:
     observed = Observation("i", "manager", BootState(), NodeStatus(), term=Term(3, Claim("other", 0.0)))
     assert isinstance(joining.decide(observed, now=2.9 * CLAIM_SECONDS), joining.Wait)
     assert joining.decide(observed, now=3.1 * CLAIM_SECONDS) == joining.ExpireClaim()

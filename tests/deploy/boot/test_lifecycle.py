@@ -80,7 +80,7 @@ async def test_after_a_notice_it_stays_out_until_the_next_boot_and_signals_once(
     assert host.events[4:] == ["drained for 300 s", "released"]
 
 
-def test_memory_lasts_and_damage_is_named(tmp_path: Path) -> None:
+def test_boot_state_persists_and_damage_is_reported(tmp_path: Path) -> None:
     assert BootFiles(tmp_path).read() == BootState()
     BootFiles(tmp_path).write(BootState(founding=2))
     assert BootFiles(tmp_path).read() == BootState(founding=2)

@@ -45,7 +45,7 @@ def disturb(world: World, host: Host) -> None:
             world.time += CLAIM_SECONDS * world.random.uniform(0.5, 3)
 
 
-def test_whatever_happens_one_cluster_comes_of_it() -> None:
+def test_exactly_one_cluster_forms_under_any_faults() -> None:
     terms = 0
     for seed in range(SEEDS):
         world = World(seed, faults=0.1)
@@ -85,7 +85,7 @@ def test_a_claimant_that_stops_at_any_step_before_its_outcome_is_replaced(fate: 
     assert steps > 15
 
 
-def test_a_claimant_has_its_time() -> None:
+def test_a_claimant_is_not_replaced_before_its_timeout() -> None:
     world = World()
     first = world.add("manager")
     while "claim-1" not in world.history:
@@ -106,7 +106,7 @@ def test_no_second_cluster_is_founded_when_all_managers_are_dead() -> None:
     assert late.cluster is None
 
 
-def test_a_damaged_outcome_is_not_taken_for_none() -> None:
+def test_a_damaged_outcome_is_not_treated_as_missing() -> None:
     world = World()
     world.put("outcome-1", "{")
     host = world.add("manager")

@@ -85,7 +85,7 @@ def test_the_user_data_holds_the_script_and_the_settings_and_fits_every_template
     assert (script, json.loads(settings)) == (Path(install.__file__).read_text(), {"cluster": "a: #b"})
     assert text.isascii()
     assert "${" not in text
-    assert len(text) < 16384 - 2500, "EC2 takes 16 kB, and the settings need room"
+    assert len(text) < 16384 - 2500, "EC2 takes 16 kB, and the settings need space"
 
 
 def test_a_package_in_s3_is_fetched_as_the_machines_role(server: Server, tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_azures_identity_is_shown_to_the_deployments_store_alone(server: Server,
     assert [each.headers["Authorization"] for each in server.asked] == ["Bearer made-up", None, None]
 
 
-def test_rights_that_come_late_are_waited_for_and_a_missing_package_is_not(server: Server, tmp_path: Path) -> None:
+def test_delayed_permissions_are_waited_for_and_a_missing_package_is_not(server: Server, tmp_path: Path) -> None:
     server.statuses = [403, 503, 200, 404]
     install.fetch(AWS, f"{server.url}/p", SHA256, tmp_path / "file")
     with pytest.raises(install.Failed, match="/p: HTTP Error 404"):
@@ -110,10 +110,10 @@ def test_rights_that_come_late_are_waited_for_and_a_missing_package_is_not(serve
 
 
 @pytest.mark.parametrize(
-    ("scheme", "said"), [("http", f"has the SHA-256 {SHA256}, not 000"), ("ftp", "must begin with https://")]
+    ("scheme", "error"), [("http", f"has the SHA-256 {SHA256}, not 000"), ("ftp", "must begin with https://")]
 )
 def test_a_wrong_package_is_not_installed_and_fails_the_stack(
-    server: Server, monkeypatch: pytest.MonkeyPatch, scheme: str, said: str
+    server: Server, monkeypatch: pytest.MonkeyPatch, scheme: str, error: str
 ) -> None:
     monkeypatch.setattr(install, "run", lambda *command: pytest.fail(f"{command} was run"))
     with pytest.raises(install.Failed):
@@ -121,7 +121,7 @@ def test_a_wrong_package_is_not_installed_and_fails_the_stack(
     call = parse_qs(server.asked[-1].data.decode())
     assert [call[name][0] for name in ("Status", "UniqueId", "LogicalResourceId")] == ["FAILURE", "i-1", "Workers"]
     assert_signed(server.asked[-1], SigV4Auth, "cloudformation")
-    with pytest.raises(install.Failed, match=said):
+    with pytest.raises(install.Failed, match=error):
         install.wait(0)
 
 

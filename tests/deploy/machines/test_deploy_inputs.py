@@ -53,7 +53,7 @@ def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
 
 
 @pytest.mark.parametrize("name", [*deploy.commands, *(f"up {provider}" for provider in offers.PROVIDERS)])
-def test_each_commands_help_ends_with_an_example_that_it_takes(name: str):
+def test_each_commands_help_ends_with_a_valid_example(name: str):
     command, _ = command_of(name.split())
     example = command.get_help(click.Context(command)).partition("Example:")[2].replace("\\\n", "").split()
     assert " ".join(example).startswith(f"pyswarm deploy {name}")
@@ -62,7 +62,7 @@ def test_each_commands_help_ends_with_an_example_that_it_takes(name: str):
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/guides/deploying.md"])
-def test_what_the_pages_show_can_be_typed(page: str):
+def test_documented_commands_parse(page: str):
     lines = re.findall(r"^pyswarm deploy ([^#<\n]*)", (ROOT / page).read_text().replace("\\\n", ""), re.MULTILINE)
     assert lines
     for line in lines:
@@ -80,7 +80,7 @@ def test_a_provider_without_its_libraries_names_the_extra(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(
-    ("package", "sha256", "told"),
+    ("package", "sha256", "message"),
     [
         ("https://packages.example/p.deb", "", "needs its checksum"),
         ("https://packages.example/p.deb", "abc", "no SHA-256"),
@@ -93,8 +93,8 @@ def test_a_provider_without_its_libraries_names_the_extra(monkeypatch: pytest.Mo
         ("nowhere.deb", "", "there is no file"),
     ],
 )
-def test_what_is_no_package_is_refused(package: str, sha256: str, told: str):
-    with pytest.raises(DeployError, match=told):
+def test_an_invalid_package_is_rejected(package: str, sha256: str, message: str):
+    with pytest.raises(DeployError, match=message):
         artefacts.artefact_of(package, sha256)
 
 
@@ -124,7 +124,7 @@ def test_a_url_is_fetched_and_kept_only_with_the_right_checksum(tmp_path: Path, 
 
 
 @pytest.mark.parametrize(
-    ("facts", "told"),
+    ("info", "message"),
     [
         (replace(DEBIAN, pythons=("3.13",)), "make package PYTHONS=python3.13"),
         (replace(DEBIAN, pythons=("3.10",)), "Install python3.11 there"),
@@ -134,22 +134,22 @@ def test_a_url_is_fetched_and_kept_only_with_the_right_checksum(tmp_path: Path, 
         (replace(DEBIAN, system="FreeBSD"), "Nodes need Linux"),
     ],
 )
-def test_a_package_that_does_not_fit_a_machine_is_refused_with_a_remedy(facts: MachineInfo, told: str):
+def test_an_incompatible_package_is_rejected_with_a_remedy(info: MachineInfo, message: str):
     must_fit("m", DEBIAN, DEB)
-    with pytest.raises(DeployError, match=told):
-        must_fit("m", facts, DEB)
+    with pytest.raises(DeployError, match=message):
+        must_fit("m", info, DEB)
 
 
 @pytest.mark.parametrize(
     "managers", [("-v",), ("a b",), ("a,b",), ("a=127.0.0.1",), ("a=b",), ("a", "a"), ("a=10.0.0.1", "b=10.0.0.1")]
 )
-def test_a_list_of_machines_that_cannot_be_is_refused(managers: tuple[str, ...]):
+def test_an_invalid_machine_list_is_rejected(managers: tuple[str, ...]):
     with pytest.raises(DeployError):
         hosts_of(Options({"manager": managers}))
 
 
 @pytest.mark.parametrize(
-    ("facts", "noted", "is_anothers"),
+    ("info", "noted", "is_anothers"),
     [
         pytest.param(MachineInfo(), "c1", False, id="no node"),
         pytest.param(MachineInfo(cluster_id="c1"), "c1", False, id="joined by hand"),
@@ -159,17 +159,17 @@ def test_a_list_of_machines_that_cannot_be_is_refused(managers: tuple[str, ...])
         pytest.param(parse_machine_info("owner=we\nnode={"), "c1", True, id="a damaged record"),
     ],
 )
-def test_a_node_of_another_cluster_is_recognised(facts: MachineInfo, noted: str, is_anothers: bool):
-    assert is_in_other_cluster(facts, owner="we", cluster_id=noted) is is_anothers
+def test_a_node_of_another_cluster_is_recognised(info: MachineInfo, noted: str, is_anothers: bool):
+    assert is_in_other_cluster(info, owner="we", cluster_id=noted) is is_anothers
 
 
-def test_words_arrive_as_they_are():
+def test_arguments_are_passed_unchanged():
     words = ["a b", "", "$HOME", "it's", "*", "two\nlines"]
     remote = SshShell("unused")._ssh(["printf", "<%s>", *words], has_terminal=False)[-1]
     assert subprocess.check_output(["sh", "-c", remote], text=True) == "".join(f"<{word}>" for word in words)
 
 
-def test_nothing_is_opened_on_a_cloud_without_a_word_on_for_whom(tmp_path: Path):
+def test_no_cloud_port_is_opened_without_an_allowed_source(tmp_path: Path):
     given = {"admin-from": ("203.0.113.7",), "publish": ("53/udp", "80-90"), "publish-from": ("0.0.0.0/0",)}
     assert access_of(Options(given)).published == (Ports(53, 53, "udp"), Ports(80, 90, "tcp"))
     for wrong in ({"publish-from": ()}, {"publish": ("90-80",)}, {"publish": ("0",)}, {"admin-from": ("10.0.0.1/8",)}):
@@ -195,7 +195,7 @@ def test_any_text_is_read_or_refused(parts: list[str]):
             read(text)
 
 
-def test_an_address_that_was_a_dead_machines_belongs_to_the_living():
+def test_a_reused_address_belongs_to_the_live_machine():
     old, new = (
         Machine(name, Role.WORKER, state, "10.0.0.1")
         for name, state in (("z", MachineState.LEAVING), ("a", MachineState.RUNNING))
@@ -207,9 +207,7 @@ def test_an_address_that_was_a_dead_machines_belongs_to_the_living():
 
 @settings(max_examples=50)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=12), st.integers(0, 12))
-def test_those_that_are_not_ready_go_first_and_then_those_of_the_fullest_zones(
-    kinds: list[tuple[str, bool]], keep: int
-):
+def test_unready_machines_are_removed_first_then_those_of_the_fullest_zones(kinds: list[tuple[str, bool]], keep: int):
     members = [
         Member(Machine(f"w{n}", Role.WORKER, MachineState.RUNNING, zone=zone), Node(f"n{n}") if is_ready else None)
         for n, (zone, is_ready) in enumerate(kinds)

@@ -65,24 +65,24 @@ def user(a_user: Callable[..., User]) -> User:
 
 
 @pytest.mark.parametrize(
-    ("flags", "answer", "status", "told"),
+    ("flags", "answer", "status", "message"),
     [
         pytest.param("", "n\n", 1, "nothing was changed", id="no"),
         pytest.param("", "\n", 1, "nothing was changed", id="just Enter"),
-        pytest.param("", "", 1, "add --yes", id="nobody there"),
+        pytest.param("", "", 1, "add --yes", id="no input"),
         pytest.param("--dry-run", "", 0, "have 3 managers", id="a dry run"),
     ],
 )
 def test_the_price_is_shown_and_nothing_is_made_without_a_yes(
-    user: User, flags: str, answer: str, status: int, told: str
+    user: User, flags: str, answer: str, status: int, message: str
 ):
     output = user.types(f"up fake --package @1 {flags}", input=answer, status=status)
     assert "$36.50" in output
-    assert told in output
+    assert message in output
     assert (user.world.done, records.deployments_directory().exists()) == ([], False)
 
 
-def test_up_again_remembers_all_asks_nothing_and_needs_the_first_file_no_more(user: User):
+def test_a_second_up_reuses_the_record_without_prompts_or_the_first_file(user: User):
     assert "ssh m1" in user.types("up fake --package @1 --region south --open 80 --spot --workers 1", input="y\n")
     a_package(user.folder, "1").unlink()
     del user.world.there["w1"], user.world.nodes["w1"]
@@ -97,20 +97,20 @@ def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypa
     user.types("up fake --package @1 --yes")
     user.world.done.clear()
     del user.world.there["w1"], user.world.nodes["w1"]
-    monkeypatch.setattr(user.world, "check", lambda wish: [DataLossWarning("all is made anew.")])
-    assert "Warning: all is made anew." in user.types("up fake", input="n\n", status=1)
+    monkeypatch.setattr(user.world, "check", lambda desired: [DataLossWarning("all is recreated.")])
+    assert "Warning: all is recreated." in user.types("up fake", input="n\n", status=1)
     assert user.world.done == []
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [
         ("up fake --region south", "made with --region north"),
         ("up fake --package @2", "`pyswarm deploy upgrade`"),
         ("up fake --name ../x --package @1", "no name for a deployment"),
         ("up fake --name other", "Missing option '--package'"),
         ("up ssh", "a deployment of the provider fake"),
-        ("scale", "Say what is to change"),
+        ("scale", "Specify what to change"),
         ("scale --managers 2", "1, 3, 5 or 7"),
         ("scale --workers -1", "0 to 5000"),
         ("scale --remove m1", "that makes 2 managers"),
@@ -122,9 +122,9 @@ def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypa
         ("down --yes", "--yes needs --name"),
     ],
 )
-def test_what_cannot_be_is_refused_before_anything_changes(user: User, line: str, told: str):
+def test_invalid_input_is_rejected_before_anything_changes(user: User, line: str, message: str):
     world, before = user.has(), records.existing(None)
-    assert told in user.types(line, status=1)
+    assert message in user.types(line, status=1)
     assert (world.done, records.existing(None)) == ([], before)
 
 
@@ -139,7 +139,7 @@ def test_a_machine_that_never_comes_up_is_named_with_its_console(user: User):
     assert [json.loads(line)["Ready"] for line in user.types("status --format json").splitlines()] == [True] * 4
 
 
-def test_those_that_go_are_all_drained_before_the_first_is_waited_for(user: User):
+def test_all_departing_nodes_start_draining_before_the_first_wait(user: User):
     world = user.has(workers=3)
     assert "loses its volumes: data-of-w3" in user.types("scale --workers 1", input="y\n")
     assert world.done[:4] == ["drain w2", "drain w3", "wait w2", "wait w3"]
@@ -166,12 +166,12 @@ def test_an_upgrade_takes_followers_then_the_leader_then_workers_each_once(user:
 
 def test_an_upgrade_never_has_the_provider_delete_machines(user: User, monkeypatch: pytest.MonkeyPatch):
     world = user.has()
-    monkeypatch.setattr(world, "check", lambda wish: [DataLossWarning("all is made anew.")])
-    assert "at any change, all is made anew." in user.types("upgrade --package @2 --yes", status=1)
+    monkeypatch.setattr(world, "check", lambda desired: [DataLossWarning("all is recreated.")])
+    assert "at any change, all is recreated." in user.types("upgrade --package @2 --yes", status=1)
     assert world.done == []
 
 
-def test_a_package_that_does_not_come_up_costs_one_node_however_often_it_is_tried(user: User):
+def test_a_broken_package_takes_down_only_one_node_even_if_retried(user: User):
     world = user.has()
     for _ in range(2):
         assert "its daemons' log" in user.types(f"upgrade --package @{BROKEN} --yes --timeout 10s", status=1)
@@ -227,7 +227,7 @@ def test_two_commands_do_not_change_one_deployment_at_once(user: User):
     assert world.done == []
 
 
-def test_down_wants_the_name_and_forgets_only_what_is_gone(user: User):
+def test_down_requires_the_name_and_forgets_only_deleted_machines(user: User):
     world = user.has()
     assert "not its name" in user.types("down", input="y\n", status=1)
     assert "  w2" in user.types("down --dry-run")
@@ -239,7 +239,7 @@ def test_down_wants_the_name_and_forgets_only_what_is_gone(user: User):
     assert list(records.deployments_directory().iterdir()) == []
 
 
-def test_the_cost_of_other_numbers_changes_nothing(user: User):
+def test_a_cost_estimate_changes_nothing(user: User):
     world = user.has()
     assert "$73.00" in user.types("cost --workers 7")
     assert (world.done, records.existing(None).wish.workers) == ([], 2)

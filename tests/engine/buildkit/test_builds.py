@@ -107,7 +107,7 @@ async def test_a_context_comes_from_the_clients_standard_input(client: Client) -
         (Packet.DATA, lambda p: p.MergeFrom(Packet(kind=Packet.ERROR, data=b"no rights")), "context: no rights"),
     ],
 )
-async def test_a_context_that_is_not_as_it_should_be_fails_the_build(
+async def test_a_malformed_context_fails_the_build(
     client: Client, kind: int, change: Callable[[kit.Packet], object], words: str
 ) -> None:
     def tamper(directory: str, packet: kit.Packet) -> kit.Packet:
@@ -165,7 +165,7 @@ async def test_the_cache_is_listed_and_pruned_by_filters(client: Client) -> None
         assert [kit.Record.FromString(each).id async for each in call] == left
 
 
-async def test_what_is_no_call_of_ours_is_refused(client: Client, engine: EngineClient) -> None:
+async def test_an_unknown_call_is_rejected(client: Client, engine: EngineClient) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as unknown:
         await client.call(f"{BRIDGE}NewContainer", kit.Nothing())
     assert unknown.value.code() is grpc.StatusCode.UNIMPLEMENTED
@@ -181,7 +181,7 @@ async def test_what_is_no_call_of_ours_is_refused(client: Client, engine: Engine
             pass
 
 
-async def test_debians_docker_builds_by_buildkit_unasked(engine: EngineClient, tmp_path: Path) -> None:
+async def test_debians_docker_uses_buildkit_by_default(engine: EngineClient, tmp_path: Path) -> None:
     files = {
         "Real": COPY_ALL,
         "Dockerfile": "-> Real",

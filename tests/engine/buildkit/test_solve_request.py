@@ -30,7 +30,7 @@ def parsed(options: dict[str, str], inputs: dict[str, kit.Graph] | None = None, 
     return parse_solve_request(kit.Order(session="own", **order), frontend_request, "key")
 
 
-def test_options_become_the_builders() -> None:
+def test_frontend_options_become_build_options() -> None:
     options = {"no-cache": "a,b", "ulimit": "nofile=1:2", "add-hosts": "db=10.0.0.5", "label:k": "v", "shm-size": "9"}
     exporters = [kit.Choice(kind="moby", options={"name": "a,b", "push": "true"}), kit.Choice(kind="tar")]
     solve_options = parsed(
@@ -75,7 +75,9 @@ def test_contexts_are_the_clients_directories_addresses_or_other_targets() -> No
         ({}, {"lone_exporter": "moby", "lone_options": {"annotation.a": "b"}}, "annotation.a"),
     ],
 )
-def test_what_cannot_be_done_is_refused_by_name(options: dict[str, str], order: dict[str, object], words: str) -> None:
+def test_unsupported_options_are_rejected_by_name(
+    options: dict[str, str], order: dict[str, object], words: str
+) -> None:
     with pytest.raises(InvalidArgument, match=words):
         parsed(options, **order)
 
@@ -86,7 +88,7 @@ def test_only_a_lone_repository_or_address_passes_for_a_context() -> None:
     assert [is_remote_context(each) for each in (*graphs, definition_of("x"))] == [True, False, False, False]
 
 
-def test_what_has_no_effect_is_a_warning() -> None:
+def test_an_option_without_effect_causes_a_warning() -> None:
     caches = kit.Caches(
         exports=[kit.Choice(kind="inline")], imports=[kit.Choice(kind="registry"), kit.Choice(kind="s3")]
     )
@@ -109,7 +111,7 @@ def test_any_options_and_filters_are_taken_or_refused(options: dict[str, str]) -
 
 @settings(max_examples=30)
 @given(st.sampled_from([stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFCHR]), st.integers(0, 0o7777))
-def test_modes_come_back_from_gos(kind: int, rights: int) -> None:
+def test_go_file_modes_round_trip(kind: int, rights: int) -> None:
     assert unix_mode(go_mode(kind | rights)) == kind | rights
 
 
@@ -130,7 +132,7 @@ def test_links_are_followed_within_the_list_and_not_for_ever() -> None:
 
 @settings(max_examples=30)
 @given(st.lists(st.tuples(st.text("a/.", max_size=4), st.sampled_from([0, LINK, FOLDER]), st.text("a/.", max_size=4))))
-def test_any_list_comes_to_an_end(listed: list[tuple[str, int, str]]) -> None:
+def test_link_resolution_terminates_for_any_list(listed: list[tuple[str, int, str]]) -> None:
     files = [kit.File(path=path.encode(), mode=mode, link=link.encode()) for path, mode, link in listed]
     assert index_of("a", files) in (None, *range(len(files)))
     assert set(FileFilter(["ü"]).kept(files)) <= set(range(len(files)))

@@ -24,8 +24,8 @@ def made_of(*chunks: bytes) -> st.SearchStrategy[bytes]:
 
 
 class ScriptedWire:
-    def __init__(self, pieces: list[bytes]) -> None:
-        self.chunks, self.written = [piece for piece in pieces if piece], b""
+    def __init__(self, chunks: list[bytes]) -> None:
+        self.chunks, self.written = [chunk for chunk in chunks if chunk], b""
 
     async def read(self) -> bytes:
         return self.chunks.pop(0) if self.chunks else b""
@@ -57,7 +57,7 @@ class ScriptedWire:
     made_of(b"2\r\n", b"{}", b"\r\n", b"0\r\n\r\n", b"ffffffffffffffffff"),
     st.integers(1, 200),
 )
-def test_no_request_is_a_fault_of_ours(begin: bytes, path: bytes, headers: bytes, body: bytes, size: int) -> None:
+def test_no_request_causes_an_internal_error(begin: bytes, path: bytes, headers: bytes, body: bytes, size: int) -> None:
     sent = begin + path + b" HTTP/1.1\r\nHost: d\r\n" + headers + b"\r\n" + body
     wire = ScriptedWire([sent[at : at + size] for at in range(0, len(sent), size)])
     asyncio.run(serve_connection(wire, engine_routes.router(), Node(NodePaths(Path("/nowhere")))))
@@ -72,7 +72,7 @@ def test_no_request_is_a_fault_of_ours(begin: bytes, path: bytes, headers: bytes
     )
 )
 @example("*")
-def test_a_client_is_sent_elsewhere_once_at_most(target: str) -> None:
+def test_a_client_is_redirected_at_most_once(target: str) -> None:
     with suppress(InvalidArgument):
         moved_to = read_target(target, (1, 44)).moved_to
         assert not moved_to or (not moved_to.startswith("//") and not read_target(moved_to, (1, 44)).moved_to)
@@ -99,17 +99,17 @@ def test_websocket_parsing_does_not_depend_on_chunk_boundaries(messages: list[by
 
 @FEW
 @given(st.lists(made_of(b"\x82", b"\x89", b"\xff", b"\xfe", b"\x80")))
-def test_a_websocket_holds_next_to_nothing(pieces: list[bytes]) -> None:
+def test_the_websocket_buffer_stays_small(chunks: list[bytes]) -> None:
     reader = websocket.Reader()
-    for piece in pieces:
-        reader.feed(piece)
+    for chunk in chunks:
+        reader.feed(chunk)
         assert len(reader._held) < 140
 
 
 @pytest.mark.parametrize(
     "sent", [b"\x82\x01a", b"\x89\xfe", b"\xc2\x81"], ids=["unmasked", "a long ping", "compressed"]
 )
-def test_what_no_websocket_may_send_closes_it(sent: bytes) -> None:
+def test_an_invalid_frame_closes_the_websocket(sent: bytes) -> None:
     reader = websocket.Reader()
     assert (reader.feed(sent), reader.close_code) == ((b"", b""), websocket.PROTOCOL_ERROR)
 

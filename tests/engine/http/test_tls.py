@@ -79,7 +79,7 @@ def serial_of(folder: Path) -> str:
 @pytest.mark.parametrize(
     ("text", "served"),
     [
-        pytest.param("# nobody\n\n", ["lost", "new"], id="none"),
+        pytest.param("# empty\n\n", ["lost", "new"], id="none"),
         pytest.param("{lost}  # a laptop\n", ["new"], id="one by its serial"),
         pytest.param("only {new}", ["new"], id="all but one"),
         pytest.param("only {new}\nonly {lost}\n{lost}", ["new"], id="one that is named both ways"),

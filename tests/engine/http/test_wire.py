@@ -112,7 +112,7 @@ TABLE = {
     "HEAD has no body": (ask("HEAD /t/a") + ask("GET /t/a"), A.removesuffix("a 44 False") + A),
     "HEAD of a stream": (ask("HEAD /t/tar") + ask("GET /t/a"), f"HTTP/1.1 200 OK\n*{CHUNKED}\n" + A),
     "304 has no length": (ask("POST /t/same") + ask("GET /t/a"), "HTTP/1.1 304 Not Modified\n*\n" + A),
-    "a body that nobody reads": (sized("GET /t/a", "xyz") + "\n" + ask("GET /t/a"), A + A),
+    "an unread body": (sized("GET /t/a", "xyz") + "\n" + ask("GET /t/a"), A + A),
     "close is the last": (ask("GET /t/a", CLOSE) + ask("GET /t/a"), whole("200 OK", "a 44 False", last=CLOSE)),
     "HTTP/1.0 has no chunks": ("GET /t/tar HTTP/1.0\n\n", f"HTTP/1.1 200 OK\n*{CLOSE}\nabc"),
     "chunks in, with an extension and a trailer": (
@@ -148,7 +148,7 @@ TABLE = {
         sized("POST /t/typed", '{"HostConfig":{"Memory":"5"}}', TYPED),
         refused("400 Bad Request", "invalid JSON: HostConfig.Memory has a value that is not a whole number"),
     ),
-    "JSON that is not said to be": (
+    "JSON with another content type": (
         sized("POST /t/typed", "{}", "Content-Type: text/plain\n"),
         refused("400 Bad Request", "Content-Type specified (text/plain) must be 'application/json'"),
     ),
@@ -192,7 +192,7 @@ TABLE = {
         ask("POST /t/echo", "Content-Length: 5\n", "ab"),
         malformed("peer closed connection without sending complete message body (received 2 bytes, expected 5)"),
     ),
-    "a body that says it is too large": (
+    "a declared length that is too large": (
         ask("POST /t/echo", "Content-Length: 9999999999\n"),
         refused(
             "413 Request Entity Too Large", "the request's body is too large: it may have 2097152 bytes at most", CLOSE
@@ -230,7 +230,7 @@ async def test_100_continue_is_sent_only_when_the_body_is_read(connect: Connect)
 
 
 @pytest.mark.parametrize(
-    ("begin", "piece", "status"),
+    ("begin", "chunk", "status"),
     [
         pytest.param("GET /t/", "a" * 4096, 431, id="a path"),
         pytest.param("GET /t/a HTTP/1.1\n", "A: " + "b" * 4091 + "\n", 431, id="headers"),
@@ -238,9 +238,9 @@ async def test_100_continue_is_sent_only_when_the_body_is_read(connect: Connect)
         pytest.param(ask("POST /t/echo", CHUNKED, "1;"), "a" * 4096, 431, id="a chunk's extension"),
     ],
 )
-async def test_what_has_no_end_is_refused_before_it_ends(connect: Connect, begin: str, piece: str, status: int) -> None:
+async def test_an_endless_request_is_rejected_early(connect: Connect, begin: str, chunk: str, status: int) -> None:
     client = await connect()
-    client.send(raw(begin) + raw(piece) * 600)
+    client.send(raw(begin) + raw(chunk) * 600)
     assert (await client.until()).startswith(b"HTTP/1.1 %d " % status)
 
 
@@ -248,7 +248,7 @@ async def test_what_has_no_end_is_refused_before_it_ends(connect: Connect, begin
 async def test_an_idle_client_gets_a_timeout_response(
     connect: Connect, monkeypatch: pytest.MonkeyPatch, sent: str
 ) -> None:
-    monkeypatch.setattr(body, "SILENCE_SECONDS" if "echo" in sent else "HEAD_SECONDS", 0.01)
+    monkeypatch.setattr(body, "IDLE_TIMEOUT_SECONDS" if "echo" in sent else "HEAD_SECONDS", 0.01)
     monkeypatch.setattr(connection, "LINGER_SECONDS", 0.01)
     client = await connect()
     client.send(raw(sent))
@@ -258,7 +258,7 @@ async def test_an_idle_client_gets_a_timeout_response(
 @pytest.mark.parametrize(
     ("gone", "pieces", "all_made"), [("CANCEL", 0, True), ("NOTICE", 5000, False), ("FINISH", 500, True)]
 )
-async def test_a_client_that_goes_away_ends_only_what_is_for_it_alone(
+async def test_a_disconnect_cancels_only_work_for_that_client(
     connect: Connect, gone: str, pieces: int, all_made: bool
 ) -> None:
     engine_routes.ended[gone], engine_routes.made[gone] = asyncio.Event(), 0

@@ -29,7 +29,7 @@ services:
 """
 
 
-class Two:
+class TwoNodeCluster:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
 
@@ -57,7 +57,7 @@ class Two:
 
 
 @pytest.fixture
-def two() -> Iterator[Two]:
+def two() -> Iterator[TwoNodeCluster]:
     # Not pytest's directory: a unix socket's path has at most 107 characters.
     with tempfile.TemporaryDirectory(prefix="two") as labs:
         lab = Lab.create(f"t{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
@@ -65,7 +65,7 @@ def two() -> Iterator[Two]:
             lab.switch.start()
             lab.save()
             images.write_layout(busybox_image(), lab.directory / "image.tar", IMAGE)
-            two = Two(lab)
+            two = TwoNodeCluster(lab)
             for host in [lab.boot(name).name for name in ("m1", "w1")]:
                 two.until_state(host, "inactive")
             two.docker("m1", "load", "--input", str(lab.directory / "image.tar"))
@@ -74,7 +74,7 @@ def two() -> Iterator[Two]:
             lab.down()
 
 
-def test_a_cluster_is_made_read_from_its_worker_locked_and_left(two: Two) -> None:
+def test_a_cluster_is_made_read_from_its_worker_locked_and_left(two: TwoNodeCluster) -> None:
     two.docker("m1", "swarm", "init", "--listen-addr", "0.0.0.0:4000")
     join = two.docker("m1", "swarm", "join-token", "worker").split()[-5:]
     assert join[-1] == f"{two.lab.host('m1').address}:4000"
@@ -124,7 +124,7 @@ def test_a_cluster_is_made_read_from_its_worker_locked_and_left(two: Two) -> Non
     assert two.docker("m1", "service", "ls", "--quiet") == ""
 
 
-def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(two: Two) -> None:
+def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(two: TwoNodeCluster) -> None:
     manager, name = two.lab.host("m1"), "127.0.0.1:1/own:1"
     two.docker("m1", "swarm", "init")
     two.docker("w1", "swarm", *two.docker("m1", "swarm", "join-token", "worker").split()[-4:])
@@ -152,7 +152,7 @@ def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(
     assert "1 (former)" in manager.run("pyswarm", "image", "ls", "--cluster").stdout
 
 
-def test_options_of_a_recovery_take_effect_or_are_refused(two: Two) -> None:
+def test_options_of_a_recovery_take_effect_or_are_refused(two: TwoNodeCluster) -> None:
     refused = two.attempt("m1", "swarm", "init", "--external-ca", "protocol=cfssl,url=https://ca.test")
     assert "ExternalCAs is not supported" in refused.stderr
     two.until_state("m1", "inactive")

@@ -145,7 +145,7 @@ async def test_lists_are_filtered_and_include_addresses(cluster: Cluster) -> Non
     assert web["ServiceStatus"] == {"RunningTasks": 2, "DesiredTasks": 2, "CompletedTasks": 0}
 
 
-async def test_what_is_not_carried_out_is_warned_of(cluster: Cluster) -> None:
+async def test_unsupported_settings_cause_a_warning(cluster: Cluster) -> None:
     login = {"X-Registry-Auth": base64.b64encode(b'{"username": "u", "password": "p"}').decode()}
     made = await cluster.engine.ask("POST", "/services/create", a_body("") | {"Schedule": {"Cron": "*"}}, login)
     schedule, registry = made.json["Warnings"]
@@ -154,7 +154,7 @@ async def test_what_is_not_carried_out_is_warned_of(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-async def test_of_a_secret_or_config_only_labels_change(cluster: Cluster, kind: str) -> None:
+async def test_only_labels_of_a_secret_or_config_can_change(cluster: Cluster, kind: str) -> None:
     body = {"Name": "key", "Data": "YWJj"}
     id, path = await cluster.create(body, f"{kind}s"), f"/{kind}s/key"
     before = await cluster.get(path)
@@ -226,6 +226,6 @@ def test_a_node_is_found_where_docker_would_be(
 
 
 @pytest.mark.parametrize("advertise", ["", "0.0.0.0", "eth0:4000", "nothing", "10.0.0.1:x"])
-def test_an_address_that_would_be_a_guess_or_of_no_use_is_refused(advertise: str) -> None:
+def test_an_ambiguous_or_unusable_advertise_address_is_rejected(advertise: str) -> None:
     with pytest.raises(SwarmError):
         parse_addresses(JsonObject({"AdvertiseAddr": advertise}), [ETH0, InterfaceAddress("eth1", "10.0.1.1")])

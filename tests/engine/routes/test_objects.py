@@ -51,7 +51,7 @@ async def test_each_lifecycle_step_has_dockers_status(engine: EngineClient) -> N
     assert (await engine.ask("POST", f"/containers/prune?filters={MINE}")).json["ContainersDeleted"] == [made]
 
 
-async def test_a_program_that_is_not_there_is_the_callers_fault(engine: EngineClient) -> None:
+async def test_a_missing_executable_is_a_client_error(engine: EngineClient) -> None:
     await create(engine, "wrong", "nothing")
     heard = await engine.ask("POST", "/containers/wrong/start")
     assert (heard.status, "executable file not found" in heard.message) == (400, True)
@@ -99,7 +99,7 @@ async def test_a_volume_stays_while_it_is_used_and_a_named_one_until_all_are_pru
 async def test_a_prune_keeps_the_volume_in_which_a_service_has_its_data(
     engine: EngineClient, own_node: StandaloneNode
 ) -> None:
-    for name in ("of-db", "of-nobody"):
+    for name in ("of-db", "of-no-service"):
         await engine.ask("POST", "/volumes/create", {"Name": name, "Labels": {"objects": ""}})
     file = own_node.paths.kept_volumes_file
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -108,4 +108,4 @@ async def test_a_prune_keeps_the_volume_in_which_a_service_has_its_data(
         pruned = await engine.ask("POST", f"/v1.41/volumes/prune?filters={MINE}")
     finally:
         file.unlink()
-    assert pruned.json["VolumesDeleted"] == ["of-nobody"]
+    assert pruned.json["VolumesDeleted"] == ["of-no-service"]

@@ -134,7 +134,7 @@ async def test_an_execs_terminal_can_be_sized_before_and_after_its_start(engine:
     assert await client.until() == b"\r\n7 8\r\n"
 
 
-async def test_what_cannot_be_done_has_dockers_status_and_words(engine: Engine) -> None:
+async def test_errors_have_dockers_status_and_message(engine: Engine) -> None:
     container = await engine.create("true")
     table = [
         ("POST", f"{container}/exec", {"Cmd": ["ls"]}, 409, "is not running"),

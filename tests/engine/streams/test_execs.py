@@ -13,7 +13,7 @@ def an_exec(name: str, *, runs: bool) -> Exec:
     return Exec(config=config, streams=(), keys=b"", was_started=runs, call=object() if runs else None)
 
 
-def test_the_oldest_that_does_not_run_is_forgotten_and_none_that_runs() -> None:
+def test_the_oldest_idle_exec_is_evicted_and_never_a_running_one() -> None:
     known = Execs()
     for name, runs in (("a", True), ("b", False), ("c", True)):
         known.add(an_exec(name, runs=runs))

@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 from lib import vm_image
 from lib.cloud import cloud_network
-from lib.vm.guest_agent import Ran
+from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import COMMAND_SECONDS, Machine
 
 _LEFT_OFF = (
@@ -89,7 +89,7 @@ class CloudMachine(Machine):
         """Put off until the first command."""
         self._has_answered = False
 
-    def run(self, *command: str, seconds: float = COMMAND_SECONDS) -> Ran:
+    def run(self, *command: str, seconds: float = COMMAND_SECONDS) -> CommandResult:
         if not self._has_answered:
             super()._until_it_answers()
             self._has_answered = True

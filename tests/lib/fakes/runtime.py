@@ -137,7 +137,7 @@ class FakeNetwork:
     def __init__(self) -> None:
         self.attached: set[str] = set()
         self.published: dict[str, Sequence[PortConfig]] = {}
-        self.news: list[NetworkUpdate] = []
+        self.updates: list[NetworkUpdate] = []
         self.is_in_force = asyncio.Event()
         self.is_in_force.set()
 
@@ -145,7 +145,7 @@ class FakeNetwork:
         """There is nothing to repair."""
 
     def take(self, update: NetworkUpdate) -> None:
-        self.news.append(update)
+        self.updates.append(update)
 
     async def in_force(self) -> None:
         await self.is_in_force.wait()

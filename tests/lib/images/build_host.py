@@ -26,24 +26,24 @@ class BuildOutcome:
     """The progress and result of a build. `files` are the result's files, by name."""
 
     result: pb.BuildResult = field(default_factory=pb.BuildResult)
-    news: list[pb.BuildNews] = field(default_factory=list)
+    updates: list[pb.BuildNews] = field(default_factory=list)
     exported: bytearray = field(default_factory=bytearray)
     config: dict[str, Any] = field(default_factory=dict)
 
     def hear(self, output: pb.BuildOutput) -> None:
         self.exported += output.exported
         if output.HasField("news"):
-            self.news.append(output.news)
+            self.updates.append(output.news)
 
     @property
     def log_text(self) -> str:
-        return b"".join(each.data for each in self.news).decode()
+        return b"".join(each.data for each in self.updates).decode()
 
     @property
     def done(self) -> list[str]:
         """The instructions that built a new layer."""
-        names = {each.step: each.instruction for each in self.news if each.name and each.instruction}
-        done = [names.get(each.step, "FROM") for each in self.news if each.kind == pb.BuildNews.DONE]
+        names = {each.step: each.instruction for each in self.updates if each.name and each.instruction}
+        done = [names.get(each.step, "FROM") for each in self.updates if each.kind == pb.BuildNews.DONE]
         return [each for each in done if not each.startswith("FROM")]
 
     @property

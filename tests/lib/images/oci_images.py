@@ -25,11 +25,11 @@ def digest_of(data: bytes) -> str:
 
 def entry(
     name: str, content: bytes | None = None, *, kind: bytes = tarfile.REGTYPE, mode: int = 0o644, link: str = "",
-    owner: tuple[int, int] = (0, 0), moment: float = 1_700_000_000, headers: Mapping[str, str] | None = None,
+    owner: tuple[int, int] = (0, 0), mtime: float = 1_700_000_000, headers: Mapping[str, str] | None = None,
 ) -> tuple[tarfile.TarInfo, bytes]:  # fmt: skip
     """Return a member of a layer. `headers` are PAX headers, as `SCHILY.xattr.…`."""
     info = tarfile.TarInfo(name)
-    info.type, info.mode, info.linkname, info.mtime = kind, mode, link, moment
+    info.type, info.mode, info.linkname, info.mtime = kind, mode, link, mtime
     info.uid, info.gid = owner
     info.pax_headers = dict(headers or {})
     info.size = len(content or b"")

@@ -60,7 +60,7 @@ class Tool:
 
 
 @dataclass(frozen=True)
-class Makers:
+class ImageTools:
     """`docker_on_ours` is Docker's command on our node. All of them see `folder`; `storage` is the registry's."""
 
     node: StandaloneNode
@@ -74,7 +74,7 @@ class Makers:
 
 
 @contextmanager
-def image_makers(folder: Path) -> Iterator[Makers]:
+def image_makers(folder: Path) -> Iterator[ImageTools]:
     """`folder` has a short path, as sockets lie below it."""
     with own_node(folder, with_registry=True) as node, _dockerd(node, folder / "docker") as docker:
         own = {"HOME": str(folder), "TMPDIR": str(folder)}
@@ -88,7 +88,7 @@ def image_makers(folder: Path) -> Iterator[Makers]:
             names = [name for name in ("runtime", "worker", "engine") if node.socket(f"pyswarm-{name}.pid").exists()]
             return [folder for folder in map(node.process_of, names) if folder.exists()]
 
-        yield Makers(
+        yield ImageTools(
             node,
             Tool("pyswarm", node.host.command(["pyswarm"]), topology.REGISTRY, node.host.environment(), (), daemons),
             Tool("docker on ours", client, topology.REGISTRY, docker.environment, (), daemons),

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from lib import vm_image
-from lib.vm.guest_agent import Ran
+from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import CommandFailed
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
@@ -68,7 +68,7 @@ class BareMachine:
         self.cgroup = cgroup
         """What its config.toml must name as `cgroup-parent`: cgroups are shared with this machine."""
 
-    def run(self, *command: str, seconds: float = _SECONDS) -> Ran:
+    def run(self, *command: str, seconds: float = _SECONDS) -> CommandResult:
         environment = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
         return self._entered(("--mount", "--net", "--pid", "--uts", "--ipc"), (*environment, *command), seconds)
 
@@ -86,12 +86,12 @@ class BareMachine:
         script = "ip -br link; ip rule; nft list ruleset | sed -n '/pyswarm\\|psw/p'"
         return self._entered(("--net",), ("sh", "-ec", script), _SECONDS).output
 
-    def _entered(self, namespaces: tuple[str, ...], command: tuple[str, ...], seconds: float) -> Ran:
+    def _entered(self, namespaces: tuple[str, ...], command: tuple[str, ...], seconds: float) -> CommandResult:
         done = subprocess.run(
             ["nsenter", f"--target={self.init}", *namespaces, *command],
             stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=seconds,
         )  # fmt: skip
-        return Ran(done.returncode, done.stdout, done.stderr)
+        return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
 @contextmanager

@@ -109,7 +109,7 @@ class NetworkCluster:
         self.directory = directory
         with ExitStack() as self.stack:
             patch = self.stack.enter_context(pytest.MonkeyPatch.context())
-            for method in ("make", "withdraw"):
+            for method in ("ensure_started", "withdraw"):
                 patch.setattr(ServerActivation, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
             for module, name in _INTERVALS:
                 patch.setattr(module, name, _INTERVAL_SECONDS)

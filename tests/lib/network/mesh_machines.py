@@ -172,8 +172,8 @@ class Node:
         del self._ports[name]
         self.do(self.network.detach(name))
 
-    def apply_update(self, news: NetworkUpdate) -> None:
-        self.views, changes = apply_updates(self.views, [news])
+    def apply_update(self, update: NetworkUpdate) -> None:
+        self.views, changes = apply_updates(self.views, [update])
         self.do(self.network.follow(self.views, changes))
 
     def resync(self) -> None:

@@ -93,7 +93,7 @@ class RoutedNode:
             pass
 
         self.own = StandaloneNetworks(
-            self.paths, replace(DEFAULT_SETTINGS, **settings), tell=ignore_event, is_in_cluster=False
+            self.paths, replace(DEFAULT_SETTINGS, **settings), emit=ignore_event, is_in_cluster=False
         )
         async with asyncio.TaskGroup() as group:
             running = group.create_task(self.own.run())

@@ -47,7 +47,7 @@ class ConsensusSuite:
         await group.leader.propose(payload)
         assert group.ledger.entries == [payload]
 
-    async def test_an_abandoned_proposal_harms_nobody(self, group: Group) -> None:
+    async def test_an_abandoned_proposal_is_harmless(self, group: Group) -> None:
         abandoned = asyncio.ensure_future(group.leader.propose(b"abandoned"))
         await asyncio.sleep(0)
         abandoned.cancel()
@@ -96,7 +96,7 @@ class ConsensusSuite:
         await group.leader.add_member(group.leader.self_member)
         assert group.leader.members() == before
 
-    async def test_nobody_unknown_can_be_removed(self, group: Group) -> None:
+    async def test_an_unknown_member_cannot_be_removed(self, group: Group) -> None:
         with pytest.raises(NotFound):
             await group.leader.remove_member("raft-nobody")
 
@@ -104,7 +104,7 @@ class ConsensusSuite:
         with pytest.raises(FailedPrecondition):
             await group.leader.remove_member(group.leader.self_member.raft_id)
 
-    async def test_leadership_cannot_be_handed_to_nobody(self, group: Group) -> None:
+    async def test_leadership_cannot_be_transferred_without_a_successor(self, group: Group) -> None:
         if len(group.leader.members()) == 1:
             with pytest.raises(FailedPrecondition):
                 await group.leader.transfer_leadership()

@@ -22,7 +22,7 @@ from pyswarm.manager.raft.records.codec import (
     Message,
     PreVote,
     PreVoteRequest,
-    SnapshotPiece,
+    SnapshotChunk,
     Vote,
     VoteRequest,
 )
@@ -47,7 +47,7 @@ def command(text: bytes) -> bytes:
     return encode_batch([text])
 
 
-def all_chunks(store: SnapshotStore, *, stream: int, term: int) -> list[SnapshotPiece]:
+def all_chunks(store: SnapshotStore, *, stream: int, term: int) -> list[SnapshotChunk]:
     """Return the chunks of the store's small snapshot, as a leader sends them."""
     frames = FramePrefetcher(store, lambda work: work())
     return SnapshotSender(frames, stream=stream, now=0.0).next_chunks(term, 0.0)

@@ -18,7 +18,7 @@ import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from lib.scale.tasks import Seen, SimulatedTasks
+from lib.scale.tasks import AgentStats, SimulatedTasks
 
 from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -57,23 +57,23 @@ class Identity:
 
 
 class CountingReporter(Reporter):
-    def __init__(self, stats: Seen) -> None:
+    def __init__(self, stats: AgentStats) -> None:
         super().__init__()
-        self._seen = stats
+        self._stats = stats
 
     async def take(self) -> Any:
         taken = await super().take()
-        self._seen.reports_sent += len(taken)
+        self._stats.reports_sent += len(taken)
         return taken
 
 
 class SimulatedAgent:
-    def __init__(self, name: str, identity: Identity, managers: list[str], stats: Seen) -> None:
+    def __init__(self, name: str, identity: Identity, managers: list[str], stats: AgentStats) -> None:
         self.name = name
         self.is_open = asyncio.Event()
         self._session_id = ""
         self._identity = identity
-        self._seen = stats
+        self._stats = stats
         self._reporter = CountingReporter(stats)
         self.tasks = SimulatedTasks(self._reporter, stats, random.Random(name))
         self._pool = ManagerPool(managers, identity.credentials)
@@ -110,7 +110,7 @@ class SimulatedAgent:
     async def _on_message(self, message: dispatcher_pb2.SessionMessage) -> None:
         if message.session_id != self._session_id:
             self._session_id = message.session_id
-            self._seen.sessions_opened += 1
+            self._stats.sessions_opened += 1
         self.is_open.set()
         self._pool.update([manager.addr for manager in message.managers])
 
@@ -122,7 +122,7 @@ class AgentsProcess:
         self._group = group
         self._agents: list[SimulatedAgent] = []
         self._dead: list[SimulatedAgent] = []
-        self._seen = Seen()
+        self._stats = AgentStats()
         self._rng = random.Random(0)
 
     async def join(self, **asked: Any) -> dict[str, Any]:
@@ -144,7 +144,7 @@ class AgentsProcess:
                 # Each begins with another manager, as machines do that were joined independently.
                 at = number % len(managers)
                 asked = managers[at:] + managers[:at]
-                self._agents.append(SimulatedAgent(f"{prefix}-{number:04}", identity, asked, self._seen))
+                self._agents.append(SimulatedAgent(f"{prefix}-{number:04}", identity, asked, self._stats))
 
             async with asyncio.TaskGroup() as group:
                 for number in range(count):
@@ -161,7 +161,7 @@ class AgentsProcess:
         return {"killed": len(chosen), "tasks": lost}
 
     async def look(self) -> dict[str, Any]:
-        stats, fresh = self._seen, Seen()
+        stats, fresh = self._stats, AgentStats()
         answer = {
             "open": sum(agent.is_open.is_set() for agent in self._agents),
             "running": sum(agent.tasks.running for agent in self._agents),

@@ -56,7 +56,7 @@ class Size:
     failures_per_minute: float = 0.01
     """Part of the agents that lose power each minute."""
 
-    patience_seconds: float = 300.0
+    phase_timeout_seconds: float = 300.0
     """The timeout of a phase. A phase that exceeds it is the last, and the figures report that."""
 
     phases: tuple[str, ...] = PHASES
@@ -90,11 +90,11 @@ class Run:
         entries, reports, began = await self._version(), self.fleet.reports, time.monotonic()
         failure = ""
         try:
-            async with asyncio.timeout(self.size.patience_seconds):
+            async with asyncio.timeout(self.size.phase_timeout_seconds):
                 await getattr(self, name)()
         except TimeoutError:
             how_far = f"{self.fleet.open} agents joined, {self.fleet.running} tasks run"
-            failure = f"not done after {self.size.patience_seconds:g} s: {how_far}"
+            failure = f"not done after {self.size.phase_timeout_seconds:g} s: {how_far}"
         except (SwarmError, AssertionError) as error:
             failure = str(error)
         await self.fleet.poll()
@@ -152,7 +152,7 @@ class Run:
                 service(f"service-{len(specs):04}", replicas, version=1, networks=self._network_of(len(specs)))
             )
             left -= replicas
-        stream = self.controls[0].Write(timeout=size.patience_seconds)
+        stream = self.controls[0].Write(timeout=size.phase_timeout_seconds)
         requests = [pb.ClusterWrite(create_service=pb.CreateServiceRequest(spec=spec)) for spec in specs]
         for at in range(0, len(requests), SERVICES_PER_WRITE):
             await stream.write(pb.WriteRequest(writes=requests[at : at + SERVICES_PER_WRITE]))

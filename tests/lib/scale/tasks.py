@@ -32,7 +32,7 @@ class SimulatedTask:
 
 
 @dataclass
-class Seen:
+class AgentStats:
     """What happened at the agents of one process since it was last asked."""
 
     dispatch_seconds: list[float] = field(default_factory=list)
@@ -45,7 +45,7 @@ class Seen:
 class SimulatedTasks:
     """`resumed`, `take`, `statuses` and `networks_in_force` are what a session needs of an agent."""
 
-    def __init__(self, reporter: Reporter, stats: Seen, rng: random.Random) -> None:
+    def __init__(self, reporter: Reporter, stats: AgentStats, rng: random.Random) -> None:
         self.is_on = True
         self._reporter = reporter
         self._seen = stats

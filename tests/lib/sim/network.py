@@ -19,7 +19,7 @@ from pyswarm.manager.raft.transport import UNACKED_TIMEOUT_SECONDS, LinkHandler
 FRAME_LENGTH_BYTES = 4
 
 
-class Place(Protocol):
+class NetworkHost(Protocol):
     """Where a transport lives: a host, as the network sees it."""
 
     name: str
@@ -87,7 +87,7 @@ class SimNetwork:
 class SimTransport:
     """Takes the place of `transport.TlsTransport` in one incarnation of a member."""
 
-    def __init__(self, network: SimNetwork, place: Place, member: Member, handler: LinkHandler) -> None:
+    def __init__(self, network: SimNetwork, place: NetworkHost, member: Member, handler: LinkHandler) -> None:
         self.network = network
         self.place = place
         self.member = member

@@ -9,7 +9,7 @@
     ...
 
 A transcript is both a test and its documentation: the runner records what happens in the same form, and the two must be
-equal. Commands are the methods of `Stage` below.
+equal. Commands are the methods of `TranscriptCommands` below.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ RESPONSE_SECONDS = 0.6
 
 
 @dataclass
-class Scene:
+class TranscriptStep:
     command: str
     answer: list[str] = field(default_factory=list)
 
@@ -40,7 +40,7 @@ class Scene:
 class Transcript:
     preface: list[str]
     members: list[str]
-    scenes: list[Scene]
+    scenes: list[TranscriptStep]
 
     def __str__(self) -> str:
         lines = [*self.preface, f"members {' '.join(self.members)}"]
@@ -59,7 +59,7 @@ def parse(text: str) -> Transcript:
         elif line.startswith("members "):
             transcript.members = line.split()[1:]
         elif line.startswith("> "):
-            transcript.scenes.append(Scene(line[2:]))
+            transcript.scenes.append(TranscriptStep(line[2:]))
         else:
             transcript.scenes[-1].answer.append(line)
     return transcript
@@ -70,18 +70,18 @@ def played(transcript: Transcript) -> Transcript:
     result = Transcript(transcript.preface, transcript.members, [])
 
     async def course(group: Simulation) -> None:
-        stage = Stage(group)
+        stage = TranscriptCommands(group)
         await stage.curtain()
         for scene in transcript.scenes:
             verb, *words = scene.command.split()
             perform: Callable[..., Awaitable[list[str]]] = getattr(stage, f"do_{verb}")
-            result.scenes.append(Scene(scene.command, await perform(*words)))
+            result.scenes.append(TranscriptStep(scene.command, await perform(*words)))
 
     play(course, members=len(transcript.members), snapshot_entries=20, segment_bytes=4096)
     return result
 
 
-class Stage:
+class TranscriptCommands:
     """What can be done to a group. Every command returns what is to be written down."""
 
     def __init__(self, group: Simulation) -> None:

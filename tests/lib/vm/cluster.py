@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass, field
 
-from lib.vm.machine import Ran
+from lib.vm.machine import CommandResult
 from lib.vm.pair import CARD, CabledMachine
 from lib.vm_node import TOOL, container_of, first_process, until
 
@@ -62,7 +62,7 @@ class Cluster:
         script = f'printf %s "$0" > /root/stack.yml; pyswarm stack deploy --detach -c /root/stack.yml {name}'
         self.manager.check("bash", "-c", script, json.dumps(stack))
 
-    def inside(self, machine: CabledMachine, service: str, *command: str) -> Ran:
+    def inside(self, machine: CabledMachine, service: str, *command: str) -> CommandResult:
         """Run a command in a service's container there; that is the same one all the while."""
         if service not in self._processes:
             self._processes[service] = first_process(machine, container_of(machine, service))

@@ -18,7 +18,7 @@ _DELIMITER = b"\xff"
 
 
 @dataclass(frozen=True)
-class Ran:
+class CommandResult:
     status: int
     output: str
     errors: str
@@ -40,7 +40,7 @@ class GuestAgent:
         while _answer_in(self._next_line()).get("return") != mark:
             pass
 
-    def run(self, command: Sequence[str], *, seconds: float) -> Ran:
+    def run(self, command: Sequence[str], *, seconds: float) -> CommandResult:
         """Run a command to its end. Raises TimeoutError, RuntimeError."""
         deadline = time.monotonic() + seconds
         self._line.settimeout(min(seconds, _ANSWER_SECONDS))
@@ -53,7 +53,7 @@ class GuestAgent:
             time.sleep(pause)  # the agent sends no notifications
             pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)
         texts = [base64.b64decode(status.get(name, "")).decode(errors="replace") for name in ("out-data", "err-data")]
-        return Ran(status.get("exitcode", 128 + status.get("signal", 0)), texts[0], texts[1])
+        return CommandResult(status.get("exitcode", 128 + status.get("signal", 0)), texts[0], texts[1])
 
     def _ask(self, command: str, **arguments: object) -> Any:
         self._line.sendall(_command(command, **arguments))

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lib.uml_kernel import registers_library
-from lib.vm.guest_agent import GuestAgent, Ran
+from lib.vm.guest_agent import CommandResult, GuestAgent
 
 BOOT_SECONDS = 600.0
 COMMAND_SECONDS = 600.0
@@ -83,7 +83,7 @@ class Machine:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the machine did not start: {self.console[-2000:]}")
 
-    def run(self, *command: str, seconds: float = COMMAND_SECONDS) -> Ran:
+    def run(self, *command: str, seconds: float = COMMAND_SECONDS) -> CommandResult:
         """Run a command, found as in root's shell. Raises TimeoutError."""
         assert self._agent is not None, "the machine is off"
         return self._agent.run(["/usr/bin/env", "-C", "/root", "HOME=/root", *command], seconds=seconds)

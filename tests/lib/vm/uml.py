@@ -18,7 +18,7 @@ _MEMORY = "768M"
 
 
 @dataclass(frozen=True)
-class Ran:
+class UmlResult:
     status: int
     output: str
 
@@ -45,7 +45,7 @@ echo "{_STATUS} $?"
 """
 
 
-async def run(command: list[str], *, directory: Path, scratch: Path, timeout_seconds: float) -> Ran:
+async def run(command: list[str], *, directory: Path, scratch: Path, timeout_seconds: float) -> UmlResult:
     """Boot, run `command` in `directory`, halt. `scratch` is looked at before /tmp and /run are covered."""
     library, script = registers_library(scratch), scratch / "init"
     script.write_text(_init(command, directory))
@@ -66,4 +66,4 @@ async def run(command: list[str], *, directory: Path, scratch: Path, timeout_sec
             await kernel.wait()
     output = raw_output.decode(errors="replace")
     _, found, status = output.rpartition(_STATUS)
-    return Ran(int(status.split()[0]) if found else -1, output)
+    return UmlResult(int(status.split()[0]) if found else -1, output)

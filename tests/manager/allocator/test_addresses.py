@@ -40,20 +40,20 @@ class Leader:
 
     def __init__(self, small: Network = SMALL) -> None:
         places = [with_overlay(a_node(f"n{n}"), n) for n in (1, 2)]
-        self.seen = Snapshot.of(
+        self.snapshot = Snapshot.of(
             small, OTHER, *places, *SERVICES.values(), *map(a_revision, SERVICES.values()), version=1
         )
         self.made = 0
         self.elect()
 
     def elect(self) -> None:
-        self.work = PendingTasks(self.seen)
+        self.work = PendingTasks(self.snapshot)
         self.unheard: list[Commit] = []
         self.unwritten: list[Change] = []
 
     def write(self, *changes: Change) -> None:
-        self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
-        self.unheard.append(Commit(self.seen.version, events, self.seen))
+        self.snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+        self.unheard.append(Commit(self.snapshot.version, events, self.snapshot))
 
     def hear(self) -> None:
         for commit in self.unheard:
@@ -61,9 +61,9 @@ class Leader:
         self.unheard.clear()
 
     def decide(self) -> None:
-        tasks = self.work.take(3, self.seen)
-        changes = schedule(self.seen, tasks, now=1.0, table=self.work.table).changes
-        self.work.decided(tasks, changes, self.seen)
+        tasks = self.work.take(3, self.snapshot)
+        changes = schedule(self.snapshot, tasks, now=1.0, table=self.work.table).changes
+        self.work.decided(tasks, changes, self.snapshot)
         self.unwritten += changes
 
     def commit(self) -> None:
@@ -96,7 +96,7 @@ class Leader:
         return self.task(id)
 
     def task(self, id: str) -> Task:
-        found = self.seen.task(id)
+        found = self.snapshot.task(id)
         assert found is not None
         return found
 
@@ -160,7 +160,7 @@ def test_tasks_that_find_no_node_leave_the_last_address_to_the_next():
 def test_a_task_on_a_node_that_is_down_keeps_its_address_until_it_has_ended():
     leader = Leader()
     first, *_ = (leader.start() for _ in range(5))
-    node = leader.seen.node(first.node_id)
+    node = leader.snapshot.node(first.node_id)
     assert node is not None
     leader.write(
         Update(replace(node, status=replace(node.status, state=NodeState.DOWN))),
@@ -190,7 +190,7 @@ def test_the_store_refuses_a_second_holder_of_an_address(second: Task | Service 
         leader.write(Create(second), Create(replace(second, id="third")), Delete("task", first.id))
     leader.write(Create(second), Update(replace(first, status=replace(first.status, state=TaskState.FAILED))))
     leader.write(Delete("task", first.id))
-    assert leader.seen.holder_of("10.0.0.2") == "other"
+    assert leader.snapshot.holder_of("10.0.0.2") == "other"
 
 
 STEPS = st.one_of(
@@ -201,17 +201,17 @@ STEPS = st.one_of(
 
 
 def take(leader: Leader, what: str, whom: Any) -> None:
-    seen = leader.seen
-    tasks = [task for task in seen.tasks() if not task.state.is_terminal]
-    attachments = list(seen.all(Attachment))
+    snapshot = leader.snapshot
+    tasks = [task for task in snapshot.tasks() if not task.state.is_terminal]
+    attachments = list(snapshot.all(Attachment))
     if what == "want":
         leader.want(whom)
     elif what == "end" and (placed := [task for task in tasks if task.node_id]):
         leader.end(placed[whom % len(placed)])
     elif what == "forget" and tasks:
         leader.write(Delete("task", tasks[whom % len(tasks)].id))
-    elif what == "virtual" and (service := seen.service("one")) is not None:
-        address = "" if service.virtual_addresses else address_for(seen, SMALL, str(whom))
+    elif what == "virtual" and (service := snapshot.service("one")) is not None:
+        address = "" if service.virtual_addresses else address_for(snapshot, SMALL, str(whom))
         leader.write(Update(replace(service, virtual_addresses=(VirtualAddress("small", address),) if address else ())))
     elif what == "attach":
         with suppress(Conflict):
@@ -235,14 +235,14 @@ def test_no_address_has_two_holders_in_any_order_of_writes_and_leaders_and_none_
     leader = Leader()
     for what, whom in [*steps, ("settle", None)]:
         take(leader, what, whom)
-        seen = leader.seen
-        held = Counter(address for task in seen.tasks() if not task.state.is_terminal for address in task.addresses)
-        held.update(each.address for service in seen.services() for each in service.virtual_addresses)
-        held.update(attachment.address for attachment in seen.all(Attachment))
+        snapshot = leader.snapshot
+        held = Counter(address for task in snapshot.tasks() if not task.state.is_terminal for address in task.addresses)
+        held.update(each.address for service in snapshot.services() for each in service.virtual_addresses)
+        held.update(attachment.address for attachment in snapshot.all(Attachment))
         assert max(held.values(), default=1) == 1
         if what == "settle":
-            for task in (task for task in seen.tasks() if task.state is TaskState.PENDING):
-                (change,) = schedule(seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
+            for task in (task for task in snapshot.tasks() if task.state is TaskState.PENDING):
+                (change,) = schedule(snapshot, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
                 assert isinstance(change, Update)
                 assert isinstance(change.object, Task)
                 assert not change.object.addresses, f"{task.id} waits, and could be placed"

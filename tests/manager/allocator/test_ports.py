@@ -13,11 +13,11 @@ INGRESS, HOST = PublishMode.INGRESS, PublishMode.HOST
 FIRST = DYNAMIC_PORTS.start
 
 
-def test_a_port_that_was_not_chosen_is_given_and_kept():
+def test_an_unspecified_port_is_allocated_and_kept():
     web = a_service("web", ports=(a_port(DYNAMIC_PORTS.start, mode=INGRESS),))
-    seen = Snapshot.of(web, version=1)
+    snapshot = Snapshot.of(web, version=1)
     spec = a_service_spec("api", ports=(a_port(0, mode=INGRESS),))
-    (given,) = allocate_ports(seen, spec, None)
+    (given,) = allocate_ports(snapshot, spec, None)
     assert given.published_port == DYNAMIC_PORTS.start + 1
     api = replace(a_service("api"), ports=(given,))
     assert allocate_ports(Snapshot.of(web, api, version=1), spec, api) == (given,)
@@ -30,7 +30,9 @@ def test_a_port_that_was_not_chosen_is_given_and_kept():
         pytest.param(((79, 0), (80, 0)), (FIRST + 1, FIRST), id="it is not given to another port"),
     ],
 )
-def test_what_becomes_of_a_given_port_when_there_are_more(wanted: tuple[tuple[int, int], ...], given: tuple[int, ...]):
+def test_allocated_ports_are_kept_or_reassigned_when_ports_are_added(
+    wanted: tuple[tuple[int, int], ...], given: tuple[int, ...]
+):
     api = a_service("api", ports=(a_port(FIRST, 80, INGRESS),))
     spec = a_service_spec("api", ports=tuple(a_port(published, target, INGRESS) for target, published in wanted))
     ports = allocate_ports(Snapshot.of(api, version=1), spec, api)
@@ -42,10 +44,10 @@ def test_what_becomes_of_a_given_port_when_there_are_more(wanted: tuple[tuple[in
     [(INGRESS, INGRESS, True), (HOST, INGRESS, True), (INGRESS, HOST, True), (HOST, HOST, False)],
 )
 def test_conflicts(mine, theirs, conflict):
-    seen = Snapshot.of(a_service("web", ports=(a_port(8080, mode=theirs),)), version=1)
+    snapshot = Snapshot.of(a_service("web", ports=(a_port(8080, mode=theirs),)), version=1)
     spec = a_service_spec("api", ports=(a_port(8080, mode=mine),))
     if conflict:
         with pytest.raises(AlreadyExists, match="8080/tcp is already published by service web"):
-            allocate_ports(seen, spec, None)
+            allocate_ports(snapshot, spec, None)
     else:
-        assert allocate_ports(seen, spec, None) == spec.endpoint_spec.ports
+        assert allocate_ports(snapshot, spec, None) == spec.endpoint_spec.ports

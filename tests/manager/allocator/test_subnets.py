@@ -25,15 +25,17 @@ from pyswarm.proto.model.spec import ClusterSpec
 class Cluster:
     def __init__(self, *objects: Object, routed: tuple[str, ...] = (), address: str = "192.0.2.1", **spec: Any) -> None:
         cluster = replace(a_cluster(spec=ClusterSpec(**spec)), format=FORMAT)
-        self.seen = Snapshot.of(cluster, with_overlay(a_node(), routed=routed, address=address), *objects, version=1)
+        self.snapshot = Snapshot.of(
+            cluster, with_overlay(a_node(), routed=routed, address=address), *objects, version=1
+        )
         self.warnings: tuple[str, ...] = ()
 
     def create(self, *named: str, **of_spec: Any) -> Network:
-        name = of_spec.pop("name", f"net{self.seen.version}")
+        name = of_spec.pop("name", f"net{self.snapshot.version}")
         spec = NetworkSpec(name, subnets=tuple(map(Subnet, named)), **of_spec)
-        plan, self.warnings = create_network(self.seen, spec, new_id=lambda: f"id{self.seen.version}")
-        self.seen = self.seen.with_changes(plan.changes, version=self.seen.version + 1)
-        made = plan.written(Network, self.seen.version)
+        plan, self.warnings = create_network(self.snapshot, spec, new_id=lambda: f"id{self.snapshot.version}")
+        self.snapshot = self.snapshot.with_changes(plan.changes, version=self.snapshot.version + 1)
+        made = plan.written(Network, self.snapshot.version)
         assert made is not None
         return made
 
@@ -53,7 +55,7 @@ def test_subnets_that_a_node_has_a_route_to_or_an_address_in_are_passed_over():
     assert (cluster.subnet(), cluster.warnings) == ("10.1.32.0/20", ())
 
 
-def test_under_a_route_to_the_whole_pool_a_nodes_neighbours_are_still_spared_and_the_user_is_warned():
+def test_a_route_to_the_whole_pool_gives_a_warning_and_local_subnets_are_still_avoided():
     cluster = Cluster(routed=("10.0.0.0/8", "10.0.0.0/24"))
     assert cluster.subnet() == "10.0.16.0/20"
     assert "overlaps 10.0.0.0/8, which node n1 has a route to" in cluster.warnings[0]
@@ -71,7 +73,7 @@ def test_a_named_subnet_that_overlaps_another_network_is_refused_naming_it(named
         Cluster(a_network("old")).create(named)
 
 
-def test_a_going_network_keeps_its_subnet_but_not_its_name():
+def test_a_network_being_removed_keeps_its_subnet_but_not_its_name():
     cluster = Cluster(a_network("old", is_going=True, internal=True))
     with pytest.raises(AlreadyExists, match="when its last tasks have ended"):
         cluster.create("10.0.0.0/20")
@@ -88,7 +90,7 @@ def test_pools_are_used_one_after_the_other_until_nothing_is_left():
         cluster.create()
 
 
-def test_ipv6_subnets_come_from_a_prefix_that_is_the_clusters_own():
+def test_ipv6_subnets_come_from_a_per_cluster_prefix():
     cluster, prefix = Cluster(), ula_prefix("cluster1")
     made = [cluster.create(ipv6=True).subnets[1] for _ in range(2)]
     assert [IPv6Network(each.subnet) for each in made] == list(islice(prefix.subnets(new_prefix=64), 2))
@@ -112,7 +114,7 @@ def test_a_configuration_network_takes_no_subnet_and_hands_its_settings_on():
 
 def test_the_store_refuses_one_subnet_for_two_networks():
     with pytest.raises(Conflict, match=r"10\.0\.0\.0/20 is held by old"):
-        Cluster(a_network("old")).seen.with_changes([Create(a_network("new"))], version=2)
+        Cluster(a_network("old")).snapshot.with_changes([Create(a_network("new"))], version=2)
 
 
 SUBNETS = st.builds(
@@ -123,10 +125,10 @@ SUBNETS = st.builds(
 
 
 @given(st.lists(SUBNETS, max_size=4), st.lists(st.none() | SUBNETS, max_size=8))
-def test_no_subnet_overlaps_another_and_none_that_is_chosen_a_route(routed: list[str], wishes: list[str | None]):
+def test_subnets_never_overlap_and_allocated_ones_avoid_routes(routed: list[str], requests: list[str | None]):
     cluster = Cluster(routed=tuple(routed))
-    for requested in wishes:
-        taken = [ip_network(network.subnets[0].subnet) for network in cluster.seen.all(Network)]
+    for requested in requests:
+        taken = [ip_network(network.subnets[0].subnet) for network in cluster.snapshot.all(Network)]
         if requested is None:
             chosen = IPv4Network(cluster.subnet())
             assert not any(chosen.overlaps(IPv4Network(route)) for route in routed)
@@ -135,5 +137,5 @@ def test_no_subnet_overlaps_another_and_none_that_is_chosen_a_route(routed: list
                 cluster.create(requested)
         else:
             cluster.create(requested)
-    subnets = [IPv4Network(network.subnets[0].subnet) for network in cluster.seen.all(Network)]
+    subnets = [IPv4Network(network.subnets[0].subnet) for network in cluster.snapshot.all(Network)]
     assert not any(one.overlaps(other) for one, other in combinations(subnets, 2))

@@ -65,7 +65,7 @@ async def test_a_worker_learns_where_a_service_is() -> None:
 
 
 @pytest.mark.parametrize("method", LISTS)
-async def test_a_worker_learns_nothing_of_what_others_run_with(method: str) -> None:
+async def test_a_worker_cannot_read_the_configuration_of_other_services(method: str) -> None:
     answer = await getattr(await discovery(), method)(LISTS[method](), None)
     assert b"w2" in answer or b"web.example" in answer
     assert X.encode() not in answer

@@ -27,7 +27,7 @@ LEAVE = pb.RaftLeaveRequest(node_id="m2")
 JOIN = pb.RaftJoinRequest(member=pb.RaftMember(raft_id="raft-m3", node_id="m3", raft_addr="b:1", api_addr="b:2"))
 
 
-class FallsAfterwards(SingleNodeConsensus):
+class QuorumLosingConsensus(SingleNodeConsensus):
     """Loses its quorum once a member was removed."""
 
     async def remove_member(self, raft_id: str) -> None:
@@ -38,7 +38,7 @@ class FallsAfterwards(SingleNodeConsensus):
 class Leader:
     def __init__(self) -> None:
         self.store = Store()
-        self.consensus = FallsAfterwards(self.store)
+        self.consensus = QuorumLosingConsensus(self.store)
         self.writer = Writer(self.consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
         self.membership = RaftMembershipServicer(consensus=self.consensus, writer=self.writer, ping=_m3)
 
@@ -62,7 +62,7 @@ async def leader() -> Leader:
     return leader
 
 
-async def test_what_a_leader_left_half_done_is_finished_by_the_next(leader: Leader):
+async def test_the_next_leader_finishes_an_interrupted_leave(leader: Leader):
     with pytest.raises(Unavailable):
         await leader.membership.Leave(LEAVE, None)
     assert leader.leaving.manager_status is not None

@@ -44,12 +44,12 @@ SEEN = Snapshot.of(a_node("n1"), a_node("n2"), WEB, DB, a_revision(WEB), a_revis
         ({"node_ids": ["n2"]}, ["ab2"]),
     ],
 )
-def test_the_tasks_that_are_asked_for_are_found(asked: dict[str, list[str]], found: list[str]):
+def test_filters_select_the_matching_tasks(asked: dict[str, list[str]], found: list[str]):
     listed = list_tasks(SEEN, pb.ListTasksRequest(**asked))  # type: ignore[arg-type]
     assert [task.id for task in listed.tasks] == [id_of(text) for text in found]
 
 
-def test_what_tasks_name_comes_with_them_once():
+def test_objects_that_tasks_reference_are_included_once():
     listed = list_tasks(SEEN, pb.ListTasksRequest(service_ids=["web"]))
     assert ([n.id for n in listed.nodes], [s.id for s in listed.services]) == (["n1"], ["web"])
     assert [r.service_id for r in listed.revisions] == ["web"]
@@ -66,8 +66,8 @@ class TasksOnly(Snapshot):
 
 def test_whole_ids_are_looked_up_also_those_of_tasks_that_are_gone():
     """Commands that wait for tasks to end ask again and again, until all of them are."""
-    seen = TasksOnly(SEEN.tables, SEEN.version)
-    assert find_tasks(seen, [id_of("c"), id_of("reaped")]) == [TASKS[2]]
+    snapshot = TasksOnly(SEEN.tables, SEEN.version)
+    assert find_tasks(snapshot, [id_of("c"), id_of("reaped")]) == [TASKS[2]]
 
 
 async def test_all_tasks_are_sorted_off_the_event_loop(monkeypatch: pytest.MonkeyPatch):

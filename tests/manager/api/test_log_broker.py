@@ -81,7 +81,7 @@ async def test_every_node_that_holds_a_task_is_asked(broker: LogBroker):
     await asyncio.gather(*serving)
 
 
-async def test_a_node_that_is_up_and_comes_to_listen_a_little_later_is_waited_for(broker: LogBroker):
+async def test_a_ready_node_that_subscribes_late_is_waited_for(broker: LogBroker):
     reading = asyncio.create_task(read(broker, logs_request("t1", "t2")))
     await serve(broker, "n1", "of n1")
     assert not reading.done()
@@ -89,7 +89,7 @@ async def test_a_node_that_is_up_and_comes_to_listen_a_little_later_is_waited_fo
     assert await reading == ["of n1", "of n2"]
 
 
-async def test_a_node_that_never_listens_is_noted_in_the_end(broker: LogBroker, monkeypatch: pytest.MonkeyPatch):
+async def test_a_node_that_never_subscribes_is_reported_at_the_end(broker: LogBroker, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(logs, "LISTENING_SECONDS_MAX", 0.5)
     serving = asyncio.create_task(serve(broker, "n1", "of n1"))
     assert await read(broker, logs_request("t1", "t2")) == ["of n1", "node n2 is not connected: its logs are missing"]
@@ -118,7 +118,7 @@ async def test_a_task_without_a_container_has_no_logs_to_miss(broker: LogBroker,
     await serving
 
 
-async def test_a_node_that_goes_while_it_publishes_is_noted_and_not_waited_for(broker: LogBroker):
+async def test_a_node_lost_while_publishing_is_reported_and_not_waited_for(broker: LogBroker):
     reading = asyncio.create_task(read(broker, logs_request("t1")))
     orders = broker.listen("n1")
     assert (await anext(orders)).task_ids == ["t1"]
@@ -135,21 +135,21 @@ async def test_a_follow_stream_gets_what_a_reconnected_node_wrote_meanwhile(
     first = await anext(orders)
     assert first.options.tail == -1
     await publish(broker, first, (1.0, b"a"), (2.0, b"b\nc"))
-    assert [piece.data for piece in (await line).pieces] == [b"a", b"b\nc"]
+    assert [chunk.data for chunk in (await line).pieces] == [b"a", b"b\nc"]
     await orders.aclose()
     assert "lost its connection" in (await anext(stream)).note
     again = broker.listen("n1")
     second = await anext(again)
     assert (second.options.tail, second.options.since, second.options.follow) == (-1, 2.0, True)
     await publish(broker, second, (2.0, b"b\nc\nd"), (3.0, b"e"))
-    assert [piece.data for piece in (await anext(stream)).pieces] == [b"d", b"e"], "nothing is sent twice"
+    assert [chunk.data for chunk in (await anext(stream)).pieces] == [b"d", b"e"], "nothing is sent twice"
     await again.aclose()
     await stream.aclose()
 
 
 async def publish(broker: LogBroker, order: pb.LogSubscription, *written: tuple[float, bytes]) -> None:
-    pieces = [LogPiece(timestamp=at, stream="stdout", data=data) for at, data in written]
-    message = pb.LogMessage(task_id=order.task_ids[0], pieces=pieces)
+    chunks = [LogPiece(timestamp=at, stream="stdout", data=data) for at, data in written]
+    message = pb.LogMessage(task_id=order.task_ids[0], pieces=chunks)
 
     async def messages() -> AsyncIterator[pb.PublishLogsMessage]:
         yield pb.PublishLogsMessage(subscription_id=order.id, messages=[message])
@@ -194,7 +194,7 @@ async def test_following_a_service_includes_later_tasks_until_it_is_removed(brok
     await orders.aclose()
 
 
-async def test_a_node_that_comes_to_listen_is_asked_for_all_tasks_it_got_meanwhile(broker: LogBroker, writer: Writer):
+async def test_a_late_subscriber_is_asked_for_all_tasks_assigned_meanwhile(broker: LogBroker, writer: Writer):
     stream = broker.subscribe(pb.SubscribeLogsRequest(service_ids=["web"], options=pb.LogOptions(follow=True)))
     await anext(stream)  # a note: the third node is down
     await writer.write([Create(a_task("t9", service=WEB, node="n1", version=0))])

@@ -15,7 +15,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import needs
 from pyswarm.manager.api.logs import LogBroker
-from pyswarm.manager.api.needs import NeedsServicer, PathQuestions
+from pyswarm.manager.api.needs import NeedsServicer, PathQueries
 from pyswarm.manager.explain.host_paths import NODES_ASKED_MAX, path_checks, paths_by_node, required_paths, warnings_of
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create
@@ -63,7 +63,7 @@ def logging_to(driver: str, options: Mapping[str, str]) -> ServiceSpec:
         ),
     ],
 )
-def test_what_a_service_needs_of_its_node(spec: ServiceSpec, paths: list[str]) -> None:
+def test_required_host_paths_are_derived_from_the_spec(spec: ServiceSpec, paths: list[str]) -> None:
     assert [need.paths[0] for need in required_paths(spec)] == paths
 
 
@@ -71,20 +71,20 @@ def warned(spec: ServiceSpec, **missing: Collection[str]) -> list[str]:
     return [text for each in path_checks([spec], map(a_node, ("n1", "n2"))) for text in warnings_of(each, missing)]
 
 
-def test_a_path_that_every_node_lacks_is_named_with_what_helps() -> None:
+def test_a_path_that_every_node_lacks_is_reported_with_a_remedy() -> None:
     assert warned(binding("/a", "/b"), n1={"/a"}, n2={"/a", "/b"}) == [
         "service web will fail to start: /a, which is to be mounted on /mnt/a, is missing on each of the 2 nodes that "
         "it may run on. Make it there, or correct the path."
     ]
 
 
-def test_one_node_that_has_all_is_enough_but_not_two_with_a_part_each() -> None:
+def test_a_single_node_must_have_all_required_paths() -> None:
     assert warned(binding("/a", "/b"), n1={"/a"}, n2=()) == []
     (text,) = warned(binding("/a", "/b"), n1={"/a"}, n2={"/b"})
     assert "one of /a, /b is missing on each of the 2 nodes" in text
 
 
-def test_any_of_the_places_of_a_syslog_will_do() -> None:
+def test_any_syslog_socket_path_is_accepted() -> None:
     assert warned(logging_to("syslog", {}), n1={"/dev/log", "/var/run/log"}) == []
 
 
@@ -123,7 +123,7 @@ async def asked_of_5000(lacks: Callable[[str], bool]) -> tuple[list[str], list[s
         asyncio.get_running_loop().call_soon(questions.record_answer, node_id, answer)
         return True
 
-    questions = PathQuestions(put, SYSTEM_ENTROPY)
+    questions = PathQueries(put, SYSTEM_ENTROPY)
     (inquiry,) = path_checks([binding("/a")], [a_node(f"n{n:04}") for n in range(5000)])
     return asked, warnings_of(inquiry, await questions.ask([inquiry]))
 

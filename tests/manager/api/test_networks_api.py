@@ -121,7 +121,7 @@ async def test_networks_that_are_created_at_once_get_a_subnet_each(manager: Mana
     assert len({network.subnets[0].subnet for network in made}) == len({network.vni for network in made}) == 20
 
 
-async def test_the_leader_deletes_a_going_network_when_its_last_task_has_ended(manager: Manager):
+async def test_the_leader_deletes_a_removed_network_when_its_last_task_has_ended(manager: Manager):
     made = await manager.create("net")
     first, second = await manager.run("web", 2, networks=("net",))
     await manager.control.RemoveService(control_pb2.RemoveServiceRequest(id="web"), None)
@@ -194,7 +194,7 @@ async def test_a_worker_connects_its_own_containers_alone_and_the_attachment_end
     assert manager.events() == [("create", "open"), ("connect", "open"), ("disconnect", "open")]
 
 
-async def test_what_the_client_did_not_check_is_checked_here(manager: Manager):
+async def test_the_manager_validates_network_requests_itself(manager: Manager):
     with pytest.raises(InvalidArgument, match="macvlan"):
         await manager.create("net", driver="macvlan")
     with pytest.raises(InvalidArgument, match="macvlan"):
@@ -256,7 +256,7 @@ async def test_services_written_in_one_batch_get_distinct_virtual_ips(manager: M
     assert len({service.virtual_addresses for service in manager.store.view.services()}) == 5
 
 
-async def test_nothing_with_networks_is_taken_before_the_last_manager_is_upgraded():
+async def test_networks_are_rejected_until_the_last_manager_is_upgraded():
     manager = Manager()
     await manager.writer.write([Create(a_cluster(version=0))])
     assert (await manager.listed()).awaits_upgrade

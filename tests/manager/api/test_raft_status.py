@@ -27,7 +27,7 @@ def a_report(member: Member) -> MemberReport:
     )  # fmt: skip
 
 
-class Others:
+class FakePeers:
     """The other managers, by address: a report, or what asking fails with."""
 
     def __init__(self, **answers: MemberReport | Exception) -> None:
@@ -40,7 +40,9 @@ class Others:
         return to_message(response, pb.RaftMemberReport)
 
 
-async def get_status(others: Others, own: MemberReport | None = None, *, agrees: bool = True) -> pb.RaftStatusResponse:
+async def get_status(
+    others: FakePeers, own: MemberReport | None = None, *, agrees: bool = True
+) -> pb.RaftStatusResponse:
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_node("node-1", hostname="m1", version=0)),))
@@ -64,8 +66,10 @@ async def get_status(others: Others, own: MemberReport | None = None, *, agrees:
     return await servicer.GetStatus(pb.RaftStatusRequest(), None)
 
 
-async def test_it_answers_without_a_quorum_and_names_who_was_silent() -> None:
-    response = await get_status(Others(n2=a_report(B), n3=Unreachable("cannot reach 10.0.0.3:2377: no route to host")))
+async def test_status_works_without_a_quorum_and_lists_unresponsive_managers() -> None:
+    response = await get_status(
+        FakePeers(n2=a_report(B), n3=Unreachable("cannot reach 10.0.0.3:2377: no route to host"))
+    )
     assert response.node_id == "node-1"
     assert response.hostnames["node-1"] == "m1"
     assert dict(response.failures) == {"node-3": "cannot reach 10.0.0.3:2377: no route to host"}
@@ -75,13 +79,13 @@ async def test_it_answers_without_a_quorum_and_names_who_was_silent() -> None:
 
 async def test_another_manager_at_a_members_address_is_not_taken_for_it() -> None:
     stranger = replace(a_report(C), member=replace(C, raft_id="raft-9", node_id="node-9"))
-    response = await get_status(Others(n2=Unreachable("cannot reach"), n3=stranger))
+    response = await get_status(FakePeers(n2=Unreachable("cannot reach"), n3=stranger))
     assert "node-9" in response.failures["node-3"]
     assert response.group.quorum == pb.LOST
 
 
 async def test_a_leader_claims_a_quorum_only_when_a_majority_agrees_now() -> None:
-    silent = Others(n2=Unreachable("cannot reach"), n3=Unreachable("cannot reach"))
+    silent = FakePeers(n2=Unreachable("cannot reach"), n3=Unreachable("cannot reach"))
     leader = replace(a_report(A), role=RaftRole.LEADER, has_quorum=True, in_reach=("raft-1", "raft-2"))
     assert (await get_status(silent, leader)).group.quorum == pb.HELD
     assert (await get_status(silent, leader, agrees=False)).group.quorum == pb.LOST

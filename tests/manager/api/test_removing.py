@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 WEB = a_service("web", replicas=6_000, version=0)
 
 
-class Restless(SingleNodeConsensus):
+class BusyAgentConsensus(SingleNodeConsensus):
     """Before whatever is written, a task's agent has reported something."""
 
     def __init__(self, store: Store) -> None:
@@ -37,7 +37,7 @@ class Restless(SingleNodeConsensus):
 @pytest.fixture
 async def control() -> ControlServicer:
     store = Store()
-    consensus = Restless(store)
+    consensus = BusyAgentConsensus(store)
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write([Create(a_cluster(version=0)), Create(a_node("n1", version=0))])
     await writer.write([Create(WEB), Create(a_revision(WEB, version=0))])

@@ -50,7 +50,7 @@ async def test_a_secret_is_stored_and_its_data_is_never_returned(control: Contro
         await control.RemoveSecret(pb.RemoveSecretRequest(id="key"), None)
 
 
-async def test_a_config_comes_back_with_what_it_holds_and_only_its_labels_change(control: ControlServicer):
+async def test_a_config_is_returned_with_its_data_and_only_its_labels_change(control: ControlServicer):
     request = pb.CreateConfigRequest(spec=types_pb2.ConfigSpec(name="site", data=b"content"))
     made = await control.CreateConfig(request, None)
     assert made.spec.data == b"content"
@@ -62,7 +62,7 @@ async def test_a_config_comes_back_with_what_it_holds_and_only_its_labels_change
 
 
 @pytest.mark.parametrize("request_", [secret(data=b""), secret(name="a/b"), secret(data=bytes(500 * 1024))])
-async def test_what_the_client_did_not_check_is_checked_here(
+async def test_the_manager_validates_secrets_and_configs_itself(
     control: ControlServicer, request_: pb.CreateSecretRequest
 ):
     with pytest.raises(InvalidArgument):

@@ -105,7 +105,7 @@ async def test_conditions_add_up() -> None:
         ({"service_id": "s", "kinds": ["node"]}, set()),
     ],
 )
-def test_the_store_is_asked_for_no_more_than_is_wanted(
+def test_the_store_watch_selects_only_what_was_requested(
     request_fields: dict[str, object], selectors: set[Selector]
 ) -> None:
     assert selectors_of(pb.WatchRequest(**request_fields)) == selectors  # type: ignore[arg-type]

@@ -17,7 +17,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 
-class Overtaken(SingleNodeConsensus):
+class InterleavingConsensus(SingleNodeConsensus):
     """Runs `behind` right after the next write, before that write returns to its caller."""
 
     behind: Callable[[], Awaitable[object]] | None = None
@@ -31,9 +31,9 @@ class Overtaken(SingleNodeConsensus):
 
 
 @pytest.fixture
-async def consensus_and_control() -> tuple[Overtaken, ControlServicer]:
+async def consensus_and_control() -> tuple[InterleavingConsensus, ControlServicer]:
     store = Store()
-    consensus = Overtaken(store)
+    consensus = InterleavingConsensus(store)
     writer = Writer(consensus, store, clock=FakeClock(), entropy=SYSTEM_ENTROPY)
     await writer.write((Create(a_cluster(version=0)), Create(a_node("node-2", version=0))))
     control = ControlServicer(
@@ -57,7 +57,7 @@ CREATIONS = {
 
 @pytest.mark.parametrize("kind", CREATIONS)
 async def test_a_creation_succeeds_though_what_it_made_is_removed_at_once(
-    consensus_and_control: tuple[Overtaken, ControlServicer], kind: str
+    consensus_and_control: tuple[InterleavingConsensus, ControlServicer], kind: str
 ):
     consensus, control = consensus_and_control
     removal = getattr(pb, f"Remove{kind}Request")(id="it")
@@ -76,7 +76,7 @@ UPDATES: dict[str, Callable[[str, int], Any]] = {
 
 @pytest.mark.parametrize("kind", UPDATES)
 async def test_an_update_is_answered_with_its_own_version_and_not_with_the_next_ones(
-    consensus_and_control: tuple[Overtaken, ControlServicer], kind: str
+    consensus_and_control: tuple[InterleavingConsensus, ControlServicer], kind: str
 ):
     consensus, control = consensus_and_control
     made = await getattr(control, f"Create{kind}")(CREATIONS[kind], None)
@@ -87,8 +87,8 @@ async def test_an_update_is_answered_with_its_own_version_and_not_with_the_next_
     assert (dict(answer.spec.labels), answer.version) == ({"by": "us"}, made.version + 1)
 
 
-async def test_updates_of_services_and_nodes_are_answered_so_too(
-    consensus_and_control: tuple[Overtaken, ControlServicer],
+async def test_service_and_node_updates_return_their_own_version(
+    consensus_and_control: tuple[InterleavingConsensus, ControlServicer],
 ):
     consensus, control = consensus_and_control
     made = await control.CreateService(CREATIONS["Service"], None)
@@ -113,7 +113,7 @@ async def test_updates_of_services_and_nodes_are_answered_so_too(
     ],
 )
 async def test_a_node_spec_is_validated_before_it_is_stored(
-    consensus_and_control: tuple[Overtaken, ControlServicer], wrong: dict[str, Any]
+    consensus_and_control: tuple[InterleavingConsensus, ControlServicer], wrong: dict[str, Any]
 ):
     _, control = consensus_and_control
     with pytest.raises(InvalidArgument):

@@ -18,7 +18,9 @@ from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 @pytest.mark.parametrize(
     ("hosts", "refusal"), [((), PermissionDenied), (("10.0.0.1",), SwarmError)], ids=["client", "server"]
 )
-async def test_no_manager_takes_it(tmp_path: Path, hosts: tuple[str, ...], refusal: type[SwarmError]) -> None:
+async def test_managers_reject_docker_api_certificates(
+    tmp_path: Path, hosts: tuple[str, ...], refusal: type[SwarmError]
+) -> None:
     async with CAManager(tmp_path).serving() as manager:
         folder = docker_files(manager.ca, tmp_path / "docker", hosts)
         shown = Certificates(*((folder / f"{name}.pem").read_bytes() for name in ("ca", "cert", "key")))

@@ -56,7 +56,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 @pytest.mark.parametrize(("node_id", "role"), [("w1", Role.WORKER), ("m2", Role.WORKER), ("m2", Role.MANAGER)])
-async def test_a_node_that_was_off_when_it_was_time_gets_the_next_certificate(
+async def test_a_node_that_was_offline_at_renewal_time_gets_a_new_certificate(
     cluster: Cluster, node_id: str, role: Role
 ):
     assert await cluster.renew(cluster.certificates(node_id, role)) == NodeIdentity(node_id, role, "ours")
@@ -70,7 +70,7 @@ async def test_a_removed_node_stays_out(cluster: Cluster):
         await cluster.renew(cluster.certificates("w1"))
 
 
-async def test_a_manager_that_was_demoted_meanwhile_is_none_any_more(cluster: Cluster):
+async def test_a_manager_demoted_meanwhile_gets_no_manager_certificate(cluster: Cluster):
     node = cluster.manager.store.view.node("m2")
     assert node is not None
     await cluster.write(Update(replace(node, role=Role.WORKER, manager_status=None)))
@@ -86,21 +86,21 @@ async def test_a_certificate_without_its_key_is_not_renewed(cluster: Cluster):
         await cluster.renew(shown._replace(key=key.encode()))
 
 
-async def test_a_key_that_was_certified_by_others_gets_nothing(cluster: Cluster):
+async def test_a_certificate_from_another_ca_is_not_renewed(cluster: Cluster):
     with pytest.raises(PermissionDenied, match="not of this cluster"):
         await cluster.renew(cluster.certificates("w1", ca=ClusterCA("ours")))
     with pytest.raises(PermissionDenied, match="not of this cluster"):
         await cluster.renew(cluster.certificates("w1")._replace(certificate=b"nothing"))
 
 
-async def test_the_root_itself_is_no_node(cluster: Cluster):
+async def test_the_root_certificate_is_not_renewed_as_a_node(cluster: Cluster):
     root = cluster.manager.ca.root
     shown = Certificates(*(text.encode() for text in (root.certificate_pem, root.certificate_pem, root.key_pem)))
     with pytest.raises(PermissionDenied, match="not a node's"):
         await cluster.renew(shown)
 
 
-async def test_an_administrators_certificate_ends_with_its_day(cluster: Cluster):
+async def test_an_expired_administrator_certificate_is_not_renewed(cluster: Cluster):
     key, csr = make_csr()
     ca = cluster.manager.ca
     certificate = issue(
@@ -135,7 +135,7 @@ async def test_before_all_managers_are_upgraded_a_renewal_writes_nothing_new(clu
     assert [type(change) for change in plan.changes] == [Expect]
 
 
-async def test_managers_meet_with_expired_certificates_that_would_be_renewed(cluster: Cluster):
+async def test_managers_connect_with_expired_but_renewable_certificates(cluster: Cluster):
     shown = x509.load_pem_x509_certificate(cluster.certificates("m2", Role.MANAGER).certificate)
     assert check_renewable(cluster.manager.store.view, shown).node_id == "m2"
     stranger = x509.load_pem_x509_certificate(cluster.certificates("m9", Role.MANAGER).certificate)

@@ -45,7 +45,7 @@ def test_a_node_is_sent_its_own_tasks_once_they_are_assigned():
     assert set(assignments_of(snapshot_with(*tasks), "n1").tasks) == {"mine"}
 
 
-def test_only_what_managers_decide_makes_a_difference():
+def test_only_manager_decisions_change_the_assignment_diff():
     old = assignments_of(snapshot_with(a_task("t", service=WEB, node="n1", state=TaskState.ASSIGNED)), "n1")
     reported = assignments_of(snapshot_with(a_task("t", service=WEB, node="n1", state=TaskState.RUNNING)), "n1")
     stopped = assignments_of(snapshot_with(a_task("t", service=WEB, node="n1", desired=TaskState.SHUTDOWN)), "n1")
@@ -108,11 +108,11 @@ def test_what_a_node_no_longer_needs_is_taken_back():
 
 
 def test_a_dependency_is_sent_again_when_its_version_changes():
-    def holding(version: int) -> Assignments:
+    def assignments_at(version: int) -> Assignments:
         return Assignments(needs={("payload", "s1"): Dependency("payload", "s1", Secret(id="s1"), version)})
 
-    assert not difference(holding(1), holding(1))
-    assert [need.version for need in difference(holding(1), holding(2)).needs] == [2]
+    assert not difference(assignments_at(1), assignments_at(1))
+    assert [need.version for need in difference(assignments_at(1), assignments_at(2)).needs] == [2]
 
 
 def one(plan):
@@ -173,7 +173,7 @@ def test_a_nodes_task_report_is_truncated():
     assert fold(snapshot_with(change.object), [Report("n1", "t", status)], now=2.0).changes == ()
 
 
-def test_what_has_ended_stays_as_it_ended():
+def test_a_terminal_task_status_is_final():
     task = a_task("t", service=WEB, node="n1", state=TaskState.FAILED)
     late = [
         Report("n1", "t", TaskStatus(state=TaskState.SHUTDOWN)),
@@ -183,7 +183,7 @@ def test_what_has_ended_stays_as_it_ended():
 
 
 @pytest.mark.parametrize(
-    ("changes", "is_told_of"),
+    ("changes", "is_affected"),
     [
         pytest.param({"state": TaskState.PREPARING}, False, id="how far a task has come is the node's own report"),
         pytest.param({"state": TaskState.RUNNING}, False, id="that it runs, too"),
@@ -191,10 +191,10 @@ def test_what_has_ended_stays_as_it_ended():
         pytest.param({"desired": TaskState.SHUTDOWN}, True, id="it shall stop"),
     ],
 )
-def test_only_a_managers_decision_affects_assignments(changes: dict[str, TaskState], is_told_of: bool):
+def test_only_a_managers_decision_affects_assignments(changes: dict[str, TaskState], is_affected: bool):
     old = a_task("t1", state=TaskState.ASSIGNED, node="n1")
     new = a_task("t1", **({"state": TaskState.ASSIGNED} | changes), node="n1", version=2)  # type: ignore[arg-type]
-    assert affects_assignments(Event("update", "task", new, old)) is is_told_of
+    assert affects_assignments(Event("update", "task", new, old)) is is_affected
 
 
 def test_a_task_arriving_on_or_leaving_a_node_affects_assignments():

@@ -12,7 +12,7 @@ SOUND = DataPath("192.168.0.2", 1500, ("10.1.0.0/16",), b64encode(bytes(32)).dec
 
 
 @pytest.mark.parametrize("address", ["192.168.0.2", "127.0.0.1", "fd00::2"])
-def test_a_sound_data_path_is_kept_as_it_is(address: str):
+def test_a_valid_data_path_is_unchanged(address: str):
     assert sanitize_data_path(replace(SOUND, address=address)) == replace(SOUND, address=address)
 
 
@@ -25,18 +25,18 @@ def test_a_node_without_a_usable_address_gets_no_networks_and_the_reason_is_stor
     assert repr(address) in path.lacks
 
 
-@pytest.mark.parametrize(("said", "kept"), [(-1, 576), (100, 576), (9_000, 9_000), (1 << 40, 65_535)])
-def test_an_mtu_is_one_that_a_kernel_takes(said: int, kept: int):
-    path = sanitize_data_path(replace(SOUND, mtu=said))
-    assert (path.mtu, path.has_overlay) == (kept, said >= 576)
+@pytest.mark.parametrize(("reported", "kept"), [(-1, 576), (100, 576), (9_000, 9_000), (1 << 40, 65_535)])
+def test_the_mtu_is_clamped_to_the_kernels_range(reported: int, kept: int):
+    path = sanitize_data_path(replace(SOUND, mtu=reported))
+    assert (path.mtu, path.has_overlay) == (kept, reported >= 576)
 
 
 @pytest.mark.parametrize("key", ["no key", "é", b64encode(bytes(31)).decode(), SOUND.public_key + "\n"])
-def test_a_node_whose_key_is_none_cannot_encrypt(key: str):
+def test_a_node_with_an_invalid_key_cannot_encrypt(key: str):
     assert sanitize_data_path(replace(SOUND, public_key=key)) == replace(SOUND, public_key="")
 
 
-def test_routes_are_few_and_neither_nonsense_nor_the_default():
+def test_routes_are_bounded_and_invalid_or_default_ones_are_dropped():
     reported = ("0.0.0.0/1", "fd00::/64", "x", "10.1.2.3/16", "10.1.0.0/16")
     assert sanitize_data_path(replace(SOUND, routed=reported)).routed == ("10.1.0.0/16",)
     assert (

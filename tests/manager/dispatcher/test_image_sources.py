@@ -24,15 +24,15 @@ WEB = a_service(image=f"web:1@{DIGEST}")
 CLUSTER = replace(a_cluster(), root_ca=RootCA(key_pem=key_to_pem(ec.generate_private_key(ec.SECP256R1()))))
 
 
-def test_the_first_asks_the_registry_and_nobody_serves_more_than_two() -> None:
+def test_the_first_node_pulls_from_the_registry_and_no_node_serves_more_than_two() -> None:
     tree, depth = SourceTree(), {"": 0}
-    dealt = {f"n{n}": tree.assign_sources(f"n{n}", serves=True) for n in range(1000)}
-    assert [node for node, sources in dealt.items() if not sources] == ["n0"]
-    assert max(Counter(sources[0] for sources in dealt.values() if sources).values()) == 2
-    for node, sources in dealt.items():
+    sources_by_node = {f"n{n}": tree.assign_sources(f"n{n}", serves=True) for n in range(1000)}
+    assert [node for node, sources in sources_by_node.items() if not sources] == ["n0"]
+    assert max(Counter(sources[0] for sources in sources_by_node.values() if sources).values()) == 2
+    for node, sources in sources_by_node.items():
         depth[node] = depth[sources[0] if sources else ""] + 1
     assert max(depth.values()) == 10
-    assert dealt["n2"] == ("n0", "n1"), "should the first die, one more pull is enough"
+    assert sources_by_node["n2"] == ("n0", "n1"), "should the first die, one more pull is enough"
 
 
 def test_nodes_that_have_the_image_come_first_and_those_that_do_not_serve_never() -> None:
@@ -46,11 +46,13 @@ def test_nodes_that_have_the_image_come_first_and_those_that_do_not_serve_never(
     assert tree.assign_sources("last", serves=True) == ("fetching",)
 
 
-@given(st.lists(st.tuples(st.sampled_from(["deal", "deal", "hold", "leave"]), st.sampled_from("abcdef")), max_size=40))
+@given(
+    st.lists(st.tuples(st.sampled_from(["assign", "assign", "hold", "leave"]), st.sampled_from("abcdef")), max_size=40)
+)
 def test_a_source_has_the_image_or_joined_earlier(steps: list[tuple[str, str]]) -> None:
     tree, since = SourceTree(), dict[str, int]()
     for position, (step, node) in enumerate(steps):
-        if step == "deal":
+        if step == "assign":
             since[node] = since[node] if since.get(node, -1) >= 0 else position
             assert all(since[source] < since[node] for source in tree.assign_sources(node, serves=True))
         elif step == "hold":

@@ -40,7 +40,7 @@ def test_a_dead_node_of_a_small_cluster_is_found_early_enough_to_replace_its_tas
 
 
 @pytest.mark.parametrize("blips", [2, 100])
-def test_blip_after_blip_takes_no_node_down(blips: int):
+def test_repeated_short_outages_take_no_node_down(blips: int):
     table = Liveness(0.5)
     now = even(table)
     for _ in range(blips):
@@ -97,7 +97,7 @@ def test_a_new_leader_gives_every_node_time_to_come():
     assert table.expired(now=timeout + 0.001) == ["n1"]
 
 
-def test_nodes_that_had_no_manager_to_hear_are_given_as_long_as_it_takes_them_to_try():
+def test_after_a_manager_outage_nodes_get_time_for_their_reconnect_backoff():
     table = Liveness(0.5)
     table.expect(["back", "lost", "led"], now=0.0, after_outage=["back", "lost"])
     timeout = OUTAGE_RECONNECT_SECONDS + 3 / RECONNECTS_PER_SECOND
@@ -126,7 +126,7 @@ def test_an_agent_that_is_restarted_on_purpose_has_longer_to_come_back():
     assert table.expired(now=last + RESTART_SECONDS) == ["n1"]
 
 
-def test_what_an_agent_was_excused_for_ends_with_its_next_session():
+def test_a_restart_grace_period_ends_with_the_next_session():
     table = Liveness(0.5)
     table.pause("n1", now=even(table))
     last = even(table)

@@ -43,7 +43,7 @@ class Cluster:
 
     def __init__(self, *objects: Object) -> None:
         revisions = [a_revision(each) for each in objects if isinstance(each, Service)]
-        self.seen = Snapshot.of(a_cluster(), an_overlay(), *NODES, *objects, *revisions, version=1)
+        self.snapshot = Snapshot.of(a_cluster(), an_overlay(), *NODES, *objects, *revisions, version=1)
         self.views: dict[str, Views] = {}
         self.sessions: dict[str, SentNetworks] = {}
         self.woken: set[str] = set()
@@ -52,17 +52,17 @@ class Cluster:
     def refill(self) -> list[StoppingTask]:
         self.table = NetworkTable()
         self.woken |= self.sessions.keys()
-        stops = list(filter(None, self.table.fill(self.seen)))
+        stops = list(filter(None, self.table.fill(self.snapshot)))
         self.table.topics.take_woken()
         return stops
 
     def write(self, *objects: Object, gone: Collection[Object] = ()) -> list[StoppingTask]:
         changes: list[Change] = [Delete(KIND_OF[type(each)].name, each.id) for each in gone]
         for each in objects:
-            stored = self.seen.find(type(each), each.id)
+            stored = self.snapshot.find(type(each), each.id)
             changes.append(Create(each) if stored is None else Update(replace(each, version=stored.version)))
-        self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
-        stops = self.table.follow(events, self.seen)
+        self.snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+        stops = self.table.follow(events, self.snapshot)
         self.woken |= self.table.topics.take_woken()
         return stops
 
@@ -87,7 +87,7 @@ def in_state(task: Task, state: TaskState = TaskState.RUNNING, *, is_shut: bool 
     return replace(task, status=replace(task.status, state=state, is_shut=is_shut))
 
 
-def test_a_node_hears_of_a_network_while_it_has_a_task_on_it_that_has_not_ended():
+def test_a_node_is_sent_a_network_while_it_has_a_live_task_on_it():
     cluster = Cluster(WEB, T1, T2)
     assert cluster.send("n3") == PendingUpdate(OwnPlace(3, 4789, is_entry=True))
     view = cluster.known_to("n1").networks["net"]
@@ -158,7 +158,7 @@ def test_a_host_name_of_the_spec_is_an_alias_as_the_node_fills_it_in():
     assert cluster.known_to("n1").networks["net"].endpoints["10.0.0.9"].aliases == ("n1-3",)
 
 
-def test_a_container_that_was_connected_by_hand_is_an_endpoint_and_its_node_hears_of_the_network():
+def test_a_manually_connected_container_is_an_endpoint_and_its_node_is_sent_the_network():
     attached = Attachment("a", 1, network_id="net", node_id="n3", container_id="c", name="box", address="10.0.0.7")
     endpoints = Cluster(WEB, T1, attached).known_to("n3").networks["net"].endpoints
     assert endpoints["10.0.0.7"] == Endpoint("10.0.0.7", 3, "c", "box", is_serving=True)
@@ -250,14 +250,14 @@ def test_tasks_without_a_network_of_their_own_have_no_share(network: str):
     assert not Cluster(service, placed("f", service, "n2")).send("n1").chunks
 
 
-def test_a_node_without_the_mesh_neither_hears_of_it_nor_has_a_share():
+def test_a_node_without_the_mesh_is_not_sent_it_and_has_no_share():
     cluster = Cluster(FRONT, a_peer_node(2, has_mesh=False), placed("f", FRONT, "n2"))
     assert not cluster.send("n2").chunks
     mesh = cluster.known_to("n1").mesh
     assert (set(mesh.peers), len(mesh.shares)) == ({1, 3}, 0)
 
 
-def test_a_node_that_is_no_entry_hears_of_the_mesh_from_the_placing_of_its_task_until_its_end():
+def test_a_non_entry_node_is_sent_the_mesh_while_it_has_a_task():
     edge = a_peer_node(1, labels={"edge": "yes"}, availability=Availability.DRAIN)
     cluster = Cluster(FRONT, edge, a_cluster(spec=ClusterSpec(mesh_nodes=("node.labels.edge==yes",))))
     assert cluster.send("n2") == PendingUpdate(OwnPlace(2, 4789))
@@ -348,7 +348,7 @@ def test_a_view_and_its_differences_in_any_split_are_the_whole_view(seed: int, m
     monkeypatch.setattr(topic, "FULL_STATE_REUSE_RATIO", rng.choice([1, 4]))
     cluster = Cluster()
     for _ in range(120):
-        snapshot = cluster.seen
+        snapshot = cluster.snapshot
         makers = rng.sample([any_service, any_node, any_new_task, any_step, any_other], rng.randint(1, 3))
         written = [each for make in makers for each in make(rng, snapshot)]
         there = [
@@ -365,14 +365,14 @@ def test_a_view_and_its_differences_in_any_split_are_the_whole_view(seed: int, m
         ]
         cluster.write(*written, gone=gone)
         # The hub wakes a node for its own place.
-        is_for_all = snapshot.cluster != cluster.seen.cluster
-        cluster.woken |= {node.id for node in cluster.seen.nodes() if is_for_all or node != snapshot.node(node.id)}
+        is_for_all = snapshot.cluster != cluster.snapshot.cluster
+        cluster.woken |= {node.id for node in cluster.snapshot.nodes() if is_for_all or node != snapshot.node(node.id)}
         if rng.random() < 0.03:
             cluster.refill()
-        for node in cluster.seen.nodes():
+        for node in cluster.snapshot.nodes():
             if rng.random() < 0.05:
                 cluster.sessions.pop(node.id, None)
             if rng.random() < 0.4:
                 if node.id in cluster.woken or node.id not in cluster.sessions:
                     cluster.send(node.id)
-                assert same_views(cluster.views[node.id], expected_views(cluster.seen, node.id))
+                assert same_views(cluster.views[node.id], expected_views(cluster.snapshot, node.id))

@@ -193,7 +193,7 @@ def test_a_node_lists_the_waiting_tasks_that_it_refuses():
     assert "web.1 waits for a node; refused here by resources (too little memory)" in explanation.facts
 
 
-def test_names_that_mean_nothing_or_too_much_are_refused():
+def test_unknown_or_ambiguous_names_are_rejected():
     web = a_service("web")
     tasks = [a_task(f"task{n}", service=web, slot=n) for n in (1, 2)]
     snapshot = Snapshot.of(web, a_revision(web), *tasks, version=1)
@@ -242,7 +242,7 @@ def test_a_schedule_shows_when_it_runs_and_why_it_did_not():
     assert "its schedule is suspended" in explanation.facts
 
 
-def test_what_was_just_corrected_is_no_advice():
+def test_a_remedy_that_was_just_applied_is_not_suggested():
     """The task waits because of its service's earlier spec. That is corrected, but another problem remains."""
     before = a_service("web", constraints=("node.labels.disk==ssd",))
     now = a_service("web", reserve_memory_bytes=64 * GIB, spec_version=2)

@@ -9,7 +9,7 @@ from lib.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.explain.differences import differences
-from pyswarm.manager.explain.preview import Forecast, Placed, forecast
+from pyswarm.manager.explain.preview import ServicePreview, TaskPlacement, forecast
 from pyswarm.manager.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Plan
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -21,7 +21,7 @@ def of_shop(name: str, **more: object) -> ServiceSpec:
     return a_service_spec(f"shop_{name}", labels={STACK_LABEL: "shop"}, **more)  # type: ignore[arg-type]
 
 
-def foreseen(world: World, *specs: ServiceSpec, prune: bool = False) -> tuple[Plan, dict[str, Forecast]]:
+def foreseen(world: World, *specs: ServiceSpec, prune: bool = False) -> tuple[Plan, dict[str, ServicePreview]]:
     plan, outcome = apply_stack(world.snapshot, "shop", specs, prune=prune, new_id=world.new_id)
     ids = {c.id: c.name for c in outcome if c.kind == "service" and c.action != "unchanged"}
     predicted = forecast(world.snapshot, plan.changes, ids, now=world.clock.now())
@@ -49,7 +49,7 @@ def test_an_update_shows_which_tasks_stop_and_where_they_are_today():
     assert {p.instead_of for p in web.starts} == {"n1", "n2"}
 
 
-def test_scaling_keeps_what_there_is():
+def test_scaling_keeps_existing_tasks():
     world = World(nodes=2)
     plan, _ = foreseen(world, of_shop("web", replicas=2))
     world.apply(plan.changes)
@@ -77,7 +77,7 @@ def test_a_service_that_is_taken_out_stops():
     assert not forecasts["shop_web"].starts
 
 
-def test_a_large_update_is_foreseen_in_time():
+def test_a_large_update_is_previewed_in_time():
     world = World(nodes=5)
     plan, _ = foreseen(world, of_shop("web", replicas=60))
     world.apply(plan.changes)
@@ -108,7 +108,7 @@ specs = st.builds(
 
 @settings(max_examples=60, deadline=None)
 @given(specs, specs, st.integers(1, 4))
-def test_what_is_foreseen_is_what_happens(first: ServiceSpec, second: ServiceSpec, nodes: int):
+def test_the_preview_matches_the_real_deploy(first: ServiceSpec, second: ServiceSpec, nodes: int):
     """Of an update the slots: on which of several nodes a task comes depends on when the old ones have ended."""
     world = World(nodes=nodes)
     plan, forecasts = foreseen(world, first)
@@ -123,12 +123,12 @@ def test_what_is_foreseen_is_what_happens(first: ServiceSpec, second: ServiceSpe
     assert {name: predicted.kept for name, predicted in forecasts.items()} == kept
 
 
-def _starts(predicted: Forecast) -> list[Placed]:
+def _starts(predicted: ServicePreview) -> list[TaskPlacement]:
     return [p for p in predicted.starts if not p.why_not]
 
 
 def _happened(
-    world: World, plan: Plan, forecasts: dict[str, Forecast]
+    world: World, plan: Plan, forecasts: dict[str, ServicePreview]
 ) -> tuple[dict[str, Counter[tuple[int, str]]], dict[str, int]]:
     """Carry out the plan; for each forecast service return (slot, node) of the new tasks, and how many keep running."""
     before = {t.id for t in world.snapshot.tasks() if t.is_live}
@@ -139,7 +139,7 @@ def _happened(
     return fresh, {name: sum(t.id in before for t in tasks) for name, tasks in runs.items()}
 
 
-def test_differences_name_fields_and_hide_what_variables_hold():
+def test_differences_name_fields_and_hide_variable_values():
     old = a_service_spec(image="r/web:1", container=ContainerSpec("r/web:1", env=("KEY=secret", "A=1")))
     new = a_service_spec(image="r/web:2", container=ContainerSpec("r/web:2", env=("KEY=other", "B=1")), replicas=3)
     lines = differences(old, replace(new, labels={"a": "1"}))

@@ -63,7 +63,7 @@ def dead(id: str = "t1", **of_task: Any) -> Task:
     return a_task(id, state=TaskState.FAILED, desired=TaskState.SHUTDOWN, since=100, err="exit 1", **of_task)
 
 
-def test_a_job_says_when_it_retries_and_when_it_has_given_up():
+def test_a_job_shows_when_it_retries_and_when_it_has_given_up():
     job = a_service("web", job=ReplicatedJob(1, 1), restart=replace(ONCE, delay_seconds=20))
     assert "1 without a task: the next attempt is made at 1970-01-01T00:02:00Z" in facts(
         snapshot_of(job, dead()), "web"
@@ -71,13 +71,13 @@ def test_a_job_says_when_it_retries_and_when_it_has_given_up():
     assert "1 given up: --restart-max-attempts 1 is used up" in facts(snapshot_of(job, dead(), dead("t2")), "web")
 
 
-def test_a_global_slot_on_a_paused_node_says_so():
+def test_a_global_slot_on_a_paused_node_is_explained():
     node = a_node("n1", availability=Availability.PAUSE)
     snapshot = snapshot_of(a_service("web", is_global=True), node, dead(slot=0, node="n1"))
     assert "1 without a task: its node n1 has availability pause" in facts(snapshot, "web")
 
 
-def test_a_slot_that_a_paused_update_would_fill_says_so():
+def test_a_slot_that_a_paused_update_would_fill_is_explained():
     service = replace(a_service("web", spec_version=2), update_status=UpdateStatus(UpdateState.PAUSED))
     assert "the update that would replace its task is paused" in facts(snapshot_of(service, dead()), "web")
 

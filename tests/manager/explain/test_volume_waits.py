@@ -41,7 +41,7 @@ def test_the_node_is_named_with_remedies_with_and_without_the_data():
     assert why(world, waiting.id).remedies == explanation.remedies
 
 
-def test_a_drained_node_can_be_had_back():
+def test_a_drained_node_gets_the_remedy_to_reactivate_it():
     world, data_node = a_world()
     world.drain(data_node, Availability.DRAIN)
     world.settle()

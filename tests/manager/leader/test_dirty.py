@@ -35,20 +35,20 @@ def followed(*objects: Object) -> tuple[Snapshot, DirtySet]:
     return snapshot, dirty
 
 
-def after(seen: Snapshot, dirty: DirtySet, change: Create | Update | Delete) -> Snapshot:
-    now, events = seen.step([change], version=seen.version + 1)
+def after(snapshot: Snapshot, dirty: DirtySet, change: Create | Update | Delete) -> Snapshot:
+    now, events = snapshot.step([change], version=snapshot.version + 1)
     dirty.mark_commit(Commit(now.version, events, WithoutServices(now.tables, now.version)))
     return now
 
 
-def test_a_node_points_to_the_services_on_it_and_to_those_that_any_node_concerns():
+def test_a_node_change_marks_its_services_and_those_that_depend_on_all_nodes():
     node = a_node("n1")
     snapshot, dirty = followed(node, HERE, ELSEWHERE, EVERYWHERE, SPREAD, a_task("t", service=HERE, node="n1"))
     after(snapshot, dirty, Update(replace(node, status=replace(node.status, state=NodeState.DOWN))))
     assert dirty.services == {"here", "everywhere", "spread"}
 
 
-def test_which_services_any_node_concerns_follows_what_becomes_of_them():
+def test_the_set_of_services_that_depend_on_all_nodes_follows_service_changes():
     snapshot, dirty = followed(a_node("n1"), SPREAD, EVERYWHERE)
     snapshot = after(snapshot, dirty, Update(replace(SPREAD, spec=replace(SPREAD.spec, move_config=MoveConfig()))))
     snapshot = after(snapshot, dirty, Delete("service", "everywhere"))

@@ -21,7 +21,7 @@ from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Reachability
 
 
-class Term:
+class TermRecorder:
     """Notes which terms were begun and ended; `ends_with` is raised when one is cancelled."""
 
     def __init__(self, ends_with: Exception | None = None) -> None:
@@ -58,7 +58,7 @@ def consensus() -> SingleNodeConsensus:
 
 
 async def test_it_leads_in_each_of_its_terms_and_only_then():
-    group, term = consensus(), Term()
+    group, term = consensus(), TermRecorder()
     running = asyncio.create_task(during_leadership(group.watch_leadership(), term.lead))
     await term.until(("begun", 1))
     group.lose_leadership()
@@ -72,8 +72,8 @@ async def test_it_leads_in_each_of_its_terms_and_only_then():
     assert term.after_outages == [True, False], "it was heard itself before its second term"
 
 
-async def test_who_has_followed_another_leader_knows_that_nodes_could_be_heard():
-    term = Term()
+async def test_a_former_follower_knows_that_nodes_had_a_reachable_leader():
+    term = TermRecorder()
 
     async def changes() -> AsyncIterator[Leadership]:
         yield Leadership(3, None, is_leader=False, is_ready=False)
@@ -89,7 +89,7 @@ async def test_who_has_followed_another_leader_knows_that_nodes_could_be_heard()
 
 async def test_it_does_not_lead_before_it_has_applied_what_was_in_the_log_when_it_was_elected():
     """Swarm mistake 8: loops that begin with the election act on tasks as they were."""
-    term = Term()
+    term = TermRecorder()
 
     async def changes() -> AsyncIterator[Leadership]:
         yield Leadership(4, FAKE_MEMBER, is_leader=True, is_ready=False)
@@ -103,8 +103,8 @@ async def test_it_does_not_lead_before_it_has_applied_what_was_in_the_log_when_i
         await during_leadership(changes(), term.lead)
 
 
-async def test_a_fault_while_leading_ends_it_all():
-    group, term = consensus(), Term()
+async def test_an_error_while_leading_propagates():
+    group, term = consensus(), TermRecorder()
     running = asyncio.create_task(during_leadership(group.watch_leadership(), term.lead))
     await term.until(("begun", 1))
     term.fails.set()
@@ -114,8 +114,8 @@ async def test_a_fault_while_leading_ends_it_all():
     assert raised.group_contains(ValueError, match="a fault of a loop")
 
 
-async def test_a_fault_in_answer_to_losing_leadership_ends_it_all():
-    group, term = consensus(), Term(ends_with=RuntimeError("could not end"))
+async def test_an_error_while_stepping_down_propagates():
+    group, term = consensus(), TermRecorder(ends_with=RuntimeError("could not end"))
     running = asyncio.create_task(during_leadership(group.watch_leadership(), term.lead))
     await term.until(("begun", 1))
     group.lose_leadership()

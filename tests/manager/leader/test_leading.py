@@ -46,7 +46,7 @@ class SharedEntry(SingleNodeConsensus):
         return index, outcome
 
 
-class Led:
+class LeaderHarness:
     """A store, and managers that lead on it on demand."""
 
     def __init__(self) -> None:
@@ -55,10 +55,10 @@ class Led:
         self.writer = Writer(self.consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
 
     @property
-    def seen(self) -> Snapshot:
+    def snapshot(self) -> Snapshot:
         return self.store.view
 
-    def lead(self, aside: Offload = run_inline, **more: Any) -> "asyncio.Task[None]":
+    def lead(self, offload: Offload = run_inline, **more: Any) -> "asyncio.Task[None]":
         return asyncio.create_task(
             lead(
                 store=self.store,
@@ -66,7 +66,7 @@ class Led:
                 clock=SYSTEM_CLOCK,
                 entropy=SYSTEM_ENTROPY,
                 consensus=self.consensus,
-                offload=aside,
+                offload=offload,
                 **more,
             )
         )
@@ -81,12 +81,12 @@ class Led:
         return await until(self.store, holds)
 
     def tasks(self) -> list[Task]:
-        return list(self.seen.tasks())
+        return list(self.snapshot.tasks())
 
 
 @pytest.fixture
-async def led() -> Led:
-    led = Led()
+async def led() -> LeaderHarness:
+    led = LeaderHarness()
     await led.write(Create(a_cluster(version=0)), Create(a_node("n1", version=0)))
     return led
 
@@ -96,7 +96,7 @@ async def _end(leading: "asyncio.Task[None]") -> None:
     await asyncio.gather(leading, return_exceptions=True)
 
 
-async def test_nothing_of_a_leader_lives_on_when_leadership_is_lost(led: Led):  # swarm mistake 28
+async def test_nothing_of_a_leader_lives_on_when_leadership_is_lost(led: LeaderHarness):  # swarm mistake 28
     before = asyncio.all_tasks()
     for _ in range(3):
         await _end(led.lead())
@@ -105,50 +105,50 @@ async def test_nothing_of_a_leader_lives_on_when_leadership_is_lost(led: Led):  
     # A job is run by one leader alone, however often leadership was regained.
     leading = led.lead()
     await led.create(a_service("sums", job=ReplicatedJob(2, 2), version=0))
-    job = led.seen.service("sums")
+    job = led.snapshot.service("sums")
     assert job is not None
     await led.write(Update(replace(job, job_status=replace(job.job_status, iteration=1))))
-    await led.until(lambda seen: len([t for t in seen.tasks() if t.state is TaskState.ASSIGNED]) >= 2)
+    await led.until(lambda snapshot: len([t for t in snapshot.tasks() if t.state is TaskState.ASSIGNED]) >= 2)
     await _end(leading)
     assert len(led.tasks()) == 2
 
 
-async def test_the_tasks_of_a_large_service_are_made_beside_the_event_loop(led: Led):
+async def test_the_tasks_of_a_large_service_are_created_off_the_event_loop(led: LeaderHarness):
     """It has none when that is decided: what counts is how many are to be made."""
     reckoned = []
 
-    async def aside(decide: Callable[[], T], *, tasks: int) -> T:
+    async def offload(decide: Callable[[], T], *, tasks: int) -> T:
         decided = decide()
         if isinstance(decided, Plan) and any(isinstance(change, Create) for change in decided.changes):
             reckoned.append(tasks)
         return decided
 
-    leading = led.lead(aside)
+    leading = led.lead(offload)
     await led.create(a_service("web", replicas=INLINE_TASKS_MAX + 1, version=0))
-    await led.until(lambda seen: seen.count("task") == INLINE_TASKS_MAX + 1)
+    await led.until(lambda snapshot: snapshot.count("task") == INLINE_TASKS_MAX + 1)
     await _end(leading)
     assert reckoned == [INLINE_TASKS_MAX + 1]
 
 
-async def test_a_small_service_does_not_wait_until_the_decision_about_a_large_one_is_written(led: Led):
+async def test_a_small_service_does_not_wait_until_the_decision_about_a_large_one_is_written(led: LeaderHarness):
     leading = led.lead()
     many = 50 * CHANGES_PER_PART
     await led.create(a_service("large", replicas=many, version=0))
-    await led.until(lambda seen: seen.count_of_service("large") > 0)
+    await led.until(lambda snapshot: snapshot.count_of_service("large") > 0)
     await led.create(a_service("small", version=0))
-    seen = await led.until(lambda seen: seen.count_of_service("small") > 0)
-    assert seen.count_of_service("large") < many / 2
+    snapshot = await led.until(lambda snapshot: snapshot.count_of_service("small") > 0)
+    assert snapshot.count_of_service("large") < many / 2
     await _end(leading)
 
 
-async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_its_node(led: Led):
+async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_its_node(led: LeaderHarness):
     """Both writes have one version. A task without its node would be forgotten before that has stopped it."""
     web = a_service("web", replicas=0, version=0)
     slots = range(1, CHANGES_PER_PART + 2)
     waiting = [a_task(f"t{n:03}", service=web, slot=n, state=TaskState.PENDING, version=0) for n in slots]
     await led.create(web)
     await led.write(*map(Create, waiting))
-    last = led.seen.task(waiting[-1].id)
+    last = led.snapshot.task(waiting[-1].id)
     assert last is not None
     placed = replace(last, node_id="n1", status=replace(last.status, state=TaskState.ASSIGNED))
     led.consensus.travels_along = encode_entry(Entry("scheduler", 1, 1, (Update(placed),)))
@@ -157,12 +157,12 @@ async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_i
         store=led.store, writer=led.writer, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY, offload=run_inline
     )  # fmt: skip
     leading = asyncio.create_task(loop.run())
-    seen = await led.until(lambda seen: all(t.desired_state is TaskState.REMOVE for t in seen.tasks()))
+    snapshot = await led.until(lambda snapshot: all(t.desired_state is TaskState.REMOVE for t in snapshot.tasks()))
     await _end(leading)
-    assert [task.node_id for task in seen.tasks() if task.id == last.id] == ["n1"]
+    assert [task.node_id for task in snapshot.tasks() if task.id == last.id] == ["n1"]
 
 
-async def test_no_slot_is_given_up_because_half_of_a_decision_was_written(led: Led):
+async def test_no_slot_is_given_up_because_half_of_a_decision_was_written(led: LeaderHarness):
     """A task that was shut down and has no successor means that its slot was given up."""
     replicas = CHANGES_PER_PART - 1
     web = a_service("web", replicas=replicas, version=0)
@@ -173,28 +173,28 @@ async def test_no_slot_is_given_up_because_half_of_a_decision_was_written(led: L
     await led.write(*map(Create, failed))
     led.consensus.is_last = True
     leading = led.lead()
-    await led.until(lambda seen: any(not task.is_wanted for task in seen.tasks()))
+    await led.until(lambda snapshot: any(not task.is_wanted for task in snapshot.tasks()))
     await _end(leading)
     led.consensus.regain_quorum()
     leading = led.lead()
-    await led.until(lambda seen: len({task.slot for task in seen.tasks() if task.is_live}) == replicas)
+    await led.until(lambda snapshot: len({task.slot for task in snapshot.tasks() if task.is_live}) == replicas)
     await _end(leading)
 
 
-async def test_a_new_leader_carries_on_where_the_old_one_stopped(led: Led):
+async def test_a_new_leader_carries_on_where_the_old_one_stopped(led: LeaderHarness):
     await _end(led.lead())
     await led.create(a_service("web", replicas=3, version=0))
     leading = led.lead()
-    await led.until(lambda seen: sum(t.state is TaskState.ASSIGNED for t in seen.tasks()) == 3)
+    await led.until(lambda snapshot: sum(t.state is TaskState.ASSIGNED for t in snapshot.tasks()) == 3)
     await _end(leading)
     again = led.lead()
     await led.create(a_service("db", version=0))
-    await led.until(lambda seen: sum(t.service_id == "db" and bool(t.node_id) for t in seen.tasks()) == 1)
+    await led.until(lambda snapshot: sum(t.service_id == "db" and bool(t.node_id) for t in snapshot.tasks()) == 1)
     await _end(again)
     assert len([t for t in led.tasks() if t.service_id == "web"]) == 3
 
 
-async def test_a_service_that_is_rolled_back_and_its_revision_are_one_write_however_large(led: Led):
+async def test_a_service_that_is_rolled_back_and_its_revision_are_one_write_however_large(led: LeaderHarness):
     """With two writes, a leader that failed between them would leave tasks that name a revision that is
     never written.
     """
@@ -202,60 +202,64 @@ async def test_a_service_that_is_rolled_back_and_its_revision_are_one_write_howe
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     leading = led.lead()
     await led.create(a_service("web", container=fits_just, update=update, version=0))
-    await led.until(lambda seen: any(t.state is TaskState.ASSIGNED for t in seen.tasks()))
+    await led.until(lambda snapshot: any(t.state is TaskState.ASSIGNED for t in snapshot.tasks()))
     small = a_service("web", update=update).spec
-    await led.writer.update(lambda seen: update_service(seen, "web", 0, small))
-    seen = await led.until(lambda seen: any(t.spec_version == 2 and t.node_id for t in seen.tasks()))
-    (failing,) = [t for t in seen.tasks() if t.spec_version == 2]
+    await led.writer.update(lambda snapshot: update_service(snapshot, "web", 0, small))
+    snapshot = await led.until(lambda snapshot: any(t.spec_version == 2 and t.node_id for t in snapshot.tasks()))
+    (failing,) = [t for t in snapshot.tasks() if t.spec_version == 2]
     await led.write(Update(replace(failing, status=replace(failing.status, state=TaskState.FAILED, err="no"))))
-    seen = await led.until(lambda seen: (found := seen.service("web")) is not None and found.spec_version == 3)
-    assert seen.revision("web.3") is not None
+    snapshot = await led.until(
+        lambda snapshot: (found := snapshot.service("web")) is not None and found.spec_version == 3
+    )
+    assert snapshot.revision("web.3") is not None
     await _end(leading)
 
 
-async def test_a_node_that_shrinks_has_its_surplus_marked_to_be_moved(led: Led):
+async def test_a_node_that_shrinks_has_its_surplus_marked_to_be_moved(led: LeaderHarness):
     leading = led.lead()
     await led.create(a_service("fat", replicas=2, reserve_memory_bytes=3 * GIB, version=0))
-    await led.until(lambda seen: sum(t.state is TaskState.ASSIGNED for t in seen.tasks()) == 2)
+    await led.until(lambda snapshot: sum(t.state is TaskState.ASSIGNED for t in snapshot.tasks()) == 2)
     for task in led.tasks():
-        await led.write(Update(replace(led.seen.task(task.id), status=replace(task.status, state=TaskState.RUNNING))))  # type: ignore[type-var]
-    node = led.seen.node("n1")
+        await led.write(
+            Update(replace(led.snapshot.task(task.id), status=replace(task.status, state=TaskState.RUNNING)))
+        )  # type: ignore[type-var]
+    node = led.snapshot.node("n1")
     assert node is not None
     has = replace(node.description.resources, memory_bytes=4 * GIB)
     await led.write(Update(replace(node, description=replace(node.description, resources=has))))
-    await led.until(lambda seen: any(t.move for t in seen.tasks()))
+    await led.until(lambda snapshot: any(t.move for t in snapshot.tasks()))
     await _end(leading)
     assert sum(t.move is not None for t in led.tasks()) == 1
 
 
-async def test_a_schedule_is_followed_from_when_it_is_first_seen_under_any_leader(led: Led):
+async def test_a_schedule_is_followed_from_when_it_is_first_seen_under_any_leader(led: LeaderHarness):
     spec = replace(a_service("backup", job=ReplicatedJob(1, 1)).spec, schedule=CronSchedule("0 3 1 1 *"))
     leading = led.lead()
     await led.create(a_service("backup", spec=spec, version=0))
-    await led.until(lambda seen: bool((found := seen.service("backup")) and found.cron.since))
+    await led.until(lambda snapshot: bool((found := snapshot.service("backup")) and found.cron.since))
     await _end(leading)
-    first = led.seen.service("backup")
+    first = led.snapshot.service("backup")
     again = led.lead()
     await led.create(a_service("web", version=0))
-    await led.until(lambda seen: any(t.service_id == "web" for t in seen.tasks()))
+    await led.until(lambda snapshot: any(t.service_id == "web" for t in snapshot.tasks()))
     await _end(again)
-    assert led.seen.service("backup") == first
+    assert led.snapshot.service("backup") == first
 
 
 async def test_after_an_outage_no_task_goes_to_a_node_that_was_only_ready_before_it():
-    led, marked = Led(), asyncio.Event()
+    led, marked = LeaderHarness(), asyncio.Event()
     web = a_service("web", version=0)
     made = (a_cluster(version=0), a_node("away", version=0), web, a_revision(web, version=0))
     await led.writer.write([Create(each) for each in made])
     leading = led.lead(may_place=marked.wait)
-    await until(led.store, lambda seen: bool(seen.tasks_of_service(web.id)))
+    await until(led.store, lambda snapshot: bool(snapshot.tasks_of_service(web.id)))
     for _ in range(100):
         await asyncio.sleep(0)
-    away = led.seen.node("away")
+    away = led.snapshot.node("away")
     unknown = replace(away, status=replace(away.status, state=NodeState.UNKNOWN))
     await led.writer.write([Update(unknown), Create(a_node("here", version=0))])
     marked.set()
-    await until(led.store, lambda seen: all(task.node_id for task in seen.tasks_of_service(web.id)))
+    await until(led.store, lambda snapshot: all(task.node_id for task in snapshot.tasks_of_service(web.id)))
     leading.cancel()
     await asyncio.wait({leading})
-    assert {task.node_id for task in led.seen.tasks_of_service(web.id)} == {"here"}
+    assert {task.node_id for task in led.snapshot.tasks_of_service(web.id)} == {"here"}

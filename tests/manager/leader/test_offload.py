@@ -18,14 +18,14 @@ async def test_the_event_loop_goes_on_while_a_long_decision_is_taken():
     offload.close()
 
 
-async def test_a_short_decision_is_taken_where_it_is_asked_for():
+async def test_a_short_decision_runs_inline():
     offload = DecisionThread("decisions")
     assert await offload(threading.get_ident, tasks=INLINE_TASKS_MAX) == threading.get_ident()
     assert await offload(threading.get_ident, tasks=INLINE_TASKS_MAX + 1) != threading.get_ident()
     offload.close()
 
 
-async def test_what_a_decision_raises_comes_back_from_the_thread():
+async def test_an_exception_in_the_thread_reaches_the_caller():
     offload = DecisionThread("decisions")
     with pytest.raises(ZeroDivisionError):
         await offload(lambda: 1 // 0, tasks=INLINE_TASKS_MAX + 1)

@@ -42,28 +42,28 @@ STEPS = st.one_of(
 class World:
     def __init__(self) -> None:
         revisions = [a_revision(service) for service in SERVICES]
-        self.seen = Snapshot.of(*(replace(s, version=1) for s in SERVICES), *revisions, version=1)
-        self.work = PendingTasks(self.seen)
+        self.snapshot = Snapshot.of(*(replace(s, version=1) for s in SERVICES), *revisions, version=1)
+        self.work = PendingTasks(self.snapshot)
         self.made = 0
 
     def write(self, *changes: Change) -> None:
-        self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
-        self.work.apply_commit(Commit(self.seen.version, events, self.seen))
+        self.snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
+        self.work.apply_commit(Commit(self.snapshot.version, events, self.snapshot))
 
     def settle(self) -> None:
         for _ in range(100):
             if self.work.is_done:
                 return
-            tasks = self.work.take(3, self.seen)
-            changes = schedule(self.seen, tasks, now=1.0, table=self.work.table).changes
-            self.work.decided(tasks, changes, self.seen)
+            tasks = self.work.take(3, self.snapshot)
+            changes = schedule(self.snapshot, tasks, now=1.0, table=self.work.table).changes
+            self.work.decided(tasks, changes, self.snapshot)
             if changes:
                 self.write(*changes)
         raise AssertionError("it never comes to rest")
 
     def take(self, what: str, whom: Any) -> None:
-        held = [task for task in self.seen.tasks() if task.state is TaskState.ASSIGNED]
-        node = self.seen.node(f"n{whom}")
+        held = [task for task in self.snapshot.tasks() if task.state is TaskState.ASSIGNED]
+        node = self.snapshot.node(f"n{whom}")
         if what == "wait":
             self.made += 1
             self.write(Create(a_task(f"t{self.made}", service=whom, state=TaskState.PENDING, version=0)))
@@ -72,7 +72,7 @@ class World:
             self.write(Update(replace(task, status=replace(task.status, state=TaskState.COMPLETE))))
         elif what == "join" and node is None:
             self.write(Create(a_node(f"n{whom}", memory_bytes=4 * GIB, version=0)))
-        elif what == "leave" and node is not None and not self.seen.tasks_of_node(node.id):
+        elif what == "leave" and node is not None and not self.snapshot.tasks_of_node(node.id):
             self.write(Delete("node", node.id))
         elif what == "pause" and node is not None:
             is_active = node.spec.availability is Availability.ACTIVE
@@ -82,7 +82,7 @@ class World:
             labels = {} if node.spec.labels else {"disk": "ssd"}
             self.write(Update(replace(node, spec=replace(node.spec, labels=labels))))
         elif what == "tier":
-            service = self.seen.service(whom.id)
+            service = self.snapshot.service(whom.id)
             assert service is not None
             labels = {} if service.spec.labels else {"tier": "db"}
             self.write(Update(replace(service, spec=replace(service.spec, labels=labels))))
@@ -94,9 +94,11 @@ def test_a_waiting_task_would_not_be_placed_if_it_were_retried(steps: list[tuple
     for what, whom in [("join", 0), ("join", 1), *steps]:
         world.take(what, whom)
         world.settle()
-        for task in world.seen.tasks():
+        for task in world.snapshot.tasks():
             if task.state is TaskState.PENDING:
-                (change,) = schedule(world.seen, [replace(task, status=replace(task.status, err=""))], now=1.0).changes
+                (change,) = schedule(
+                    world.snapshot, [replace(task, status=replace(task.status, err=""))], now=1.0
+                ).changes
                 assert isinstance(change, Update)
                 assert change.object.status.state is TaskState.PENDING, f"{task.id} of {task.service_id} would fit"  # type: ignore[union-attr]
                 assert task.status.err.startswith("no suitable node")
@@ -116,7 +118,7 @@ def waiting_for_data() -> World:
         node = a_node(f"n{slot}", version=0)
         world.write(Create(replace(node, spec=replace(node.spec, availability=Availability.PAUSE))))
         world.write(Create(a_task(f"old{slot}", service=service, slot=slot, node=node.id, version=0)))
-        ended = replace(world.seen.task(f"old{slot}"), desired_state=TaskState.SHUTDOWN)  # type: ignore[type-var]
+        ended = replace(world.snapshot.task(f"old{slot}"), desired_state=TaskState.SHUTDOWN)  # type: ignore[type-var]
         world.write(Update(replace(ended, status=replace(ended.status, state=TaskState.SHUTDOWN, running_at=1.0))))
         world.write(Create(a_task(f"new{slot}", service=service, slot=slot, state=TaskState.PENDING, version=0)))
     world.write(Create(a_node("n3", version=0)))
@@ -126,7 +128,7 @@ def waiting_for_data() -> World:
 
 
 def places(world: World) -> dict[str, str]:
-    return {task.id: task.node_id for task in world.seen.tasks() if task.is_wanted}
+    return {task.id: task.node_id for task in world.snapshot.tasks() if task.is_wanted}
 
 
 def test_each_task_is_placed_when_the_node_with_its_own_data_is_back() -> None:
@@ -139,7 +141,7 @@ def test_each_task_is_placed_when_the_node_with_its_own_data_is_back() -> None:
 
 def test_tasks_that_wait_for_data_start_elsewhere_once_their_service_can_do_without() -> None:
     world = waiting_for_data()
-    service = world.seen.service("db")
+    service = world.snapshot.service("db")
     assert service is not None
     world.write(Update(replace(service, spec=with_data(VolumePolicy.EMPTY).spec)))
     world.settle()

@@ -97,13 +97,13 @@ def test_a_demotion_leaves_a_quorum_of_managers_that_can_be_reached(
 ):
     """Swarm mistake 11: counted are those that stay, and of them those that are there."""
     nodes = [a_node(f"m{n}", role=Role.MANAGER) for n in range(1, managers + 1)]
-    seen = Snapshot.of(a_cluster(), *nodes, version=1)
+    snapshot = Snapshot.of(a_cluster(), *nodes, version=1)
     raft_ids = {f"raft-{name}" for name in reachable}
     if is_allowed:
-        check_demotion(seen, f"m{managers}", raft_ids)
+        check_demotion(snapshot, f"m{managers}", raft_ids)
     else:
         with pytest.raises(FailedPrecondition, match="can't demote"):
-            check_demotion(seen, f"m{managers}", raft_ids)
+            check_demotion(snapshot, f"m{managers}", raft_ids)
 
 
 async def test_a_demoted_manager_leaves_the_group_before_its_role_changes():  # swarm mistake 50
@@ -173,7 +173,7 @@ async def test_two_demotions_at_once_leave_a_manager():
     assert [node.spec.role for node in store.view.nodes()].count(Role.MANAGER) == 1
 
 
-class Led:
+class LeaderHarness:
     """A leader with the managers m1 to m3 beside it, which are all to be workers."""
 
     def __init__(self) -> None:
@@ -199,15 +199,15 @@ class Led:
         return await until(self.store, holds)
 
 
-def managers_of(seen: Snapshot) -> set[str]:
-    return {node.id for node in seen.nodes() if node.role is Role.MANAGER}
+def managers_of(snapshot: Snapshot) -> set[str]:
+    return {node.id for node in snapshot.nodes() if node.role is Role.MANAGER}
 
 
 async def test_a_manager_that_cannot_be_removed_for_now_holds_up_no_other_role_change(
     monkeypatch: pytest.MonkeyPatch,
 ):
     monkeypatch.setattr(roles, "RETRY_SECONDS", 0.01)
-    led = Led()
+    led = LeaderHarness()
     remove = led.consensus.remove_member
 
     async def refuse_the_first(raft_id: str) -> None:
@@ -217,17 +217,17 @@ async def test_a_manager_that_cannot_be_removed_for_now_holds_up_no_other_role_c
 
     monkeypatch.setattr(led.consensus, "remove_member", refuse_the_first)
     async with led.leading():
-        await led.until(lambda seen: managers_of(seen) == {"m1"})
+        await led.until(lambda snapshot: managers_of(snapshot) == {"m1"})
         monkeypatch.setattr(led.consensus, "remove_member", remove)
-        await led.until(lambda seen: not managers_of(seen))
+        await led.until(lambda snapshot: not managers_of(snapshot))
 
 
 async def test_services_are_decided_on_while_a_manager_is_being_removed():
-    led = Led()
+    led = LeaderHarness()
     led.consensus.never_gone = "raft-m1"
     async with led.leading(), asyncio.timeout(TIMEOUT_SECONDS):
         await led.consensus.is_going.wait()
         service = a_service("web", replicas=2, version=0)
         await led.writer.write([Create(service), Create(a_revision(service, version=0))])
-        await led.until(lambda seen: seen.count("task") == 2)
+        await led.until(lambda snapshot: snapshot.count("task") == 2)
         assert managers_of(led.store.view) == {"m1", "m2", "m3"}

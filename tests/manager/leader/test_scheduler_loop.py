@@ -32,7 +32,7 @@ WEB = a_service("web", version=0)
 BIG = a_service("big", version=0, reserve_memory_bytes=5 * GIB)
 
 
-class Placed:
+class SchedulerHarness:
     """A store with a scheduler at work on it."""
 
     def __init__(self) -> None:
@@ -51,12 +51,12 @@ class Placed:
         return await until(self.store, holds)
 
     async def until_placed(self, *ids: str) -> list[str]:
-        seen = await self.until(lambda seen: all(_task(seen, id).state is TaskState.ASSIGNED for id in ids))
-        return [_task(seen, id).node_id for id in ids]
+        snapshot = await self.until(lambda snapshot: all(_task(snapshot, id).state is TaskState.ASSIGNED for id in ids))
+        return [_task(snapshot, id).node_id for id in ids]
 
 
-def _task(seen: Snapshot, id: str) -> Task:
-    found = seen.task(id)
+def _task(snapshot: Snapshot, id: str) -> Task:
+    found = snapshot.task(id)
     assert found is not None
     return found
 
@@ -66,29 +66,29 @@ def waiting(id: str, service: Service = WEB, **more: object) -> Task:
 
 
 @pytest.fixture
-async def unled() -> Placed:
+async def unled() -> SchedulerHarness:
     """A store on which no scheduler runs yet."""
-    placed = Placed()
+    placed = SchedulerHarness()
     objects = [a_cluster(version=0), WEB, a_revision(WEB, version=0), BIG, a_revision(BIG, version=0)]
     await placed.write(*map(Create, objects))
     return placed
 
 
 @pytest.fixture
-async def placed(unled: Placed) -> AsyncIterator[Placed]:
+async def placed(unled: SchedulerHarness) -> AsyncIterator[SchedulerHarness]:
     async with led(unled):
         yield unled
 
 
 @asynccontextmanager
-async def led(placed: Placed) -> AsyncIterator[None]:
+async def led(placed: SchedulerHarness) -> AsyncIterator[None]:
     running = asyncio.create_task(placed.placing.run())
     yield
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_tasks_are_placed_as_they_come(placed: Placed):
+async def test_tasks_are_placed_as_they_come(placed: SchedulerHarness):
     await placed.write(Create(a_node("n1", version=0)), Create(a_node("n2", version=0)))
     await placed.wait(waiting("t1", slot=1), waiting("t2", slot=2))
     assert sorted(await placed.until_placed("t1", "t2")) == ["n1", "n2"]
@@ -96,7 +96,9 @@ async def test_tasks_are_placed_as_they_come(placed: Placed):
     await placed.until_placed("t3")
 
 
-async def test_more_tasks_than_one_round_takes_are_all_placed(placed: Placed, monkeypatch: pytest.MonkeyPatch):
+async def test_more_tasks_than_one_round_takes_are_all_placed(
+    placed: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(module, "TASKS_PER_ROUND", 6)
     monkeypatch.setattr(module, "TASKS_PER_DECISION", 3)
     await placed.write(*(Create(a_node(f"n{n}", version=0)) for n in range(4)))
@@ -106,7 +108,7 @@ async def test_more_tasks_than_one_round_takes_are_all_placed(placed: Placed, mo
     assert [nodes.count(f"n{n}") for n in range(4)] == [5, 5, 5, 5]
 
 
-async def test_what_goes_to_one_node_is_written_side_by_side(placed: Placed, monkeypatch: pytest.MonkeyPatch):
+async def test_assignments_to_one_node_are_written_together(placed: SchedulerHarness, monkeypatch: pytest.MonkeyPatch):
     """So that an entry concerns few nodes, and each of them gets one message rather than many."""
     monkeypatch.setattr(module, "TASKS_PER_DECISION", 3)
     await placed.write(*(Create(a_node(f"n{n}", version=0)) for n in range(4)))
@@ -120,25 +122,25 @@ async def test_what_goes_to_one_node_is_written_side_by_side(placed: Placed, mon
     assert nodes == [f"n{n}" for n in range(4) for _ in range(3)]
 
 
-async def test_a_task_without_a_node_gets_the_reason_and_is_placed_when_one_comes(placed: Placed):
+async def test_a_task_without_a_node_gets_the_reason_and_is_placed_when_one_comes(placed: SchedulerHarness):
     await placed.wait(waiting("t1"))
-    await placed.until(lambda seen: "the cluster has no nodes" in _task(seen, "t1").status.err)
+    await placed.until(lambda snapshot: "the cluster has no nodes" in _task(snapshot, "t1").status.err)
     await placed.write(Create(a_node("n1", version=0)))
     assert await placed.until_placed("t1") == ["n1"]
 
 
-async def test_a_task_that_lacked_capacity_is_placed_when_another_one_ends(placed: Placed):
+async def test_a_task_that_lacked_capacity_is_placed_when_another_one_ends(placed: SchedulerHarness):
     await placed.write(Create(a_node("n1", memory_bytes=8 * GIB, version=0)))
     await placed.wait(waiting("t1", BIG))
     await placed.until_placed("t1")
     await placed.wait(waiting("t2", BIG, slot=2))
-    seen = await placed.until(lambda seen: "insufficient resources" in _task(seen, "t2").status.err)
-    ended = replace(_task(seen, "t1"), status=TaskStatus(TaskState.FAILED, 1.0))
+    snapshot = await placed.until(lambda snapshot: "insufficient resources" in _task(snapshot, "t2").status.err)
+    ended = replace(_task(snapshot, "t1"), status=TaskStatus(TaskState.FAILED, 1.0))
     await placed.write(Update(ended))
     assert await placed.until_placed("t2") == ["n1"]
 
 
-async def test_a_task_that_waits_for_an_affinity_is_placed_when_the_other_service_comes(placed: Placed):
+async def test_a_task_that_waits_for_an_affinity_is_placed_when_the_other_service_comes(placed: SchedulerHarness):
     near, friend = (
         a_service("near", version=0, affinities=("service==web",)),
         a_service("friend", version=0, affinities=("service.labels.tier==db",)),
@@ -146,7 +148,7 @@ async def test_a_task_that_waits_for_an_affinity_is_placed_when_the_other_servic
     await placed.write(*map(Create, (near, a_revision(near, version=0), friend, a_revision(friend, version=0))))
     await placed.write(Create(a_node("n1", version=0)), Create(a_node("n2", version=0)))
     await placed.wait(waiting("t1", near), waiting("t2", friend))
-    await placed.until(lambda seen: all("affinity" in _task(seen, id).status.err for id in ("t1", "t2")))
+    await placed.until(lambda snapshot: all("affinity" in _task(snapshot, id).status.err for id in ("t1", "t2")))
     await placed.wait(waiting("t3"))
     assert len(set(await placed.until_placed("t1", "t3"))) == 1
     web = placed.store.view.service("web")
@@ -155,17 +157,21 @@ async def test_a_task_that_waits_for_an_affinity_is_placed_when_the_other_servic
     assert len(set(await placed.until_placed("t2", "t3"))) == 1
 
 
-async def test_the_longest_waiting_task_gets_the_freed_capacity(placed: Placed, monkeypatch: pytest.MonkeyPatch):
+async def test_the_longest_waiting_task_gets_the_freed_capacity(
+    placed: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(module, "TASKS_PER_DECISION", 1)
     for id in ("t2", "t1"):
         await placed.wait(waiting(id, BIG))
-        await placed.until(lambda seen, id=id: bool(_task(seen, id).status.err))  # type: ignore[misc]
+        await placed.until(lambda snapshot, id=id: bool(_task(snapshot, id).status.err))  # type: ignore[misc]
     await placed.write(Create(a_node("n1", version=0)))
     await placed.until_placed("t2")
     assert _task(placed.store.view, "t1").state is TaskState.PENDING
 
 
-async def test_who_has_waited_longest_comes_first_with_a_new_leader_too(unled: Placed, monkeypatch: pytest.MonkeyPatch):
+async def test_the_longest_waiting_task_comes_first_after_a_leader_change(
+    unled: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(module, "TASKS_PER_DECISION", 1)
     await unled.wait(waiting("t2", BIG))
     await unled.wait(waiting("t1", BIG))
@@ -175,18 +181,18 @@ async def test_who_has_waited_longest_comes_first_with_a_new_leader_too(unled: P
     assert _task(unled.store.view, "t1").state is TaskState.PENDING
 
 
-async def test_a_node_that_is_made_active_again_takes_what_waits(placed: Placed):
+async def test_a_reactivated_node_takes_pending_tasks(placed: SchedulerHarness):
     await placed.write(Create(a_node("n1", availability=Availability.PAUSE, version=0)))
     await placed.wait(waiting("t1"))
-    seen = await placed.until(lambda seen: "not available" in _task(seen, "t1").status.err)
-    node = seen.node("n1")
+    snapshot = await placed.until(lambda snapshot: "not available" in _task(snapshot, "t1").status.err)
+    node = snapshot.node("n1")
     assert node is not None
     await placed.write(Update(replace(node, spec=replace(node.spec, availability=Availability.ACTIVE))))
     assert await placed.until_placed("t1") == ["n1"]
 
 
 async def test_a_decision_that_could_not_be_written_is_made_again_and_counted_once(
-    placed: Placed, monkeypatch: pytest.MonkeyPatch
+    placed: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     await placed.write(Create(a_node("n1", memory_bytes=8 * GIB, version=0)))
@@ -233,23 +239,23 @@ def test_a_table_that_follows_events_equals_a_rebuilt_one(script: list[tuple[str
 
 
 def _follow(script: list[tuple[str, int, object, int]]) -> None:
-    seen = Snapshot.of(a_cluster(), *SERVICES, *map(a_revision, SERVICES), version=1)
-    table = NodeTable(seen)
+    snapshot = Snapshot.of(a_cluster(), *SERVICES, *map(a_revision, SERVICES), version=1)
+    table = NodeTable(snapshot)
 
     def apply(*changes: Change) -> None:
-        nonlocal seen
-        seen, events = seen.step(changes, version=seen.version + 1)
+        nonlocal snapshot
+        snapshot, events = snapshot.step(changes, version=snapshot.version + 1)
         for event in events:
             if isinstance(event.object, Task):
                 old = event.old if isinstance(event.old, Task) else None
-                table.task_changed(old, None if event.action == "delete" else event.object, seen)
+                table.task_changed(old, None if event.action == "delete" else event.object, snapshot)
             elif event.action == "delete":
                 table.node_removed(event.object.id)
             else:
-                table.node_changed(event.object, seen)  # type: ignore[arg-type]
+                table.node_changed(event.object, snapshot)  # type: ignore[arg-type]
 
     for what, number, state, where in script:
-        task, node = seen.task(f"t{number}"), seen.node(f"n{number}")
+        task, node = snapshot.task(f"t{number}"), snapshot.node(f"n{number}")
         if what == "task":
             service = SERVICES[number % 4]
             node_id = f"n{where}" if state is not TaskState.PENDING else ""
@@ -270,13 +276,13 @@ def _follow(script: list[tuple[str, int, object, int]]) -> None:
         elif what == "remove" and node is not None:
             apply(Delete("node", node.id, node.version))
         elif what == "schedule":
-            plan = schedule(seen, seen.tasks(), now=1.0, table=table)
-            assert plan == schedule(seen, seen.tasks(), now=1.0)
+            plan = schedule(snapshot, snapshot.tasks(), now=1.0, table=table)
+            assert plan == schedule(snapshot, snapshot.tasks(), now=1.0)
             if number:
                 apply(*plan.changes)
             else:
                 table.roll_back(c.object for c in plan.changes if isinstance(c, Update) and isinstance(c.object, Task))
-        assert _table_state(table) == _table_state(NodeTable(seen))
+        assert _table_state(table) == _table_state(NodeTable(snapshot))
 
 
 def _table_state(table: NodeTable) -> object:

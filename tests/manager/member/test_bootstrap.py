@@ -32,7 +32,7 @@ def _bootstrap(paths: NodePaths, **options: Any) -> dict[str, Any]:
     return bootstrap(paths, options, FakeClock(1_700_000_000.0), SeededEntropy(1))
 
 
-def test_what_a_first_manager_needs_is_there_and_fits_together(paths: NodePaths):
+def test_bootstrap_creates_consistent_state_for_the_first_manager(paths: NodePaths):
     made = _bootstrap(
         paths, advertise_addr="10.0.0.1", availability="drain", cert_expiry_seconds=7200, task_history_limit=0
     )
@@ -55,7 +55,7 @@ def test_what_a_first_manager_needs_is_there_and_fits_together(paths: NodePaths)
 
 
 @pytest.mark.parametrize("autolock", [False, True])
-def test_nothing_of_an_attempt_that_was_cut_off_gets_into_the_next_one(paths: NodePaths, autolock: bool):
+def test_an_interrupted_bootstrap_leaves_nothing_to_the_next(paths: NodePaths, autolock: bool):
     _bootstrap(paths, autolock=autolock)
     made = _bootstrap(paths, autolock=autolock)
     unlock_keys = [parse_unlock_key(made["unlock_key"])] if autolock else []
@@ -78,13 +78,13 @@ def test_nothing_of_an_attempt_that_was_cut_off_gets_into_the_next_one(paths: No
         {"data_path_port": 80},
     ],
 )
-def test_options_that_make_no_sense_make_nothing(paths: NodePaths, options: dict[str, Any]):
+def test_invalid_options_create_nothing(paths: NodePaths, options: dict[str, Any]):
     with pytest.raises(InvalidArgument):
         _bootstrap(paths, **options)
     assert not paths.state.exists()
 
 
-def test_a_cluster_is_born_with_its_pools_its_port_and_the_current_format(paths: NodePaths):
+def test_a_new_cluster_has_its_pools_its_port_and_the_current_format(paths: NodePaths):
     _bootstrap(paths, default_addr_pools=["10.20.0.0/16", "10.30.0.0/16"], subnet_size=24, data_path_port=7789)
     cluster, _ = read_initial_objects(initial_objects_file(paths), unlock_key=b"")
     assert isinstance(cluster, Cluster)

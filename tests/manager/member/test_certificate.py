@@ -27,7 +27,7 @@ KEK = b"k" * 32
 MEMBER = ManagerStatus(raft_id="r2", addr="10.0.0.2:2377")
 
 
-class Newcomer:
+class JoiningManager:
     """A node `m2`, and what its manager would have on its disk."""
 
     def __init__(self, directory: Path, manager: CAManager) -> None:
@@ -49,13 +49,13 @@ class Newcomer:
 
 
 @pytest.fixture
-async def newcomer(tmp_path: Path) -> AsyncIterator[Newcomer]:
+async def newcomer(tmp_path: Path) -> AsyncIterator[JoiningManager]:
     async with CAManager(tmp_path).serving() as manager:
         await manager.writer.write([Create(a_node("m2"))])
-        yield Newcomer(tmp_path / "m2", manager)
+        yield JoiningManager(tmp_path / "m2", manager)
 
 
-async def test_a_manager_certificate_follows_the_stored_role_not_the_desired_role(newcomer: Newcomer):
+async def test_a_manager_certificate_follows_the_stored_role_not_the_desired_role(newcomer: JoiningManager):
     """Promotion: the role comes first, by the role manager, then the certificate (swarm mistake 50)."""
     node = newcomer.manager.store.view.node("m2")
     assert node is not None
@@ -97,10 +97,10 @@ def test_a_certificate_never_exceeds_the_nodes_role_or_the_presented_certificate
         assert certified_role(node, wanted, shown=shown) is gets
 
 
-class Running:
+class RenewalHarness:
     """A manager's certificate while it runs; `renewals` counts what the CA was asked."""
 
-    def __init__(self, newcomer: Newcomer, *, first_kek: Kek) -> None:
+    def __init__(self, newcomer: JoiningManager, *, first_kek: Kek) -> None:
         self._newcomer = newcomer
         directory = newcomer.manager.ca.issue(newcomer.sealing.parent / "own", "m2", Role.MANAGER)
         self.keys = create_key_file(newcomer.sealing, kek=first_kek)
@@ -115,9 +115,9 @@ class Running:
 
 
 @pytest.mark.timeout(30)
-async def test_it_is_renewed_when_due_and_on_request(newcomer: Newcomer):
+async def test_it_is_renewed_when_due_and_on_request(newcomer: JoiningManager):
     await newcomer.becomes(role=Role.MANAGER)
-    manager = Running(newcomer, first_kek=Kek(KEK))
+    manager = RenewalHarness(newcomer, first_kek=Kek(KEK))
     seen = {manager.certificate.certificates()}
     manager.clock.advance(LATEST * DAY + 3600)
     async with asyncio.TaskGroup() as group:
@@ -132,9 +132,9 @@ async def test_it_is_renewed_when_due_and_on_request(newcomer: Newcomer):
     assert open_key_file(newcomer.sealing, unlock_keys=[KEK]).certificates == manager.certificate.certificates()
 
 
-async def test_a_renewal_that_fails_leaves_the_present_one(newcomer: Newcomer):
+async def test_a_renewal_that_fails_leaves_the_present_one(newcomer: JoiningManager):
     await newcomer.becomes(role=Role.MANAGER)
-    manager = Running(newcomer, first_kek=Kek(KEK))
+    manager = RenewalHarness(newcomer, first_kek=Kek(KEK))
     before = manager.certificate.certificates()
     in_the_way = newcomer.sealing / "dek.msgpack.new"
     in_the_way.mkdir()
@@ -149,7 +149,7 @@ async def test_a_renewal_that_fails_leaves_the_present_one(newcomer: Newcomer):
 
 
 def test_a_manager_of_an_earlier_version_takes_the_nodes_certificate_and_has_it_renewed_if_it_is_locked(
-    newcomer: Newcomer, tmp_path: Path
+    newcomer: JoiningManager, tmp_path: Path
 ):
     shared = newcomer.manager.ca.issue(tmp_path / "shared", "m2", Role.MANAGER)
     for name, kek, needs_renewal in (("open", Kek(), False), ("locked", Kek(KEK), True)):
@@ -160,7 +160,7 @@ def test_a_manager_of_an_earlier_version_takes_the_nodes_certificate_and_has_it_
         assert keys.needs_renewal is needs_renewal
 
 
-def test_a_manager_without_a_certificate_fails_with_a_remedy(newcomer: Newcomer):
+def test_a_manager_without_a_certificate_fails_with_a_remedy(newcomer: JoiningManager):
     with pytest.raises(FailedPrecondition, match="has no certificate") as refused:
         adopt_node_certificate(open_key_file(newcomer.sealing), newcomer.node_certificates)
     assert "demote" in refused.value.remedy

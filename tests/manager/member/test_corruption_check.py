@@ -87,7 +87,9 @@ async def test_the_manager_that_differs_stops_with_a_remedy(managers: Managers) 
     assert "pyswarm node rm" in failed.value.remedy
 
 
-async def test_the_others_go_on_and_name_it(managers: Managers, caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_other_managers_continue_and_log_the_diverged_one(
+    managers: Managers, caplog: pytest.LogCaptureFixture
+) -> None:
     managers.apply(1, "wrong", "right", "right")
     for index in range(2, 12):
         managers.apply(index)

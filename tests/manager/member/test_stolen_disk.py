@@ -25,7 +25,7 @@ from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, control_pb2, control_pb2_grpc,
 Call = Callable[[grpc.aio.Channel], Awaitable[Any]]
 
 
-class Theft:
+class StolenDisk:
     """An autolocked cluster of three managers, and a copy of the last one's disk."""
 
     def __init__(self, managers: Managers, copy: Path, unlock_key: str) -> None:
@@ -40,7 +40,7 @@ class Theft:
 
 
 @pytest.fixture(scope="module")
-def theft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Theft]:
+def theft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StolenDisk]:
     directory = tmp_path_factory.mktemp("managers")
     managers = Managers(directory)
     try:
@@ -52,7 +52,7 @@ def theft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Theft]:
         robbed.process.kill()
         robbed.process.wait()
         shutil.copytree(robbed.paths.root, directory / "copy", ignore=shutil.ignore_patterns("*.sock"))
-        yield Theft(managers, directory / "copy", unlock_key)
+        yield StolenDisk(managers, directory / "copy", unlock_key)
     finally:
         managers.stop()
 
@@ -63,7 +63,7 @@ async def _manager_token(manager: ManagerProcess) -> str:
     return cluster.root_ca.join_tokens.manager
 
 
-def test_the_only_plaintext_key_is_a_workers(theft: Theft):
+def test_the_only_plaintext_key_is_a_workers(theft: StolenDisk):
     open_keys = [file for file in theft.copy.rglob("*") if file.is_file() and b"PRIVATE KEY" in file.read_bytes()]
     assert open_keys == [theft.certificates / "node.key"]
     assert identity_of(read_certificates(theft.certificates).certificate).role is Role.WORKER
@@ -79,27 +79,27 @@ def test_the_only_plaintext_key_is_a_workers(theft: Theft):
     ],
     ids=["control", "unlock key", "members", "leave"],
 )
-async def test_what_managers_may_call_is_refused(theft: Theft, call: Call):
+async def test_manager_only_rpcs_are_denied(theft: StolenDisk, call: Call):
     with pytest.raises(PermissionDenied, match="not for a worker"):
         await theft.try_on_the_other(call)
 
 
 @pytest.mark.parametrize("role", [types_pb2.MANAGER, types_pb2.ROLE_UNSET])
-async def test_the_ca_makes_no_manager_of_it(theft: Theft, role: types_pb2.Role):
+async def test_the_ca_issues_no_manager_certificate_for_the_stolen_key(theft: StolenDisk, role: types_pb2.Role):
     _, csr = make_csr()
     request = ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=role)
     with pytest.raises(PermissionDenied, match="showed a worker's certificate"):
         await theft.try_on_the_other(lambda c: ca_pb2_grpc.CAStub(c).RenewNodeCertificate(request))
 
 
-async def test_the_ca_renews_what_the_nodes_agent_has(theft: Theft):
+async def test_the_ca_renews_the_agents_certificate(theft: StolenDisk):
     _, csr = make_csr()
     request = ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.WORKER)
     issued = await theft.try_on_the_other(lambda c: ca_pb2_grpc.CAStub(c).RenewNodeCertificate(request))
     assert identity_of(issued.certificate_pem.encode()).role is Role.WORKER
 
 
-async def test_the_raft_port_hangs_up(theft: Theft):
+async def test_the_raft_port_hangs_up(theft: StolenDisk):
     context = insecure_client_context()
     context.load_cert_chain(theft.certificates / "node.crt", theft.certificates / "node.key")
     other = theft.managers.all[0]
@@ -110,7 +110,7 @@ async def test_the_raft_port_hangs_up(theft: Theft):
     assert "is no manager" in other.log.read_text()
 
 
-async def test_the_unlocked_manager_takes_part_again(theft: Theft):
+async def test_the_unlocked_manager_takes_part_again(theft: StolenDisk):
     robbed = theft.managers.all[2]
     await asyncio.to_thread(theft.managers.start_again, robbed, theft.unlock_key)
     async with open_unix_channel(robbed.paths.manager_socket) as channel:

@@ -48,7 +48,7 @@ def test_there_is_nothing_to_rotate_without_a_lock(before: bytes, autolock: bool
         changed(before, autolock=autolock, rotate=True)
 
 
-def test_a_change_of_what_was_changed_meanwhile_is_refused():
+def test_an_update_with_a_stale_version_is_rejected():
     with pytest.raises(OutOfSequence):
         changed(KEY, autolock=False, version=3)
     assert changed(KEY, autolock=False, version=4).unlock_key == b""

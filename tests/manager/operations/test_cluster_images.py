@@ -18,12 +18,12 @@ NODES = [a_node(id) for id in ALL]
 KEPT = ClusterImage(f"app:1@{OLD}", 1, name="app:1", digest=OLD, keepers=ALL[:3], holders=ALL[:3])
 
 
-def after(seen: Snapshot, plan: Plan) -> Snapshot:
-    return seen.with_changes(plan.changes, version=seen.version + 2)
+def after(snapshot: Snapshot, plan: Plan) -> Snapshot:
+    return snapshot.with_changes(plan.changes, version=snapshot.version + 2)
 
 
-def push(seen: Snapshot, digest: str, name: str = "docker.io/library/app:1") -> Plan:
-    return decide.push_image(seen, name, digest, size_bytes=1, node_id="c", now=100.0, serving=ALL)
+def push(snapshot: Snapshot, digest: str, name: str = "docker.io/library/app:1") -> Plan:
+    return decide.push_image(snapshot, name, digest, size_bytes=1, node_id="c", now=100.0, serving=ALL)
 
 
 def test_the_pushing_node_holds_it_and_those_with_the_fewest_images_are_assigned() -> None:
@@ -62,17 +62,17 @@ def test_an_assigned_node_that_does_not_get_the_image_in_time_gives_way_to_one_t
     assert image.keepers == image.holders == ("a", "b", "d")
 
 
-@pytest.mark.parametrize(("state", "count", "keepers"), [("READY", 30, 12), ("READY", 4, 4), ("DOWN", 30, 4)])
-def test_an_image_that_no_node_can_fetch_does_not_take_up_the_cluster(state: str, count: int, keepers: int) -> None:
+@pytest.mark.parametrize(("state", "count", "assigned"), [("READY", 30, 12), ("READY", 4, 4), ("DOWN", 30, 4)])
+def test_an_image_that_no_node_can_fetch_does_not_take_up_the_cluster(state: str, count: int, assigned: int) -> None:
     ids = [f"n{n}" for n in range(count)]
     image = replace(KEPT, keepers=("n0",), holders=("n0",))
     snapshot = Snapshot.of(*map(a_node, ids[1:]), a_node("n0", state=NodeState[state]), image)
     while (plan := decide.reconcile_images(snapshot, ids, now=1000)).changes:
         snapshot = after(snapshot, plan)
-    assert (len(next(snapshot.all(ClusterImage)).keepers), plan.look_again_at) == (keepers, None)
+    assert (len(next(snapshot.all(ClusterImage)).keepers), plan.look_again_at) == (assigned, None)
 
 
-def test_what_a_tag_meant_before_stays_while_a_rollback_needs_it() -> None:
+def test_a_tags_previous_image_stays_while_a_rollback_needs_it() -> None:
     service = replace(a_service(image=f"app:1@{NEW}"), previous_spec=a_service_spec(image=KEPT.id))
     for others, stays in (((service,), True), ((), False)):
         snapshot = Snapshot.of(*NODES, KEPT, *others)

@@ -140,7 +140,7 @@ def test_only_services_and_live_tasks_keep_a_network_from_being_removed_and_they
     assert [network.spec.name for network in world.snapshot.all(Network)] == ["b"]
 
 
-def test_a_going_network_waits_for_its_tasks_until_their_node_is_lost():
+def test_a_network_being_removed_waits_for_its_tasks_until_their_node_is_lost():
     world = a_world()
     (task,), id = world.running("web"), world.network("a").id
     world.dead.add(task.node_id)
@@ -219,7 +219,7 @@ def test_an_attachment_goes_with_its_node():
 
 
 @pytest.mark.parametrize(
-    ("own", "network", "address", "told"),
+    ("own", "network", "address", "message"),
     [
         ((), "a", "", "not manually attachable"),
         (("b",), "b", "", "on network b already"),
@@ -230,12 +230,12 @@ def test_an_attachment_goes_with_its_node():
         *[((), "b", address, "no address") for address in ("10.0.0.9", "10.0.16.0", "10.0.31.255", "fd00::1", "x")],
     ],
 )
-def test_connections_that_are_refused(own: tuple[str, ...], network: str, address: str, told: str):
+def test_connections_that_are_refused(own: tuple[str, ...], network: str, address: str, message: str):
     world = a_world(networks=own)
     world.create_network("secret", attachable=True, options={"encrypted": ""})
     world.create(a_service_spec("other", networks=("b",)))
     world.settle()
-    with pytest.raises(SwarmError, match=told):
+    with pytest.raises(SwarmError, match=message):
         connecting(world, network, address=address)
 
 

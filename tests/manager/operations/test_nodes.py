@@ -27,7 +27,7 @@ def manager(name: str, addr: str) -> Node:
 
 def test_the_nodes_of_managers_that_moved_store_their_new_addresses():
     first, second, worker = manager("m1", "10.0.0.1:2377"), manager("m2", "10.0.0.2:2377"), a_node("w1")
-    addresses = {"raft-m1": "10.0.0.1:2377", "raft-m2": "10.0.0.33:2377", "raft-nobody": "10.0.0.9:2377"}
+    addresses = {"raft-m1": "10.0.0.1:2377", "raft-m2": "10.0.0.33:2377", "raft-unknown": "10.0.0.9:2377"}
     (change,) = sync_manager_addresses(Snapshot.of(first, second, worker, version=1), addresses).changes
     assert isinstance(change, Update)
     moved = manager("m2", "10.0.0.33:2377")
@@ -59,8 +59,8 @@ def test_a_removed_node_stays_out_though_certificates_lasted_longer_when_it_got_
         assert isinstance(change, Update)
         assert isinstance(change.object, Cluster)
         cluster = change.object
-    seen = Snapshot.of(cluster, a_node("n1", state=NodeState.DOWN), version=1)
-    after = seen.with_changes(remove_node(seen, "n1", force=False, now=NOW + 1).changes, version=2)
+    snapshot = Snapshot.of(cluster, a_node("n1", state=NodeState.DOWN), version=1)
+    after = snapshot.with_changes(remove_node(snapshot, "n1", force=False, now=NOW + 1).changes, version=2)
     assert after.cluster is not None
     assert after.cluster.blacklist["n1"] > NOW + YEAR
 
@@ -74,10 +74,10 @@ def test_large_task_reports_do_not_keep_a_node_from_being_removed():
 
 
 def test_a_node_that_is_up_is_not_removed_without_force():
-    seen = Snapshot.of(a_cluster(), a_node("n1"), version=1)
+    snapshot = Snapshot.of(a_cluster(), a_node("n1"), version=1)
     with pytest.raises(FailedPrecondition, match="is not down"):
-        remove_node(seen, "n1", force=False, now=NOW)
-    assert remove_node(seen, "n1", force=True, now=NOW).changes
+        remove_node(snapshot, "n1", force=False, now=NOW)
+    assert remove_node(snapshot, "n1", force=True, now=NOW).changes
 
 
 @pytest.mark.parametrize(
@@ -92,8 +92,8 @@ def test_a_node_that_is_up_is_not_removed_without_force():
 def test_only_a_node_that_is_known_to_be_lost_loses_its_tasks(state: NodeState, is_moved: bool):
     web = a_service("web")
     task = a_task("t1", service=web, node="n1")
-    seen = Snapshot.of(a_cluster(), a_node("n1", state=state), a_node("n2"), web, a_revision(web), task, version=1)
-    assert bool(reconcile(seen, web, now=NOW, new_id=lambda: "new").changes) is is_moved
+    snapshot = Snapshot.of(a_cluster(), a_node("n1", state=state), a_node("n2"), web, a_revision(web), task, version=1)
+    assert bool(reconcile(snapshot, web, now=NOW, new_id=lambda: "new").changes) is is_moved
 
 
 def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_leader():  # swarm mistake 59
@@ -101,22 +101,22 @@ def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_le
     node = a_node("n1", state=NodeState.DOWN)
     node = replace(node, status=replace(node.status, changed_at=NOW))
     lost = a_task("t1", service=web, node="n1", desired=TaskState.SHUTDOWN)
-    seen = Snapshot.of(a_cluster(), node, web, a_revision(web), lost, version=1)
-    assert reap(seen, "web", now=NOW + NODE_GONE_SECONDS - 1).changes == ()
-    (change,) = reap(seen, "web", now=NOW + NODE_GONE_SECONDS + 1).changes
+    snapshot = Snapshot.of(a_cluster(), node, web, a_revision(web), lost, version=1)
+    assert reap(snapshot, "web", now=NOW + NODE_GONE_SECONDS - 1).changes == ()
+    (change,) = reap(snapshot, "web", now=NOW + NODE_GONE_SECONDS + 1).changes
     assert isinstance(change, Update)
     assert isinstance(change.object, Task)
     assert change.object.state is TaskState.ORPHANED
 
 
-def test_nothing_is_waited_for_of_a_node_that_has_left():
+def test_tasks_of_a_node_that_has_left_are_not_waited_for():
     """Regression: its tasks were reported as running for a day."""
     web = a_service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     node = a_node("n1", state=NodeState.DOWN)
     node = replace(node, status=replace(node.status, changed_at=NOW, has_left=True))
     lost = a_task("t1", service=web, node="n1", desired=TaskState.SHUTDOWN)
-    seen = Snapshot.of(a_cluster(), node, web, a_revision(web), lost, version=1)
-    (change,) = reap(seen, "web", now=NOW).changes
+    snapshot = Snapshot.of(a_cluster(), node, web, a_revision(web), lost, version=1)
+    (change,) = reap(snapshot, "web", now=NOW).changes
     assert isinstance(change, Update)
     assert isinstance(change.object, Task)
     assert change.object.state is TaskState.ORPHANED
@@ -133,7 +133,7 @@ def test_nothing_is_waited_for_of_a_node_that_has_left():
 )
 def test_a_removed_manager_is_rejected_whenever_it_comes_back(node: Node, is_for_good: bool):
     """By its own old state it is a member, and two such managers accept each other."""
-    seen = Snapshot.of(a_cluster(), node, version=1)
-    after = seen.with_changes(remove_node(seen, "n1", force=True, now=NOW).changes, version=2)
+    snapshot = Snapshot.of(a_cluster(), node, version=1)
+    after = snapshot.with_changes(remove_node(snapshot, "n1", force=True, now=NOW).changes, version=2)
     assert after.cluster is not None
     assert (after.cluster.blacklist["n1"] > NOW + 1000 * YEAR) is is_for_good

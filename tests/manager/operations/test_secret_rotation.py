@@ -54,7 +54,7 @@ def used_by(world: World, service: str) -> SecretReference:
     return world.service(service).spec.task_template.container_spec.secrets[0]
 
 
-def test_a_version_that_somebody_wrote_by_hand_is_the_first(world: World):
+def test_a_manually_created_secret_is_the_first_version(world: World):
     spec = SecretSpec("own", {VERSION_LABEL: "9" * 5000}, b"1")
     world.apply(create_payload(world.snapshot, spec, new_id=world.new_id).changes)
     assert rotate(world, b"2", "own").payload.spec.name == "own.2"
@@ -152,7 +152,7 @@ def test_a_stack_is_deployed_again_with_the_newest_version_of_its_secret(world: 
         deploy(b"1")
 
 
-def test_what_a_version_is_used_by_keeps_it_from_being_removed(world: World):
+def test_a_version_in_use_cannot_be_removed(world: World):
     rotate(world, b"2")
     secret = newest_secret(world.snapshot, "key")
     assert isinstance(secret, Secret)
@@ -224,7 +224,7 @@ def test_a_task_that_is_made_later_has_the_newest_version_and_a_rollback_puts_th
     assert {t.id for t in steady.running("steady")} == before
 
 
-def test_another_manner_of_having_a_file_takes_another_task(steady: World):
+def test_changing_how_a_file_is_mounted_replaces_the_task(steady: World):
     before = {t.id for t in steady.running("steady")}
     service = steady.service("steady")
     file = replace(service.spec.task_template.container_spec.secrets[0].file, mode=0o400)
@@ -253,6 +253,6 @@ def test_another_manner_of_having_a_file_takes_another_task(steady: World):
         ),
     ],
 )
-def test_the_directory_of_a_file_that_is_replaced_in_place_is_its_own(world: World, container: ContainerSpec):
+def test_a_file_replaced_in_place_needs_a_dedicated_directory(world: World, container: ContainerSpec):
     with pytest.raises(InvalidArgument, match="lies in /run/secrets"):
         world.create(a_service_spec("crowded", container=container))

@@ -55,7 +55,7 @@ def using(*references: SecretReference | ConfigReference, name: str = "web", **m
     return a_service_spec(name, container=container)
 
 
-class NoWalk(Snapshot):
+class NoScanSnapshot(Snapshot):
     """A snapshot that fails the test if its objects are scanned."""
 
     def secrets(self) -> Iterator[Secret]:
@@ -70,11 +70,11 @@ class NoWalk(Snapshot):
 
 def test_a_creation_is_decided_without_scanning_all_other_objects(world: World):
     """Many writes come on one stream, and are decided between two heartbeats of the leader."""
-    seen = NoWalk(world.snapshot.tables, world.snapshot.version)
+    snapshot = NoScanSnapshot(world.snapshot.tables, world.snapshot.version)
     for spec in (SecretSpec("other", {}, b""), ConfigSpec("other", {}, b"")):
-        assert create_payload(seen, spec, new_id=world.new_id).changes
+        assert create_payload(snapshot, spec, new_id=world.new_id).changes
     spec = using(SecretReference(secret_name="key"), ConfigReference(config_name="site"))
-    assert services.create_service(seen, spec, new_id=world.new_id).changes
+    assert services.create_service(snapshot, spec, new_id=world.new_id).changes
 
 
 def test_names_are_unique_among_their_kind_whatever_their_case(world: World):
@@ -115,7 +115,7 @@ def test_a_service_that_uses_what_does_not_exist_is_refused(world: World):
         using(SecretReference(secret_name="key"), mounts=(Mount(MountType.TMPFS, target="/run/secrets/key/"),)),
     ],
 )
-def test_two_things_cannot_have_one_place_in_a_container(world: World, spec: ServiceSpec):
+def test_two_mounts_cannot_share_a_target_path(world: World, spec: ServiceSpec):
     with pytest.raises(InvalidArgument, match="is the place of two"):
         world.create(spec)
 

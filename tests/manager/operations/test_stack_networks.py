@@ -70,7 +70,7 @@ def test_an_existing_network_stays_as_it_is_and_differences_from_the_file_are_re
     deploy(world, FRONT)
     assert deploy(world, NetworkSpec("front", driver="overlay"))["front"].warnings == ()
     (warning,) = deploy(world, NetworkSpec("front", internal=True, options={"encrypted": ""}))["front"].warnings
-    assert "otherwise of: options, internal." in warning
+    assert "differs in: options, internal." in warning
     assert warning.endswith("it is not encrypted.")
     assert not world.network("front").spec.internal
 

@@ -58,7 +58,7 @@ def test_a_second_rollback_undoes_the_first():
     assert image(world, "shop_web") == "r/web:2"
 
 
-def test_a_deploy_that_changes_nothing_leaves_what_there_is_to_go_back_to():
+def test_a_no_op_deploy_keeps_the_rollback_target():
     world = World()
     deploy(world, of_shop("web", image="r/web:1"))
     deploy(world, of_shop("web", image="r/web:2"))
@@ -124,7 +124,7 @@ def test_a_stack_is_forgotten_when_it_is_removed():
         roll_back(world)
 
 
-def test_a_stack_of_before_stacks_were_remembered_can_be_removed_and_deployed():
+def test_a_stack_without_a_stored_record_can_be_removed_and_deployed():
     world = World()
     world.create(of_shop("web"))
     assert deploy(world, of_shop("web", image="r/web:2")) == {"shop_web": "updated"}

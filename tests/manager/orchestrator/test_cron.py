@@ -294,7 +294,7 @@ def test_crons_short_names_mean_their_fields(short: str, fields: str):
 
 
 @pytest.mark.parametrize(
-    ("expression", "zone", "told"),
+    ("expression", "zone", "message"),
     [
         ("* * * *", "UTC", "has 4 fields"),
         ("* * * * * *", "UTC", "has 6 fields"),
@@ -304,8 +304,8 @@ def test_crons_short_names_mean_their_fields(short: str, fields: str):
         ("* * * * *", "../etc/passwd", "is unknown"),
     ],
 )
-def test_a_schedule_that_cannot_be_followed_is_refused(expression: str, zone: str, told: str):
-    with pytest.raises(InvalidArgument, match=told):
+def test_a_schedule_that_cannot_be_followed_is_refused(expression: str, zone: str, message: str):
+    with pytest.raises(InvalidArgument, match=message):
         check_schedule(CronSchedule(expression, zone))
 
 

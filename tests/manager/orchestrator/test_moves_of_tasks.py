@@ -51,32 +51,32 @@ def even_out(world: World) -> int:
 
 def test_a_drained_node_is_left_without_ever_having_fewer_tasks_running():
     world = settled(a_service_spec(replicas=6))
-    seen: list[int] = []
-    world.after_round.append(lowest("web", seen))
+    snapshot: list[int] = []
+    world.after_round.append(lowest("web", snapshot))
     world.drain("n1", timeout_seconds=300)
     world.settle()
     assert "n1" not in where(world)
-    assert (min(seen), len(world.running("web"))) == (6, 6)
+    assert (min(snapshot), len(world.running("web"))) == (6, 6)
 
 
 def test_no_more_slots_are_moved_at_once_than_the_budget_allows():
     world = settled(a_service_spec(replicas=8, move=MoveConfig(parallelism=1, order=UpdateOrder.STOP_FIRST)), nodes=2)
-    seen: list[int] = []
-    world.after_round.append(lowest("web", seen))
+    snapshot: list[int] = []
+    world.after_round.append(lowest("web", snapshot))
     world.drain("n1", timeout_seconds=300)
     world.settle()
     assert where(world) == {"n2": 8}
-    assert min(seen) == 7
+    assert min(snapshot) == 7
 
 
-@pytest.mark.parametrize("is_told_to_stop", [False, True])
-def test_a_slot_is_not_moved_again_while_what_it_was_moved_from_still_runs(is_told_to_stop: bool):
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_slot_is_not_moved_again_while_what_it_was_moved_from_still_runs(is_stopping: bool):
     """Both ends of its move drained, it ran three containers: the old one, the one that was to stay, and a new one."""
     world = settled(a_service_spec(replicas=1, move=START_FIRST))
     (before,) = world.running("web")
     (elsewhere, *_) = {"n1", "n2", "n3"} - {before.node_id}
     world.apply([Create(replace(before, id="moved", node_id=elsewhere, version=0))])
-    if is_told_to_stop:
+    if is_stopping:
         world.apply([Update(replace(before, desired_state=TaskState.SHUTDOWN))])
     world.drain(before.node_id, timeout_seconds=300)
     world.drain(elsewhere, timeout_seconds=300)
@@ -109,11 +109,11 @@ def test_a_stop_first_service_never_has_two_tasks_in_a_slot():
 
 def test_a_single_replica_that_is_updated_start_first_is_moved_start_first():
     world = settled(a_service_spec(replicas=1, update=UpdateConfig(order=UpdateOrder.START_FIRST)))
-    seen: list[int] = []
-    world.after_round.append(lowest("web", seen))
+    snapshot: list[int] = []
+    world.after_round.append(lowest("web", snapshot))
     world.drain(world.running("web")[0].node_id, timeout_seconds=300)
     world.settle()
-    assert min(seen) == 1
+    assert min(snapshot) == 1
 
 
 def test_a_task_without_another_place_stays_until_the_timeout_and_then_leaves():
@@ -170,12 +170,12 @@ def test_a_drain_records_why_and_where_in_the_history_it_began():
 def test_a_new_node_gets_its_share_and_no_task_is_moved_in_vain():
     world = settled(a_service_spec(replicas=6), nodes=2)
     world.join(a_node("n9", version=0))
-    seen: list[int] = []
-    world.after_round.append(lowest("web", seen))
+    snapshot: list[int] = []
+    world.after_round.append(lowest("web", snapshot))
     assert even_out(world) == 2
     world.settle()
     assert where(world) == {"n1": 2, "n2": 2, "n9": 2}
-    assert min(seen) == 6
+    assert min(snapshot) == 6
     assert even_out(world) == 0
 
 
@@ -354,7 +354,7 @@ def test_swarm_mistake_38_every_kind_of_resource_is_checked_when_a_node_shrinks(
 
 
 @pytest.mark.parametrize("priority", [0, 5])
-def test_what_matters_more_stays_on_a_node_that_shrinks(priority: int):
+def test_higher_priority_tasks_stay_on_a_node_that_shrinks(priority: int):
     world = World(nodes=1)
     world.create(a_service_spec("old", reserve_memory_bytes=3 * GIB))
     world.settle()
@@ -377,9 +377,9 @@ class OwnNodesOnly(Snapshot):
         raise AssertionError("a walk over all nodes")
 
 
-def test_a_decision_about_a_service_looks_at_no_other_nodes_than_its_own():
+def test_reconciling_a_service_reads_only_the_nodes_of_its_tasks():
     world = settled(a_service_spec("web", replicas=2))
     service = world.snapshot.service_by_name("web")
     assert service is not None
-    seen = OwnNodesOnly(world.snapshot.tables, world.snapshot.version)
-    assert not reconcile(seen, service, now=world.clock.now(), new_id=world.new_id).changes
+    snapshot = OwnNodesOnly(world.snapshot.tables, world.snapshot.version)
+    assert not reconcile(snapshot, service, now=world.clock.now(), new_id=world.new_id).changes

@@ -56,7 +56,7 @@ def test_a_worker_is_removed_when_it_has_been_down_for_the_time_and_only_if_aske
     assert not fate(a_node(), now=1e9).changes
 
 
-def test_time_in_which_this_leader_could_not_have_heard_a_node_does_not_count() -> None:
+def test_time_before_this_leader_was_reachable_does_not_count() -> None:
     assert not fate(DOWN, now=10_000.0, since=9_990.0).changes
 
 
@@ -76,14 +76,14 @@ def test_a_node_stays_as_long_as_a_service_would_wait_for_its_data() -> None:
     assert is_removed(fate(DOWN, HOME))
 
 
-def test_a_node_that_never_had_a_session_goes_unasked_once_its_machine_has_given_up() -> None:
+def test_a_node_that_never_had_a_session_is_removed_after_its_join_times_out() -> None:
     admitted = replace(DOWN, description=NodeDescription(hostname="w1"))
     assert not fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS - 1).changes
     assert is_removed(fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS))
     assert not fate(admitted, after=0.0, now=NEVER_JOINED_SECONDS, voters={"n1"}).changes
 
 
-def test_a_drain_is_hurried_by_asking_again_and_never_put_off() -> None:
+def test_a_repeated_drain_can_only_shorten_the_deadline() -> None:
     def asked(node: Node, seconds: float | None, now: float) -> Plan:
         return drain_itself(Snapshot.of(node, version=1), "n1", seconds=seconds, now=now)
 

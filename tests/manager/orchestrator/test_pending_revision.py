@@ -23,18 +23,18 @@ def web(**of_spec: Any) -> ServiceSpec:
 
 
 @pytest.mark.parametrize(
-    ("wish", "corrected"),
+    ("options", "corrected"),
     [
         pytest.param(NOWHERE, {}, id="a constraint is removed"),
         pytest.param(NOWHERE, {"constraints": ("node.role==worker",)}, id="a constraint is changed"),
-        pytest.param({"affinities": ("service==nobody",)}, {}, id="an affinity is removed"),
+        pytest.param({"affinities": ("service==missing",)}, {}, id="an affinity is removed"),
         pytest.param({"max_replicas": 1}, {}, id="a limit per node is removed"),
         pytest.param({"max_replicas": 1}, {"max_replicas": 2}, id="a limit per node is raised"),
     ],
 )
-def test_waiting_tasks_take_it_up_at_once(wish: dict[str, Any], corrected: dict[str, Any]) -> None:
+def test_pending_tasks_adopt_a_corrected_spec_at_once(options: dict[str, Any], corrected: dict[str, Any]) -> None:
     world = World(nodes=2)
-    world.create(web(**wish))
+    world.create(web(**options))
     world.settle()
     world.update(web(**corrected))
     all_run_soon(world)
@@ -42,7 +42,7 @@ def test_waiting_tasks_take_it_up_at_once(wish: dict[str, Any], corrected: dict[
 
 
 @pytest.mark.parametrize("is_asked_for", [True, False])
-def test_a_rollback_corrects_as_well(is_asked_for: bool) -> None:
+def test_pending_tasks_adopt_a_rollback(is_asked_for: bool) -> None:
     """The first task of the update waits where no node is, and the others run on."""
     world = World(nodes=2)
     world.create(web())
@@ -71,7 +71,7 @@ def all_run_soon(world: World) -> None:
     assert world.clock.now() - before < 5, "it waited for an update that concerns those that run"
 
 
-def test_a_scheduled_run_that_waits_takes_it_up_too() -> None:
+def test_a_pending_scheduled_run_adopts_a_corrected_spec() -> None:
     world = World(nodes=2)
     job = ReplicatedJob(total_completions=1)
     schedule = CronSchedule("* * * * *")

@@ -25,7 +25,7 @@ def world_with(*names: str, **placement: Any) -> World:
 
 
 @pytest.mark.parametrize(
-    ("wish", "told"),
+    ("options", "expected"),
     [
         ({}, ()),
         ({"max_replicas": 2}, ()),
@@ -41,17 +41,17 @@ def world_with(*names: str, **placement: Any) -> World:
         ({"affinities": ("service==none",)}, ("4 tasks run where the affinity service==none does not allow it",)),
     ],
 )
-def test_a_later_placement_rule_is_compared_with_what_runs(wish: dict[str, Any], told: tuple[str, ...]) -> None:
-    world = world_with("db", **wish)
+def test_a_later_placement_rule_is_compared_with_what_runs(options: dict[str, Any], expected: tuple[str, ...]) -> None:
+    world = world_with("db", **options)
     service = world.service("web")
-    assert placement_violations(world.snapshot, service) == told
-    if wish:
+    assert placement_violations(world.snapshot, service) == expected
+    if options:
         message = service.update_status.message
-        assert message.startswith("; ".join(("no task had to be replaced", *told)))
-        assert ("`pyswarm service update --force web`" in message) is bool(told)
+        assert message.startswith("; ".join(("no task had to be replaced", *expected)))
+        assert ("`pyswarm service update --force web`" in message) is bool(expected)
 
 
-def test_a_forced_update_enforces_it() -> None:
+def test_a_forced_update_enforces_a_new_placement_rule() -> None:
     world = world_with(max_replicas=2)
     world.join(a_node("n3"))
     world.join(a_node("n4"))

@@ -111,7 +111,7 @@ def test_what_has_ended_for_good_is_not_started_again_by_a_leader_whose_clock_is
         (RestartPolicy(condition=RestartCondition.ANY), TaskState.COMPLETE, True),
     ],
 )
-def test_the_condition_decides_whether_at_all(policy: RestartPolicy, state: TaskState, restarts: bool):
+def test_the_restart_condition_decides_whether_a_task_restarts(policy: RestartPolicy, state: TaskState, restarts: bool):
     assert (waits(policy, dead(1, at=1000.0, state=state)) is not None) == restarts
 
 

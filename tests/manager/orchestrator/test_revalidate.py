@@ -29,7 +29,7 @@ def after(*changes: Change, version: int = 2, seen: Snapshot = THEN) -> Snapshot
     return seen.with_changes(changes, version=version)
 
 
-def test_all_of_it_holds_while_nothing_has_happened_to_the_service():
+def test_the_whole_plan_is_valid_while_the_service_is_unchanged():
     assert still_valid(DECIDED, WEB.id, then=THEN, now=THEN) == DECIDED
     assert still_valid(DECIDED, WEB.id, then=THEN, now=after(Create(a_node("n2", version=0)))) == DECIDED
 
@@ -49,7 +49,7 @@ def test_a_slot_that_has_moved_is_left_out_whole(change: Create | Update | Delet
     assert still_valid(DECIDED, WEB.id, then=THEN, now=after(change), touched=touched) == held
 
 
-def test_of_a_service_with_canaries_nothing_holds_when_a_slot_has_moved():
+def test_a_plan_with_canaries_is_dropped_when_a_slot_has_changed():
     """A slot is taken because another lost its canary with its node: unless that is written too, it is one too many."""
     web = replace(WEB, spec=replace(WEB.spec, update_config=UpdateConfig(canary=("1",))))
     then = THEN.with_changes([Update(web)], version=2)
@@ -59,13 +59,13 @@ def test_of_a_service_with_canaries_nothing_holds_when_a_slot_has_moved():
     assert still_valid(DECIDED[:1], WEB.id, then=then, now=after(failed(TASKS[2]), seen=then, version=3)) == DECIDED[:1]
 
 
-def test_nothing_holds_when_the_service_has_changed_or_is_gone():
+def test_the_plan_is_dropped_when_the_service_has_changed_or_is_gone():
     scaled = Update(replace(WEB, spec=replace(WEB.spec, name="other")))
     assert still_valid(DECIDED, WEB.id, then=THEN, now=after(scaled)) == ()
     assert still_valid(DECIDED, WEB.id, then=THEN, now=after(Delete("service", WEB.id, 1))) == ()
 
 
-def test_what_the_decision_itself_has_written_does_not_overtake_it():
+def test_a_plans_own_writes_do_not_invalidate_it():
     now = after(Update(WEB), STOPS[1], STOPS[2])
     own = {(WEB.id, 2), ("t1", 2), ("t2", 2)}
     assert still_valid(tuple(STARTS.values()), WEB.id, then=THEN, now=now, own=own) == tuple(STARTS.values())
@@ -74,7 +74,7 @@ def test_what_the_decision_itself_has_written_does_not_overtake_it():
     assert still_valid(tuple(STARTS.values()), WEB.id, then=THEN, now=now, own=own) == (STARTS[2], STARTS[3])
 
 
-def test_what_others_wrote_in_the_entry_of_a_part_of_the_decision_overtakes_it():
+def test_other_writes_in_the_same_entry_invalidate_the_plan():
     starts = tuple(STARTS.values())
     now = after(STOPS[1], failed(TASKS[2]))
     assert still_valid(starts, WEB.id, then=THEN, now=now, own={("t1", 2)}) == (STARTS[1], STARTS[3])
@@ -98,14 +98,14 @@ def test_what_was_decided_about_a_slot_is_written_together():
     assert all(slots_of_part.count(slot) == 2 for slots_of_part in written for slot in slots_of_part)
 
 
-def test_what_is_left_of_a_removed_service_holds_task_by_task():
+def test_cleanup_of_a_removed_service_is_validated_task_by_task():
     then = after(Delete("service", WEB.id, 1))
     deletions = tuple(Delete("task", task.id, 1) for task in TASKS.values())
     now = after(failed(TASKS[3]), version=3, seen=then)
     assert still_valid(deletions, WEB.id, then=then, now=now) == deletions[:2]
 
 
-def test_a_task_that_came_further_on_its_way_is_changed_as_it_is_now():
+def test_a_change_is_rebased_on_a_task_that_has_progressed():
     new = a_task("new", service=WEB, slot=4, node="n1", state=TaskState.PREPARING)
     new = replace(new, desired_state=TaskState.READY)
     then = Snapshot.of(WEB, a_revision(WEB), new)

@@ -32,7 +32,7 @@ def states(world: World, name: str) -> set[TaskState]:
     return {task.state for task in world.tasks(name) if task.is_live}
 
 
-def test_its_tasks_wait_visibly_and_start_once_the_other_is_healthy(world: World) -> None:
+def test_tasks_wait_visibly_and_start_once_the_dependency_is_healthy(world: World) -> None:
     world.unwell.add("r/db:1")
     world.create(after(a_service_spec("web", replicas=3), "db"))
     world.create(a_service_spec("db", image="r/db:1", replicas=2))
@@ -90,7 +90,7 @@ def test_a_program_that_ends_once_has_completed_too(world: World) -> None:
     assert len(world.running("web")) == 1
 
 
-def test_what_has_started_is_left_alone_whatever_becomes_of_the_others(world: World) -> None:
+def test_started_tasks_are_unaffected_by_their_dependencies(world: World) -> None:
     world.create(a_service_spec("db"))
     world.create(after(a_service_spec("web", replicas=2), "db"))
     world.settle()
@@ -116,7 +116,7 @@ def test_a_service_that_runs_does_not_wait_for_what_it_comes_to_depend_on(world:
 
 
 @pytest.mark.parametrize(
-    ("other", "trouble", "remedy"),
+    ("other", "problem", "remedy"),
     [
         (None, "there is no service db", "take it out of depends_on"),
         (a_service_spec("db", replicas=0), "db has 0 replicas", "`pyswarm service scale db=1`"),
@@ -130,7 +130,7 @@ def test_a_service_that_runs_does_not_wait_for_what_it_comes_to_depend_on(world:
     ids=["not there", "scaled to 0", "given up", "a failed job"],
 )
 def test_a_dependency_that_can_never_be_met_is_reported_with_a_remedy(
-    world: World, other: ServiceSpec | None, trouble: str, remedy: str
+    world: World, other: ServiceSpec | None, problem: str, remedy: str
 ) -> None:
     world.broken.add("r/broken")
     if other is not None:
@@ -139,7 +139,7 @@ def test_a_dependency_that_can_never_be_met_is_reported_with_a_remedy(
     world.create(after(a_service_spec("able"), "db", is_optional=True))
     world.settle()
     (why,) = wait_reasons(world, "web")
-    assert why.startswith(f"waits until db is healthy; {trouble}")
+    assert why.startswith(f"waits until db is healthy; {problem}")
     (task,) = world.tasks("web")
     for found in (explain_service(world.snapshot, world.service("web"), []), explain_task(world.snapshot, task, [])):
         assert remedy in " ".join(found.remedies)

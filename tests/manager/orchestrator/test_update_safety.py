@@ -38,7 +38,7 @@ STORY = st.lists(
 )
 
 
-class Watched:
+class CheckedWorld:
     """A world whose invariants are checked after every round."""
 
     def __init__(self, config: UpdateConfig) -> None:
@@ -134,7 +134,7 @@ class Watched:
 @settings(max_examples=200, deadline=None)
 @given(CONFIGS, STORY)
 def test_whatever_happens_no_slot_runs_more_than_its_order_allows_and_nothing_goes_back(config, story):
-    watched = Watched(config)
+    watched = CheckedWorld(config)
     for action, number in story:
         watched.do(action, number)
     for _ in range(30):

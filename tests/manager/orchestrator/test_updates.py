@@ -90,7 +90,7 @@ def test_a_task_that_never_gets_well_fails_the_update_at_its_deadline_instead_of
     assert len(world.running("web")) == 2
 
 
-def test_a_task_that_no_node_can_take_fails_the_update_with_the_schedulers_words():
+def test_an_unschedulable_task_fails_the_update_with_the_schedulers_message():
     spec = web(update=replace(QUICK, progress_deadline_seconds=30))
     world = running_world(spec)
     world.update(with_placement(spec, constraints=("node.labels.zone==nowhere",)))
@@ -98,7 +98,7 @@ def test_a_task_that_no_node_can_take_fails_the_update_with_the_schedulers_words
     assert "no suitable node" in message(world)
 
 
-def test_a_deadline_of_nothing_waits_for_ever():
+def test_a_zero_deadline_waits_forever():
     spec = web(update=replace(QUICK, progress_deadline_seconds=0))
     world = running_world(spec)
     world.unwell.add(NEW)
@@ -427,7 +427,7 @@ def test_a_paused_update_rests_and_a_resumed_one_goes_on():
     assert updated(world) == [1, 2, 3, 4]
 
 
-def test_resuming_forgives_what_failed_before():
+def test_resuming_ignores_earlier_failures():
     spec = web(3, restart=RestartPolicy(delay_seconds=1))
     world = broken_update(spec)
     until(world, lambda: state(world) is UpdateState.PAUSED)
@@ -483,7 +483,7 @@ def test_nothing_is_rolled_back_to_a_secret_that_was_removed():
 
 
 @pytest.mark.parametrize("resume", [True, False])
-def test_there_must_be_something_to_hold(resume: bool):
+def test_pause_and_resume_require_an_update(resume: bool):
     world = running_world(web(1))
     with pytest.raises(FailedPrecondition, match="no update of service web is"):
         hold(world, resume=resume)

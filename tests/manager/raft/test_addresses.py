@@ -77,7 +77,7 @@ async def test_a_new_address_survives_compaction_and_a_full_restart(tmp_path: Pa
         await (await lab.leader()).engine.propose(b"all together again")
 
 
-class Known:
+class FakeMembership:
     """Stands for the members that the log has, and for the links."""
 
     def __init__(self, *members: Member) -> None:
@@ -105,7 +105,7 @@ A, B, B2, B3 = (Member(n[0], f"node-{n[0]}", f"10.0.0.{n}:7946", f"10.0.0.{n}:23
 
 
 def test_one_move_at_a_time_goes_into_the_log_and_one_that_failed_goes_again() -> None:
-    known = Known(A, B)
+    known = FakeMembership(A, B)
     book = known.book(A)
     book.propose_pending()
     assert known.submitted == []
@@ -121,7 +121,7 @@ def test_one_move_at_a_time_goes_into_the_log_and_one_that_failed_goes_again() -
 
 
 def test_a_move_with_an_unknown_outcome_is_proposed_again_in_the_next_term() -> None:
-    known = Known(A, B)
+    known = FakeMembership(A, B)
     book = known.book(A)
     book.record_advertised(B2)
     book.propose_pending()
@@ -131,7 +131,7 @@ def test_a_move_with_an_unknown_outcome_is_proposed_again_in_the_next_term() -> 
 
 
 def test_the_logged_address_is_dialled_unless_a_newer_one_was_advertised() -> None:
-    known = Known(A, B)
+    known = FakeMembership(A, B)
     book = known.book(A)
     known.members["b"] = B2
     book.log_changed()
@@ -148,8 +148,8 @@ def test_the_logged_address_is_dialled_unless_a_newer_one_was_advertised() -> No
     assert book.board.current == (A, B3)
 
 
-def test_nothing_is_kept_of_one_that_is_no_member() -> None:
-    known = Known(A, B)
+def test_no_address_is_kept_for_a_non_member() -> None:
+    known = FakeMembership(A, B)
     book = known.book(A)
     book.record_advertised(B2)
     del known.members["b"]

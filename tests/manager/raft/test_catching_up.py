@@ -15,17 +15,17 @@ from pyswarm.manager.raft.records.commands import MemberChange
 from pyswarm.proto.errors import FailedPrecondition
 
 
-class Restoring:
+class RestoreBlocker:
     """Blocks snapshot restores until released."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.has_begun, self.may_end = threading.Event(), threading.Event()
         restore = Ledger.restore
 
-        def slowly(ledger: Ledger, index: int, pieces: Iterable[bytes]) -> None:
+        def slowly(ledger: Ledger, index: int, chunks: Iterable[bytes]) -> None:
             self.has_begun.set()
             assert self.may_end.wait(TIMEOUT_SECONDS)
-            restore(ledger, index, pieces)
+            restore(ledger, index, chunks)
 
         monkeypatch.setattr(Ledger, "restore", slowly)
 
@@ -35,7 +35,7 @@ async def test_writes_go_on_while_a_second_member_restores_the_state(
 ) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         (founder,) = lab.members
-        restoring = Restoring(monkeypatch)
+        restoring = RestoreBlocker(monkeypatch)
         joining = asyncio.create_task(lab.join())
         try:
             await eventually(restoring.has_begun.is_set)
@@ -62,7 +62,7 @@ async def test_a_caught_up_learner_is_added_while_another_is_still_restoring(
         lab.members.append(second)
         await second.start()
         await founder.engine.bring_up_to_date(second.member)
-        restoring = Restoring(monkeypatch)
+        restoring = RestoreBlocker(monkeypatch)
         joining = asyncio.create_task(lab.join())
         try:
             await eventually(restoring.has_begun.is_set)
@@ -78,14 +78,14 @@ async def test_a_caught_up_learner_is_added_while_another_is_still_restoring(
 async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         (founder,) = lab.members
-        restoring = Restoring(monkeypatch)
+        restoring = RestoreBlocker(monkeypatch)
         joiner = LabMember(lab, "2")
         lab.members.append(joiner)
         await joiner.start()
         adding = asyncio.create_task(founder.engine.add_member(joiner.member))
         try:
             await eventually(restoring.has_begun.is_set)
-            monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LEARN_SECONDS", 0.0)
+            monkeypatch.setattr("pyswarm.manager.raft.conf_changes.CATCH_UP_SECONDS", 0.0)
             with pytest.raises(FailedPrecondition, match="node-2 holds the managers' state up to entry 0 of"):
                 await adding
         finally:
@@ -93,7 +93,7 @@ async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, mon
         assert founder.engine.members() == (founder.member,)
         await founder.engine.propose(b"alone")
         # What it was given is not given again.
-        monkeypatch.setattr("pyswarm.manager.raft.conf_changes.LEARN_SECONDS", TIMEOUT_SECONDS)
+        monkeypatch.setattr("pyswarm.manager.raft.conf_changes.CATCH_UP_SECONDS", TIMEOUT_SECONDS)
         await eventually(lambda: bool(joiner.ledger.restored_at))
         await founder.engine.add_member(joiner.member)
         assert len(joiner.ledger.restored_at) == 1

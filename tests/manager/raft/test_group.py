@@ -215,10 +215,10 @@ async def test_without_a_majority_nothing_is_written_and_the_leader_steps_down(t
         for follower in await lab.followers():
             await follower.kill()
         with pytest.raises((OutcomeUnknown, Unavailable)):
-            await leader.engine.propose(b"nobody agrees", timeout_seconds=3)
+            await leader.engine.propose(b"no quorum", timeout_seconds=3)
         await eventually(lambda: not leader.engine.leadership.is_leader)
         with pytest.raises(NotLeader):
-            await leader.engine.propose(b"nobody leads")
+            await leader.engine.propose(b"no leader")
         with pytest.raises(NotLeader):
             await leader.engine.read_barrier()
         assert leader.engine.reachable() == {leader.member.raft_id}

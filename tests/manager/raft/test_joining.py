@@ -7,9 +7,9 @@ import pytest
 from lib.raft.raft_lab import LabMember, caught_up, raft_lab
 
 
-@pytest.mark.parametrize("is_told", [True, False])
-async def test_who_joins_names_and_answers_a_leader_that_its_snapshot_does_not_know(
-    tmp_path: Path, *, is_told: bool
+@pytest.mark.parametrize("knows_members", [True, False])
+async def test_a_joining_member_follows_a_leader_that_is_not_in_its_snapshot(
+    tmp_path: Path, *, knows_members: bool
 ) -> None:
     """The only snapshot is the founder's first, and the leader came later. Once the newcomer was given it, it must
     not forget the leader, drop its link, lose its own answer and wait for the leader's stream to be given up."""
@@ -22,12 +22,12 @@ async def test_who_joins_names_and_answers_a_leader_that_its_snapshot_does_not_k
         lab.members.append(newcomer)
         # A manager asks the others for the member list before it starts; one with an older list may be given no
         # members.
-        await newcomer.start((founder.member, second.member, newcomer.member) if is_told else ())
+        await newcomer.start((founder.member, second.member, newcomer.member) if knows_members else ())
         named: list[str] = []
 
         async def note() -> None:
             async for leadership in newcomer.engine.watch_leadership():
-                named.append(leadership.leader.node_id if leadership.leader else "nobody")
+                named.append(leadership.leader.node_id if leadership.leader else "none")
 
         async with asyncio.TaskGroup() as group:
             watch = group.create_task(note())
@@ -37,4 +37,4 @@ async def test_who_joins_names_and_answers_a_leader_that_its_snapshot_does_not_k
                 await caught_up(newcomer, index)
             watch.cancel()
         assert newcomer.engine.leadership.leader == second.member
-        assert named in (["nobody", second.member.node_id], [second.member.node_id])
+        assert named in (["none", second.member.node_id], [second.member.node_id])

@@ -45,14 +45,14 @@ def test_without_the_rule_a_restarted_member_counts_by_another_configuration() -
     assert set(restarted(replace(ALL_RULES, members_from_log=False)).present()) == {"a", "b"}
 
 
-def test_what_a_snapshot_says_was_removed_stays_removed() -> None:
+def test_a_removal_recorded_in_a_snapshot_survives_a_restart() -> None:
     assert restarted().was_removed("z")
     assert not restarted(replace(ALL_RULES, refuse_removed=False)).was_removed("z")
     assert restarted().removed_at(2) == ("z",)
     assert restarted().removed_at(3) == ("z", "b")
 
 
-def test_the_removed_that_are_remembered_are_bounded_and_the_oldest_go_first() -> None:
+def test_the_list_of_removed_ids_is_bounded_and_evicts_the_oldest() -> None:
     base = [str(n) for n in range(REMOVED_MAX)]
     kept = removed_after(base, [(9, MemberChange("rem", named("new")))], beyond=0)
     assert len(kept) == REMOVED_MAX

@@ -20,7 +20,7 @@ from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import Internal, NotLeader, OutcomeUnknown, Unavailable
 
 
-class Rounds:
+class HeartbeatRounds:
     def __init__(self) -> None:
         self.begun = 0
 
@@ -72,7 +72,7 @@ async def test_a_read_is_not_answered_before_its_round_is_confirmed(*, is_in_for
     reads = Reads(replace(ALL_RULES, confirm_reads=is_in_force))
     read = reads.add()
     reads.set_index(read, 7)
-    reads.begin(Rounds())
+    reads.begin(HeartbeatRounds())
     reads.settle(confirmed=0, applied=9)
     assert read.outcome.done() is answered
     reads.settle(confirmed=1, applied=9)
@@ -80,7 +80,7 @@ async def test_a_read_is_not_answered_before_its_round_is_confirmed(*, is_in_for
 
 
 async def test_a_read_waits_for_a_round_begun_after_it_and_for_its_index() -> None:
-    reads, rounds = Reads(), Rounds()
+    reads, rounds = Reads(), HeartbeatRounds()
     early = reads.add()
     reads.set_index(early, 5)
     reads.begin(rounds)
@@ -100,7 +100,7 @@ async def test_a_deposed_leader_answers_no_read_that_waits() -> None:
     reads = Reads()
     read = reads.add()
     reads.set_index(read, 5)
-    reads.begin(Rounds())
+    reads.begin(HeartbeatRounds())
     reads.refuse(NotLeader(leader="node-b"))
     reads.settle(confirmed=9, applied=9)
     with pytest.raises(NotLeader):
@@ -132,7 +132,7 @@ async def test_no_entry_is_larger_than_a_batch_of_the_core() -> None:
     assert all(size < APPEND_BATCH_BYTES for size in sizes)
 
 
-class Fragile(Ledger):
+class FailingLedger(Ledger):
     tries = 0
 
     def apply(self, index: int, payload: bytes) -> bytes:
@@ -146,7 +146,7 @@ async def test_what_raises_while_it_is_applied_stops_the_member_and_is_not_appli
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """S8: the core would try it again at every tick, and apply nothing behind it, on all members."""
-    monkeypatch.setattr("lib.raft.raft_lab.Ledger", Fragile)
+    monkeypatch.setattr("lib.raft.raft_lab.Ledger", FailingLedger)
     lab = RaftLab(tmp_path)
     member = await lab.first()
     with pytest.raises(OutcomeUnknown):
@@ -155,7 +155,7 @@ async def test_what_raises_while_it_is_applied_stops_the_member_and_is_not_appli
     with pytest.raises(Internal, match="a defect of the state machine"):
         await member.task
     member.task = None
-    assert isinstance(member.ledger, Fragile)
+    assert isinstance(member.ledger, FailingLedger)
     assert member.ledger.tries == 1
 
 

@@ -121,7 +121,7 @@ async def test_a_peer_that_is_not_the_manager_it_claims_is_refused_and_logged(
 
 
 @pytest.mark.parametrize(("days_ago", "reason"), [(9, "has expired"), (-9, "not valid yet")])
-async def test_a_certificate_of_another_time_is_refused_and_logged(
+async def test_a_certificate_outside_its_validity_period_is_refused_and_logged(
     lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, days_ago: int, reason: str
 ) -> None:
     directory = lab.certificates.issue(tmp_path / "peer", "node-9", days_ago=days_ago)
@@ -147,7 +147,7 @@ async def test_a_removed_node_is_refused_notified_and_logged_under_any_raft_id(
 
 
 @pytest.mark.parametrize(
-    "said",
+    "frames",
     [
         pytest.param([DISTURBANCE], id="no greeting"),
         pytest.param([(FRAME_BYTES_MAX + 1).to_bytes(4, "big")], id="a frame too large"),
@@ -155,11 +155,11 @@ async def test_a_removed_node_is_refused_notified_and_logged_under_any_raft_id(
     ],
 )
 async def test_an_invalid_frame_closes_the_connection(
-    lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, said: list[bytes]
+    lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, frames: list[bytes]
 ) -> None:
     directory = lab.certificates.issue(tmp_path / "peer", "node-9")
     with caplog.at_level(logging.WARNING):
-        assert await hung_up_on(lab.members[0], client(directory), *said)
+        assert await hung_up_on(lab.members[0], client(directory), *frames)
         await eventually(lambda: "refused" in caplog.text)
     await assert_undisturbed(lab)
 

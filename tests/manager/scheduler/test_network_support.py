@@ -27,8 +27,8 @@ def with_tasks(service: Service, count: int) -> list[Object]:
 
 
 def decided(places: tuple[Node, ...], *services: Service) -> list[Task]:
-    seen = Snapshot.of(*NETWORKS, *places, *(each for service in services for each in with_tasks(service, 4)))
-    changes = schedule(seen, seen.tasks(), now=1.0).changes
+    snapshot = Snapshot.of(*NETWORKS, *places, *(each for service in services for each in with_tasks(service, 4)))
+    changes = schedule(snapshot, snapshot.tasks(), now=1.0).changes
     return [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
 
 
@@ -63,15 +63,15 @@ def test_a_task_whose_networks_no_node_supports_reports_what_each_lacks():
 
 
 def test_the_scheduler_learns_of_an_encrypted_network_and_of_a_node_that_can_carry_it_at_last():
-    seen = Snapshot.of(PLAIN, replace(KEYED, number=0))
-    work = PendingTasks(seen)
+    snapshot = Snapshot.of(PLAIN, replace(KEYED, number=0))
+    work = PendingTasks(snapshot)
     made = [Create(each) for each in (NETWORKS[1], *with_tasks(a_service(networks=("secret",)), 1))]
     found = []
     for changes in (made, [Update(KEYED)]):
-        seen, events = seen.step(changes, version=seen.version + 2)
-        work.apply_commit(Commit(seen.version, events, seen))
-        tasks = work.take(10, seen)
-        plan = schedule(seen, tasks, now=1.0, table=work.table)
-        work.decided(tasks, plan.changes, seen)
+        snapshot, events = snapshot.step(changes, version=snapshot.version + 2)
+        work.apply_commit(Commit(snapshot.version, events, snapshot))
+        tasks = work.take(10, snapshot)
+        plan = schedule(snapshot, tasks, now=1.0, table=work.table)
+        work.decided(tasks, plan.changes, snapshot)
         found.append(getattr(plan.written(Task, 1), "node_id", None))
     assert found == ["", KEYED.id]

@@ -29,15 +29,15 @@ def asking(**members: Any) -> ContainerSpec:
     return ContainerSpec(confinement=Confinement(**members))
 
 
-OLD, DEFAULT, OPEN = a_node("old"), node("usual"), node("open", "privileged = true")
+OLD, DEFAULT, OPEN = a_node("old"), node("standard"), node("open", "privileged = true")
 PRIVILEGED, CAPABLE = asking(privileged=True), ContainerSpec(capability_add=("cap_sys_admin", "CHOWN"))
 ONE_GPU = asking(device_requests=(DeviceRequest(count=1, capabilities=("gpu",)),))
 
 
 def decided(nodes: tuple[Node, ...], *services: Service) -> list[Task]:
     tasks = [a_task(f"{s.id}{n}", service=s, slot=n, state=TaskState.PENDING) for s in services for n in range(3)]
-    seen = Snapshot.of(*nodes, *services, *map(a_revision, services), *tasks)
-    return [change.object for change in schedule(seen, seen.tasks(), now=1.0).changes]
+    snapshot = Snapshot.of(*nodes, *services, *map(a_revision, services), *tasks)
+    return [change.object for change in schedule(snapshot, snapshot.tasks(), now=1.0).changes]
 
 
 @pytest.mark.parametrize(("container", "refusal"), [
@@ -51,8 +51,8 @@ def decided(nodes: tuple[Node, ...], *services: Service) -> list[Task]:
 def test_nothing_dangerous_is_allowed_until_the_lines_of_the_remedy_are_written(container: ContainerSpec, refusal: str):
     privileges = privileges_of(container)
     assert denial_reason(privileges, DEFAULT.description) == f"{refusal} not allowed"
-    lines = remedy_for(privileges, DEFAULT.description, "usual").split("`")[1::2]
-    assert denial_reason(privileges, node("mended", "\n".join(lines)).description) == ""
+    lines = remedy_for(privileges, DEFAULT.description, "standard").split("`")[1::2]
+    assert denial_reason(privileges, node("fixed", "\n".join(lines)).description) == ""
 
 
 @pytest.mark.parametrize(("path", "is_allowed"), [
@@ -91,9 +91,9 @@ def test_a_service_that_needs_more_than_some_nodes_allow_gets_a_warning_where_it
     policies = NodePolicies((DEFAULT, OPEN))
     (some,) = policies.warnings_of(a_service_spec(container=PRIVILEGED))
     assert some.startswith(
-        "service web can run only on open: privileged not allowed on usual. Write `privileged = true`"
+        "service web can run only on open: privileged not allowed on standard. Write `privileged = true`"
     )
-    (none,) = policies.warnings_of(a_service_spec(container=PRIVILEGED, constraints=("node.id==usual",)))
+    (none,) = policies.warnings_of(a_service_spec(container=PRIVILEGED, constraints=("node.id==standard",)))
     assert none.startswith("service web will wait for a node")
     assert none.endswith("it could run on open.")
     assert policies.warnings_of(a_service_spec(container=CAPABLE)) == []
@@ -106,7 +106,7 @@ def test_a_service_that_needs_more_than_some_nodes_allow_gets_a_warning_where_it
     pytest.param((OLD, OPEN), None, ("privileged", "shm_size"), id="all while an old agent takes tasks"),
     pytest.param((DEFAULT,), PRIVILEGED, (), id="never what the service has"),
 ])  # fmt: skip
-def test_of_the_keys_that_were_once_ignored_a_stack_does_without(nodes, deployed, keys):
+def test_a_stack_drops_formerly_ignored_keys_that_nodes_deny(nodes, deployed, keys):
     fit = NodePolicies(nodes).fit(a_service_spec(container=asking(privileged=True, shm_size_bytes=1)), deployed)
     assert (fit.keys, bool(fit.warning)) == (keys, bool(keys))
 
@@ -114,5 +114,5 @@ def test_of_the_keys_that_were_once_ignored_a_stack_does_without(nodes, deployed
 def test_no_key_that_was_once_ignored_takes_a_service_off_a_node_that_it_is_bound_to():
     policies, with_data = NodePolicies((DEFAULT, OPEN)), replace(PRIVILEGED, mounts=(Mount(source="data"),))
     assert policies.fit(a_service_spec(container=PRIVILEGED, is_global=True), None).keys == ("privileged",)
-    assert policies.fit(a_service_spec(container=with_data), ContainerSpec(), {"usual"}).keys == ("privileged",)
+    assert policies.fit(a_service_spec(container=with_data), ContainerSpec(), {"standard"}).keys == ("privileged",)
     assert policies.fit(a_service_spec(container=with_data), ContainerSpec(), {"open"}).keys == ()

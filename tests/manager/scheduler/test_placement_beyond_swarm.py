@@ -28,8 +28,8 @@ def placed(*services: tuple[Service, int], nodes: list[Node], there: tuple[Task,
     objects: list[Object] = [*nodes, *there]
     for service, count in services:
         objects += [service, a_revision(service), *waiting(service, count)]
-    seen = Snapshot.of(*objects, version=1)
-    plan = schedule(seen, seen.tasks(), now=0.0)
+    snapshot = Snapshot.of(*objects, version=1)
+    plan = schedule(snapshot, snapshot.tasks(), now=0.0)
     return {c.object.id: c.object for c in plan.changes if isinstance(c, Update) and isinstance(c.object, Task)}
 
 
@@ -48,7 +48,7 @@ def test_a_service_stays_away_from_another():
     assert by_node(placed((web, 3), (db, 0), nodes=[a_node("n1"), a_node("n2")], there=(there,))) == {"n2": 3}
 
 
-def test_what_keeps_others_away_is_heeded_by_those_that_come_later():
+def test_anti_affinity_also_applies_to_later_services():
     web, db = a_service("web"), a_service("db", affinities=("service!=web",))
     there = a_task("d", service=db, node="n1")
     assert by_node(placed((web, 3), (db, 0), nodes=[a_node("n1"), a_node("n2")], there=(there,))) == {"n2": 3}
@@ -61,13 +61,13 @@ def test_a_service_that_stays_away_from_itself_has_one_task_a_node_and_reports_w
     assert tasks["web-04"].status.err == "no suitable node (service affinity not satisfied on 3 nodes)"
 
 
-def test_keeping_apart_may_be_meant_of_zones():
+def test_anti_affinity_can_apply_to_zones():
     web = a_service("web", affinities=("service!=web@node.labels.zone",))
     assert sorted(by_node(placed((web, 3), nodes=list(ZONES))).values()) == [1, 1, 1]
     assert sum(not t.node_id for t in placed((web, 3), nodes=list(ZONES)).values()) == 1
 
 
-def test_a_service_goes_where_the_other_is():
+def test_affinity_places_a_service_beside_another():
     web, cache = a_service("web", affinities=("service==cache",)), a_service("cache")
     there = a_task("c", service=cache, node="n2")
     assert by_node(placed((web, 3), (cache, 0), nodes=list(ZONES), there=(there,))) == {"n2": 3}
@@ -174,12 +174,12 @@ def test_counted_resources_are_taken_by_number():
 
 
 @pytest.mark.parametrize("text", ["gpu", "gpu=", "=2", "gpu=0", "gpu=a", "g pu=1", "gpu=99999999999"])
-def test_a_reservation_that_is_none_is_refused(text: str):
+def test_a_malformed_reservation_is_refused(text: str):
     with pytest.raises(InvalidArgument):
         parse_reservation(text)
 
 
 @pytest.mark.parametrize("texts", [["gpu=a", "gpu=2"], ["gpu=a", "gpu=a"], ["gpu"]])
-def test_an_inventory_that_cannot_be_kept_is_refused(texts: list[str]):
+def test_an_invalid_resource_inventory_is_refused(texts: list[str]):
     with pytest.raises(InvalidArgument):
         parse_inventory(texts)

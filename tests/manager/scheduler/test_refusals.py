@@ -48,17 +48,17 @@ REQUIREMENTS = st.fixed_dictionaries(
 
 @given(st.lists(REQUIREMENTS, min_size=1, max_size=8), st.integers(1, 3))
 def test_a_task_waits_only_if_every_node_refuses_it_and_gets_each_reason(
-    wishes: list[dict[str, Any]], replicas: int
+    service_options: list[dict[str, Any]], replicas: int
 ) -> None:
-    services = [a_service(f"s{n}", replicas=replicas, **options) for n, options in enumerate(wishes)]
+    services = [a_service(f"s{n}", replicas=replicas, **options) for n, options in enumerate(service_options)]
     tasks = [
         a_task(f"{service.id}-{slot}", service=service, slot=slot, state=TaskState.PENDING)
         for service in services
         for slot in range(1, replicas + 1)
     ]
-    seen = Snapshot.of(*NODES, *services, *map(a_revision, services), *tasks, version=1)
-    plan = schedule(seen, tasks, now=1.0)
-    after = seen.with_changes(plan.changes, version=2)
+    snapshot = Snapshot.of(*NODES, *services, *map(a_revision, services), *tasks, version=1)
+    plan = schedule(snapshot, tasks, now=1.0)
+    after = snapshot.with_changes(plan.changes, version=2)
     table = NodeTable(after)
     for task in after.tasks():
         assert isinstance(task, Task)

@@ -34,8 +34,8 @@ def next_node(service: Service, last: Task, *others: Task) -> str:
     waiting = a_task("next", service=service, state=TaskState.PENDING, desired=TaskState.READY, created_at=9.0)
     nodes = [a_node(f"n{n}") for n in (1, 2, 3)]
     services = [service, a_revision(service), crowd, a_revision(crowd)]
-    seen = Snapshot.of(*nodes, *services, *crowding, last, *others, waiting, version=1)
-    (change,) = schedule(seen, [waiting], now=10.0).changes
+    snapshot = Snapshot.of(*nodes, *services, *crowding, last, *others, waiting, version=1)
+    (change,) = schedule(snapshot, [waiting], now=10.0).changes
     assert isinstance(change, Update)
     assert isinstance(change.object, Task)
     return change.object.node_id
@@ -99,8 +99,10 @@ def test_other_tasks_do_not_take_the_capacity_of_one_that_returns_to_its_data():
     old = a_task("old", service=service, node="n1", state=TaskState.FAILED, desired=TaskState.SHUTDOWN)
     old = replace(old, status=replace(old.status, running_at=1.0))
     waiting = [a_task(f"next-{s.id}", service=s, state=TaskState.PENDING) for s in (greedy, service)]
-    seen = Snapshot.of(a_node("n1"), greedy, a_revision(greedy), service, a_revision(service), old, *waiting, version=1)
-    made = {change.object.id: change.object.node_id for change in schedule(seen, waiting, now=1.0).changes}  # type: ignore[union-attr]
+    snapshot = Snapshot.of(
+        a_node("n1"), greedy, a_revision(greedy), service, a_revision(service), old, *waiting, version=1
+    )
+    made = {change.object.id: change.object.node_id for change in schedule(snapshot, waiting, now=1.0).changes}  # type: ignore[union-attr]
     assert made == {"next-a": "", "next-db": "n1"}
 
 
@@ -201,7 +203,7 @@ def test_while_older_managers_exist_no_task_waits_for_its_data():
     assert not world.snapshot.count("home")
 
 
-def test_one_that_can_do_without_starts_elsewhere_where_it_then_stays():
+def test_a_task_that_may_start_empty_starts_elsewhere_and_stays_there():
     world = World(nodes=3)
     world.create(can_do_without(with_data()))
     world.settle()
@@ -240,7 +242,7 @@ def test_a_task_that_never_ran_has_left_nothing():
     assert next_node(service, rejected) != "n1"
 
 
-def test_the_last_one_is_the_last_regardless_of_the_clock():
+def test_the_latest_task_is_chosen_regardless_of_the_clock():
     service = a_service("db", spec=with_data())
     first = a_task("first", service=service, node="n2", desired=TaskState.SHUTDOWN, created_at=5.0)
     second = a_task("second", service=service, node="n1", desired=TaskState.SHUTDOWN, created_at=3.0)
@@ -262,7 +264,7 @@ def test_a_task_that_was_to_move_does_not_return():
     ],
     ids=["a volume without a name", "a directory that the nodes may share", "a volume on a server"],
 )
-def test_others_go_to_the_emptiest_node_as_ever(mount: Mount):
+def test_tasks_with_other_mounts_go_to_the_emptiest_node(mount: Mount):
     service = a_service("db", spec=with_data(mount=mount))
     assert next_node(service, a_task("old", service=service, node="n1", desired=TaskState.SHUTDOWN)) != "n1"
 

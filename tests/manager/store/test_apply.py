@@ -30,7 +30,7 @@ from pyswarm.manager.store.apply import (
 from pyswarm.manager.store.batch import encoded
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import ManagerTooOld
-from pyswarm.manager.store.snapshot_codec import CHUNK_BYTES, SnapshotDamaged, read_pieces, write_pieces
+from pyswarm.manager.store.snapshot_codec import CHUNK_BYTES, SnapshotDamaged, decode_state_chunks, encode_state_chunks
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.model.objects import NodeDescription
 
@@ -80,7 +80,7 @@ def test_writers_do_not_share_numbers() -> None:
     assert state.view.count("node") == 2
 
 
-def test_what_its_writer_has_settled_is_forgotten_and_never_applied_again() -> None:
+def test_a_settled_entry_is_forgotten_and_never_applied_again() -> None:
     first = entry(Create(a_node("n1")), sequence=1)
     state = applied(
         first, entry(Delete("node", "n1"), sequence=2), entry(Create(a_node("n3")), sequence=3, settled_below=3)
@@ -118,7 +118,7 @@ def test_the_table_of_writers_is_bounded_and_forgets_the_one_that_wrote_longest_
 @pytest.mark.parametrize(
     "junk", [b"", b"\xc1", b"\x93", entry()[:-1], entry() + b"x", b"\x94\xa1c\x01\x01\x91\x80", b"\x94\xa1\x80"]
 )
-def test_what_cannot_be_read_is_not_passed_over(junk: bytes) -> None:
+def test_an_undecodable_entry_is_not_skipped(junk: bytes) -> None:
     store = Store()
     with pytest.raises(ManagerTooOld):
         store.apply(4, junk)
@@ -158,8 +158,8 @@ def busy_log() -> list[bytes]:
 
 def test_a_state_written_out_and_read_back_is_the_same_state() -> None:
     state = applied(*busy_log())
-    chunks = list(write_pieces(state))
-    again = read_pieces(state.view.version, chunks)
+    chunks = list(encode_state_chunks(state))
+    again = decode_state_chunks(state.view.version, chunks)
     assert state_digest(again) == state_digest(state)
     assert again.writers == state.writers
     assert again.view.tasks_of_node("n3") == state.view.tasks_of_node("n3")
@@ -171,7 +171,7 @@ def test_a_state_written_out_and_read_back_is_the_same_state() -> None:
 def test_a_repeated_entry_is_recognised_after_a_restore() -> None:
     payload = entry(Create(a_task("t1")))
     state = applied(payload)
-    restored = read_pieces(1, write_pieces(state))
+    restored = decode_state_chunks(1, encode_state_chunks(state))
     state, outcome, events = apply_entry(applied(entry(Delete("task", "t1"), sequence=2), state=restored), 3, payload)
     assert outcome == Applied(1)
     assert (state.view.task("t1"), events) == (None, ())
@@ -180,10 +180,10 @@ def test_a_repeated_entry_is_recognised_after_a_restore() -> None:
 def test_objects_larger_than_a_chunk_are_split_and_joined() -> None:
     fat = replace(a_node("fat"), description=NodeDescription(engine_labels={"k": "x" * (3 * CHUNK_BYTES)}))
     state = applied(entry(Create(fat)))
-    chunks = list(write_pieces(state))
+    chunks = list(encode_state_chunks(state))
     assert len(chunks) >= 4
     assert max(map(len, chunks)) <= CHUNK_BYTES
-    assert state_digest(read_pieces(1, chunks)) == state_digest(state)
+    assert state_digest(decode_state_chunks(1, chunks)) == state_digest(state)
 
 
 def test_a_state_written_out_later_is_the_state_at_the_time_it_was_asked_for() -> None:
@@ -200,7 +200,7 @@ def test_a_state_written_out_later_is_the_state_at_the_time_it_was_asked_for() -
 @settings(max_examples=40, deadline=None)
 @given(st.data())
 def test_a_damaged_snapshot_is_refused_and_changes_nothing(data: st.DataObject) -> None:
-    whole = b"".join(write_pieces(applied(*busy_log()[:12])))
+    whole = b"".join(encode_state_chunks(applied(*busy_log()[:12])))
     at = data.draw(st.integers(0, len(whole) - 1))
     damage = data.draw(st.sampled_from(["cut", "flip", "extend"]))
     if damage == "cut":
@@ -248,4 +248,4 @@ def test_processes_with_different_hash_seeds_agree_on_every_byte() -> None:
         for seed in ("1", "2", "77")
     }
     state = applied(*busy_log())
-    assert printed == {f"{state_digest(state)} {hashlib.sha256(b''.join(write_pieces(state))).hexdigest()}\n"}
+    assert printed == {f"{state_digest(state)} {hashlib.sha256(b''.join(encode_state_chunks(state))).hexdigest()}\n"}

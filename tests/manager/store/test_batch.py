@@ -65,7 +65,7 @@ async def test_changes_that_fit_no_entry_together_are_refused_before_anything_is
     assert store.view.count("task") == 1
 
 
-def test_what_a_writer_lets_pass_consensus_accepts() -> None:
+def test_consensus_accepts_the_largest_entry_that_a_writer_allows() -> None:
     assert RaftSettings().payload_bytes_max >= ENTRY_BYTES_MAX
 
 

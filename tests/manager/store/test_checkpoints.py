@@ -51,7 +51,7 @@ def test_a_diverged_entry_shows_in_every_later_checkpoint() -> None:
     assert all(a.digest != b.digest for a, b in zip(one.checkpoints()[1:], other.checkpoints()[1:], strict=True))
 
 
-def test_what_is_kept_is_bounded() -> None:
+def test_the_checkpoint_history_is_bounded() -> None:
     store = Store()
     apply_nodes(store, 1, EVERY * (CHECKPOINTS_MAX + 5))
     kept = store.checkpoints()
@@ -107,7 +107,7 @@ def at(**digests: str) -> list[Checkpoint]:
         ),
     ],
 )
-def test_who_differs_and_who_is_outvoted(
+def test_disagreeing_and_outvoted_managers_are_identified(
     own: list[Checkpoint], others: dict[str, list[Checkpoint]], expected: Disagreement | None
 ) -> None:
     assert find_disagreement(own, others, managers=3) == expected

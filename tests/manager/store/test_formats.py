@@ -21,7 +21,7 @@ from pyswarm.manager.store.apply import EMPTY, Entry, apply_entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.formats import ManagerTooOld, NotUpgradedYet, check_writable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.snapshot_codec import read_pieces, write_pieces
+from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import Unreachable
@@ -38,7 +38,7 @@ def of_a_newer_version(**members: Any) -> bytes:
 
 
 @pytest.mark.parametrize(
-    "news",
+    "addition",
     [
         pytest.param({"gpus": 1}, id="a member"),
         pytest.param({"desired_state": 9999}, id="a value of an enumeration"),
@@ -46,23 +46,23 @@ def of_a_newer_version(**members: Any) -> bytes:
         pytest.param({"type": "volume"}, id="a kind of object"),
     ],
 )
-def test_a_manager_stops_at_what_it_does_not_know(news: dict[str, Any]) -> None:
+def test_a_manager_stops_at_an_entry_with_unknown_content(addition: dict[str, Any]) -> None:
     apply_entry(EMPTY, 7, of_a_newer_version())
     with pytest.raises(ManagerTooOld, match=r"entry 7 .* cannot be read") as stopped:
-        apply_entry(EMPTY, 7, of_a_newer_version(**news))
+        apply_entry(EMPTY, 7, of_a_newer_version(**addition))
     assert "Install the version that the other managers run" in stopped.value.remedy
 
 
 def test_a_snapshot_of_managers_that_are_ahead_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(formats, "FORMAT", 2)
     ahead, _, _ = apply_entry(EMPTY, 1, encode_entry(Entry("c", 1, 1, (Create(replace(a_cluster(), format=2)),))))
-    chunks = list(write_pieces(ahead))
+    chunks = list(encode_state_chunks(ahead))
     monkeypatch.setattr(formats, "FORMAT", 1)
     with pytest.raises(ManagerTooOld, match="store format 2, and this one reads 1"):
-        read_pieces(1, chunks)
+        decode_state_chunks(1, chunks)
 
 
-def test_what_is_new_is_nothing_where_it_is_not_used() -> None:
+def test_unused_new_fields_are_not_encoded() -> None:
     """Otherwise it is sent with every spec, and agents that do not know it refuse all tasks."""
     members = {
         f"{name}.{field.name}": field
@@ -79,7 +79,7 @@ def test_what_is_new_is_nothing_where_it_is_not_used() -> None:
 
 
 @pytest.mark.parametrize(
-    ("news", "change"),
+    ("addition", "change"),
     [
         ("Stack", Create(objects.Stack("shop"))),
         ("Stack", Delete("stack", "shop")),
@@ -90,23 +90,23 @@ def test_what_is_new_is_nothing_where_it_is_not_used() -> None:
     ],
 )
 def test_only_writes_that_use_new_fields_wait_for_the_last_manager(
-    news: str, change: Change, monkeypatch: pytest.MonkeyPatch
+    addition: str, change: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(formats, "FORMAT", 9)
-    monkeypatch.setattr(formats, "SINCE", {news: 9})
-    seen = Snapshot.of(a_cluster())
-    check_writable([Create(a_task("t1")), Create(a_service("web")), Create(a_node("n1"))], seen)
-    with pytest.raises(NotUpgradedYet, match=news):
-        check_writable([change], seen)
+    monkeypatch.setattr(formats, "SINCE", {addition: 9})
+    snapshot = Snapshot.of(a_cluster())
+    check_writable([Create(a_task("t1")), Create(a_service("web")), Create(a_node("n1"))], snapshot)
+    with pytest.raises(NotUpgradedYet, match=addition):
+        check_writable([change], snapshot)
 
 
 def test_steps_of_tasks_cost_next_to_nothing_while_managers_are_upgraded() -> None:
-    seen = Snapshot.of(a_cluster())
-    assert seen.cluster is not None
-    assert seen.cluster.format < formats.FORMAT
+    snapshot = Snapshot.of(a_cluster())
+    assert snapshot.cluster is not None
+    assert snapshot.cluster.format < formats.FORMAT
     steps = [Update(a_task(f"t{n}")) for n in range(1_000)]
-    check_writable(steps, seen)
-    assert steps_of(lambda: check_writable(steps, seen)) < 25 * len(steps)
+    check_writable(steps, snapshot)
+    assert steps_of(lambda: check_writable(steps, snapshot)) < 25 * len(steps)
 
 
 class Managers:
@@ -131,7 +131,7 @@ class Managers:
         await raise_format(leader.engine, store, writer, ping=self.ping)
 
 
-async def test_what_is_new_is_written_once_the_last_manager_is_upgraded(
+async def test_new_fields_are_written_once_the_last_manager_is_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(raft_lab, "Ledger", Store)

@@ -43,7 +43,7 @@ def _set_up() -> Iterator[None]:
     gc.unfreeze()
 
 
-class Held:
+class WeakRefTarget:
     """An object whose deallocation a weak reference can detect."""
 
 
@@ -57,7 +57,7 @@ def _filled() -> Snapshot:
     return Snapshot.of(*(a_task(f"t{number}", node=f"n{number % 50}") for number in range(TASKS)))
 
 
-def test_without_it_maps_and_their_nodes_are_walked():
+def test_without_tuning_the_collector_traverses_maps_and_their_nodes():
     seen = _filled()
     gc.collect()
     assert {"Map", "Group", "map_bitmap_node", "map_array_node"} <= _walked()
@@ -74,7 +74,7 @@ def test_nothing_of_the_store_is_walked_after_the_first_collection():
 
 @pytest.mark.usefixtures("_set_up")
 def test_what_a_map_held_is_freed_with_it_all_the_same():
-    held = Held()
+    held = WeakRefTarget()
     map, end = Map({"key": held}), weakref.ref(held)
     gc.collect(0)
     del held
@@ -85,7 +85,7 @@ def test_what_a_map_held_is_freed_with_it_all_the_same():
 
 @pytest.mark.usefixtures("_set_up")
 def test_other_cycles_are_collected():
-    one, other = Held(), Held()
+    one, other = WeakRefTarget(), WeakRefTarget()
     one.other, other.other = other, one  # type: ignore[attr-defined]
     end = weakref.ref(one)
     del one, other
@@ -107,7 +107,7 @@ def test_little_waits_for_the_collector_while_tasks_only_change():
 
 
 def test_a_map_is_freed_in_small_parts():
-    held = [Held() for _ in range(TUPLES)]
+    held = [WeakRefTarget() for _ in range(TUPLES)]
     alive = weakref.WeakSet(held)
     map = Map(dict(enumerate(held)))
     held.clear()
@@ -141,7 +141,7 @@ def test_a_tuple_that_another_thread_is_making_can_grow_meanwhile():
 
 
 @pytest.mark.usefixtures("_set_up")
-def test_the_collector_never_looks_at_much_while_many_objects_are_made():
+def test_collections_stay_small_while_many_objects_are_created():
     looked_at = []
 
     def remember(phase: str, info: dict[str, int]) -> None:
@@ -157,7 +157,7 @@ def test_the_collector_never_looks_at_much_while_many_objects_are_made():
 @pytest.mark.usefixtures("_set_up")
 async def test_young_objects_are_collected_periodically_even_without_net_allocation(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(gc_tuning, "COLLECT_SECONDS", 0.0)
-    one = Held()
+    one = WeakRefTarget()
     one.itself = one  # type: ignore[attr-defined]
     end = weakref.ref(one)
     del one

@@ -64,33 +64,33 @@ class WriteTracker:
 
 
 @pytest.fixture
-async def harbour(monkeypatch: pytest.MonkeyPatch) -> WriteTracker:
-    harbour = WriteTracker()
-    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: harbour.now)
-    return harbour
+async def tracker(monkeypatch: pytest.MonkeyPatch) -> WriteTracker:
+    tracker = WriteTracker()
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: tracker.now)
+    return tracker
 
 
 @pytest.fixture
-async def loaded(harbour: WriteTracker) -> WriteTracker:
+async def loaded(tracker: WriteTracker) -> WriteTracker:
     """The most writes that are released without waiting are in flight, and `w1` and `w2` are waiting."""
     for number in range(UNBATCHED_WRITES_MAX):
-        await harbour.begin(f"alone{number}")
-    await harbour.begin("w1", "w2")
-    assert set(harbour.under_way) == {f"alone{number}" for number in range(UNBATCHED_WRITES_MAX)}
-    return harbour
+        await tracker.begin(f"alone{number}")
+    await tracker.begin("w1", "w2")
+    assert set(tracker.under_way) == {f"alone{number}" for number in range(UNBATCHED_WRITES_MAX)}
+    return tracker
 
 
-async def test_a_write_is_released_at_once_when_few_are_in_flight(harbour: WriteTracker):
+async def test_a_write_is_released_at_once_when_few_are_in_flight(tracker: WriteTracker):
     for number in range(UNBATCHED_WRITES_MAX):
-        await harbour.begin(f"alone{number}")
-        assert f"alone{number}" in harbour.under_way
+        await tracker.begin(f"alone{number}")
+        assert f"alone{number}" in tracker.under_way
 
 
-async def test_writes_of_one_loop_iteration_are_released_together(harbour: WriteTracker):
-    await harbour.begin(*(f"w{number}" for number in range(50)))
-    assert len(harbour.under_way) == 50
-    await harbour.begin("late")
-    assert "late" not in harbour.under_way
+async def test_writes_of_one_loop_iteration_are_released_together(tracker: WriteTracker):
+    await tracker.begin(*(f"w{number}" for number in range(50)))
+    assert len(tracker.under_way) == 50
+    await tracker.begin("late")
+    assert "late" not in tracker.under_way
 
 
 async def test_waiting_writes_are_released_together_when_earlier_ones_end(loaded: WriteTracker):
@@ -212,19 +212,19 @@ async def test_a_write_cancelled_while_its_batch_collects_blocks_no_other(crowd:
     assert set(crowd.under_way) == {"next"}
 
 
-async def test_waiting_has_a_deadline_and_leaves_nothing_behind(harbour: WriteTracker):
-    await harbour.begin("a", "b", "c")
-    await harbour.begin("late", seconds=0.0)
+async def test_waiting_has_a_deadline_and_leaves_nothing_behind(tracker: WriteTracker):
+    await tracker.begin("a", "b", "c")
+    await tracker.begin("late", seconds=0.0)
     with pytest.raises(TimeoutError):
-        await harbour.tasks["late"]
-    await harbour.end("a", "b", "c")
-    await harbour.begin("next")
-    assert set(harbour.under_way) == {"next"}
+        await tracker.tasks["late"]
+    await tracker.end("a", "b", "c")
+    await tracker.begin("next")
+    assert set(tracker.under_way) == {"next"}
 
 
 @pytest.mark.parametrize(
     "when",
-    [lambda harbour: None, lambda harbour: [event.set() for event in harbour.under_way.values()]],
+    [lambda tracker: None, lambda tracker: [event.set() for event in tracker.under_way.values()]],
     ids=["while it waits", "as it is called"],
 )
 async def test_a_cancelled_write_blocks_no_other(loaded: WriteTracker, when: Callable[[WriteTracker], object]):

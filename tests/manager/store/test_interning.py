@@ -6,7 +6,7 @@ from lib.builders import a_node, a_revision, a_service, a_task
 from pyswarm.manager.store.apply import EMPTY, Entry, State, apply_entry, encode_entry, state_digest, state_objects
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.digest import tally
-from pyswarm.manager.store.snapshot_codec import read_pieces, write_pieces
+from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import LogDriver, Placement, RestartPolicy
 from pyswarm.proto.model.states import TaskState
@@ -23,7 +23,7 @@ def service(name: str, **kinds: object) -> Service:
     return a_service(name, version=0, **kinds)  # type: ignore[arg-type]
 
 
-def test_services_that_ask_for_the_same_share_it_however_they_came() -> None:
+def test_equal_spec_parts_are_shared_between_services() -> None:
     state = after(EMPTY, Create(service("web", constraints=("node.role==worker",))))
     state = after(state, Create(service("api", constraints=("node.role==worker",), image="another")))
     web, api = state.view.services()
@@ -62,11 +62,11 @@ def test_a_manager_that_restored_a_snapshot_has_the_state_of_the_others() -> Non
         web, version=1, spec=msgspec.structs.replace(web.spec, task_template=template)
     )
     state = after(state, Update(spelled_out))
-    restored = read_pieces(state.view.version, write_pieces(state))
+    restored = decode_state_chunks(state.view.version, encode_state_chunks(state))
     assert state_digest(restored) == state_digest(state)
 
 
-def test_a_placed_task_names_things_by_the_texts_that_are_there_already() -> None:
+def test_a_placed_task_reuses_interned_strings() -> None:
     web = service("web")
     waiting = a_task("t1", service=web, state=TaskState.PENDING, version=0)
     state = after(
@@ -75,8 +75,8 @@ def test_a_placed_task_names_things_by_the_texts_that_are_there_already() -> Non
     before = state.view.task("t1")
     assert before is not None
     placed = a_task("t1", service=web, state=TaskState.ASSIGNED, node="node-1", version=before.version)
-    seen = after(state, Update(placed)).view
-    task, node = seen.task("t1"), seen.node("node-1")
+    snapshot = after(state, Update(placed)).view
+    task, node = snapshot.task("t1"), snapshot.node("node-1")
     assert task is not None
     assert node is not None
     assert task.id is before.id

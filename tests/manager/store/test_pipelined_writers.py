@@ -2,7 +2,7 @@
 
 The model knows a version for every object and applies an entry if each of its checks holds, whoever wrote it and
 whatever the order in which entries arrive; a copy of an entry that was applied before changes nothing. Whatever
-happens, indexes, digest, and what a follower was told must agree with the objects.
+happens, indexes, digest, and a follower's events must agree with the objects.
 """
 
 from hypothesis import given, settings
@@ -69,10 +69,10 @@ def apply_to(model: Model, changes: tuple[Change, ...], index: int) -> Model:
     return after
 
 
-def a_change(data: st.DataObject, id: str, seen: Model) -> Change:
+def a_change(data: st.DataObject, id: str, snapshot: Model) -> Change:
     """Return a change that fits what its writer sees."""
     node, service = data.draw(st.sampled_from(("", "n1", "n2"))), data.draw(st.sampled_from(("s1", "s2")))
-    version = seen.get(id, 0)
+    version = snapshot.get(id, 0)
     task = a_task(id, version=version, node=node, service=service)
     if not version:
         return data.draw(st.sampled_from((Create(task), Expect("task", id, 0), Delete("task", id))))

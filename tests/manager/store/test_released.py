@@ -20,7 +20,7 @@ from pyswarm.proto.paths import NodePaths
 
 RELEASED = Path(__file__).with_name("released") / "7de8cba"
 DIGEST = "83965a8f2283d850fbf725a2cfede1ab4964388e15b276681824877402777385"
-"""What the managers of that version said of this state."""
+"""The digest that the managers of that version computed for this state."""
 
 SERVICES = {"full": 3, "nightly": 0, "everywhere": 2, "sums": 0, "web_web": 6, "keeper": 1}
 """How many tasks of each ran."""
@@ -44,11 +44,11 @@ def test_the_state_has_the_bytes_and_the_fingerprint_that_it_was_released_with(
     store.restore(backup.metadata.version, chunks)
     assert store.digest() == digest
     assert b"".join(store.snapshot()) == b"".join(chunks)
-    seen = store.view
-    assert {service.spec.name: seen.running_of_service(service.id) for service in seen.services()} == services
+    snapshot = store.view
+    assert {service.spec.name: snapshot.running_of_service(service.id) for service in snapshot.services()} == services
 
 
-def test_a_cluster_is_made_of_it_with_all_that_it_had(tmp_path: Path) -> None:
+def test_a_cluster_is_restored_completely_from_the_released_state(tmp_path: Path) -> None:
     options = {
         "file": str(RELEASED / "cluster-backup"),
         "key": (RELEASED / "backup.key").read_text(),
@@ -59,11 +59,13 @@ def test_a_cluster_is_made_of_it_with_all_that_it_had(tmp_path: Path) -> None:
     made = restore(paths, options, CLOCK, SeededEntropy(1))
     store = Store()
     replay_state(paths.manager / "raft", sealer=open_sealer(paths.manager / "sealing"), machine=store)
-    seen = store.view
-    assert seen.cluster is not None
-    assert seen.cluster.id == made["cluster_id"] == "1af6pl85t57rftmgwz2dc7hxn"
-    assert {service.spec.name for service in seen.services()} == SERVICES.keys()
-    assert [secret.spec.name for secret in seen.secrets_named("db-password")] == ["db-password.2"]
-    assert sorted(config.spec.name for config in seen.configs()) == ["app-conf", "tmpl"]
-    assert [stack.id for stack in seen.stacks()] == ["web"]
-    assert {node.id for node in seen.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, "the worker, and this"
+    snapshot = store.view
+    assert snapshot.cluster is not None
+    assert snapshot.cluster.id == made["cluster_id"] == "1af6pl85t57rftmgwz2dc7hxn"
+    assert {service.spec.name for service in snapshot.services()} == SERVICES.keys()
+    assert [secret.spec.name for secret in snapshot.secrets_named("db-password")] == ["db-password.2"]
+    assert sorted(config.spec.name for config in snapshot.configs()) == ["app-conf", "tmpl"]
+    assert [stack.id for stack in snapshot.stacks()] == ["web"]
+    assert {node.id for node in snapshot.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, (
+        "the worker, and this"
+    )

@@ -101,7 +101,7 @@ async def test_what_waits_for_one_follower_is_bounded_by_events_as_well_as_commi
     assert store.watcher_count == 0
 
 
-def test_what_is_remembered_is_bounded_by_events() -> None:
+def test_the_watch_history_is_bounded_by_events() -> None:
     store = Store(history_events=100)
     for n in range(40):
         feed(store, *(Create(a_node(f"n{n}-{m}")) for m in range(30)))

@@ -31,15 +31,15 @@ def test_a_view_is_not_changed_by_later_changes() -> None:
 
 
 def test_what_is_written_gets_the_version_of_the_entry() -> None:
-    seen = Snapshot().with_changes([Create(a_node("n1")), Create(a_task("t1"))], version=5)
-    assert seen.node("n1") == a_node("n1", version=5)
-    assert seen.get("task", "t1") == a_task("t1", version=5)
+    snapshot = Snapshot().with_changes([Create(a_node("n1")), Create(a_task("t1"))], version=5)
+    assert snapshot.node("n1") == a_node("n1", version=5)
+    assert snapshot.get("task", "t1") == a_task("t1", version=5)
 
 
 def test_objects_come_in_a_fixed_order() -> None:
-    seen = Snapshot.of(*(a_node(f"n{n}") for n in (3, 1, 2)), *(a_task(f"t{n}") for n in range(20)))
-    assert ids(list(seen.nodes())) == ["n1", "n2", "n3"]
-    assert ids(list(seen.tasks())) == sorted(f"t{n}" for n in range(20))
+    snapshot = Snapshot.of(*(a_node(f"n{n}") for n in (3, 1, 2)), *(a_task(f"t{n}") for n in range(20)))
+    assert ids(list(snapshot.nodes())) == ["n1", "n2", "n3"]
+    assert ids(list(snapshot.tasks())) == sorted(f"t{n}" for n in range(20))
 
 
 def test_tasks_come_by_slot_then_age_then_id() -> None:
@@ -49,33 +49,33 @@ def test_tasks_come_by_slot_then_age_then_id() -> None:
         a_task("b", slot=1, node="n", created_at=3),
         a_task("a", slot=1, node="n", created_at=9),
     ]
-    seen = Snapshot.of(*tasks)
-    assert ids(seen.tasks_of_service("web")) == ["b", "a", "c", "d"]
-    assert ids(seen.tasks_of_node("n")) == ["b", "a", "c", "d"]
-    assert seen.tasks_of_service("other") == ()
+    snapshot = Snapshot.of(*tasks)
+    assert ids(snapshot.tasks_of_service("web")) == ["b", "a", "c", "d"]
+    assert ids(snapshot.tasks_of_node("n")) == ["b", "a", "c", "d"]
+    assert snapshot.tasks_of_service("other") == ()
 
 
 def test_a_task_that_is_assigned_joins_its_node() -> None:
-    seen = Snapshot.of(a_task("t1"))
-    assert seen.tasks_of_node("") == ()
-    seen = seen.with_changes([Update(a_task("t1", node="n1"))], version=2)
-    assert ids(seen.tasks_of_node("n1")) == ["t1"]
+    snapshot = Snapshot.of(a_task("t1"))
+    assert snapshot.tasks_of_node("") == ()
+    snapshot = snapshot.with_changes([Update(a_task("t1", node="n1"))], version=2)
+    assert ids(snapshot.tasks_of_node("n1")) == ["t1"]
 
 
 def test_revisions_are_found_by_service_and_by_task() -> None:
     web = a_service("web", spec_version=2)
-    seen = Snapshot.of(web, a_revision(web), a_revision(web, spec_version=1))
-    assert [r.spec_version for r in seen.revisions_of_service("web")] == [1, 2]
-    assert seen.revision_of(a_task(service=web)) == a_revision(web)
-    assert seen.revision_of(a_task(service=web, spec_version=9)) is None
+    snapshot = Snapshot.of(web, a_revision(web), a_revision(web, spec_version=1))
+    assert [r.spec_version for r in snapshot.revisions_of_service("web")] == [1, 2]
+    assert snapshot.revision_of(a_task(service=web)) == a_revision(web)
+    assert snapshot.revision_of(a_task(service=web, spec_version=9)) is None
 
 
 def test_names_are_found_whatever_their_case_and_follow_renames_and_deletes() -> None:
-    seen = Snapshot.of(a_service("s1", name="Web"))
-    assert seen.service_by_name("wEB") is seen.service("s1")
-    assert seen.service_by_name("we") is None
-    assert seen.with_changes([Delete("service", "s1")], version=2).service_by_name("web") is None
-    renamed = seen.with_changes([Update(a_service("s1", name="api"))], version=2)
+    snapshot = Snapshot.of(a_service("s1", name="Web"))
+    assert snapshot.service_by_name("wEB") is snapshot.service("s1")
+    assert snapshot.service_by_name("we") is None
+    assert snapshot.with_changes([Delete("service", "s1")], version=2).service_by_name("web") is None
+    renamed = snapshot.with_changes([Update(a_service("s1", name="api"))], version=2)
     assert (renamed.service_by_name("web"), renamed.service_by_name("api")) == (None, renamed.service("s1"))
 
 
@@ -86,13 +86,13 @@ def a_config(id: str, name: str, version_of: str = "") -> Config:
 
 def test_versions_of_a_config_are_found_by_what_they_are_versions_of() -> None:
     first, second, third = a_config("c2", "Site"), a_config("c3", "site.2", "Site"), a_config("c1", "site.3", "site")
-    seen = Snapshot.of(first, second, third, a_config("c9", "other"))
-    assert ids(seen.configs_named("SITE")) == ["c1", "c2", "c3"]
-    assert ids(seen.configs_named("site.2")) == ["c3"]
-    assert (seen.configs_named("nobody"), seen.secrets_named("site")) == ((), ())
+    snapshot = Snapshot.of(first, second, third, a_config("c9", "other"))
+    assert ids(snapshot.configs_named("SITE")) == ["c1", "c2", "c3"]
+    assert ids(snapshot.configs_named("site.2")) == ["c3"]
+    assert (snapshot.configs_named("missing"), snapshot.secrets_named("site")) == ((), ())
 
     changes = [Delete("config", "c2", 1), Update(replace(second, spec=replace(second.spec, labels={})))]
-    after = seen.with_changes(changes, version=2)
+    after = snapshot.with_changes(changes, version=2)
     assert ids(after.configs_named("site")) == ["c1"]
     assert ids(after.configs_named("site.2")) == ["c3"]
     assert after.with_changes([Delete("config", "c1")], version=3).configs_named("site") == ()
@@ -114,12 +114,12 @@ REFUSED: dict[str, tuple[list[Change], str, int, int]] = {
 
 @pytest.mark.parametrize(("changes", "id", "expected", "found"), REFUSED.values(), ids=REFUSED)
 def test_a_failed_check_refuses_everything(changes: list[Change], id: str, expected: int, found: int) -> None:
-    seen = Snapshot.of(a_cluster(), a_node("n1"), a_service("web"))
+    snapshot = Snapshot.of(a_cluster(), a_node("n1"), a_service("web"))
     with pytest.raises(Conflict) as raised:
-        seen.with_changes([Create(a_task("t1")), *changes], version=5)
+        snapshot.with_changes([Create(a_task("t1")), *changes], version=5)
     assert (raised.value.id, raised.value.expected, raised.value.found) == (id, expected, found)
     assert raised.value.message
-    assert seen.task("t1") is None
+    assert snapshot.task("t1") is None
 
 
 @pytest.mark.parametrize(
@@ -136,8 +136,8 @@ def test_a_failed_check_refuses_everything(changes: list[Change], id: str, expec
     ],
 )
 def test_checks_look_at_what_was_before_the_entry_and_names_at_what_is_after_it(changes: list[Change]) -> None:
-    seen = Snapshot.of(a_node("n1"), a_service("web"))
-    after = seen.with_changes(changes, version=5)
+    snapshot = Snapshot.of(a_node("n1"), a_service("web"))
+    after = snapshot.with_changes(changes, version=5)
     assert after.service_by_name("web") is not None
 
 
@@ -160,14 +160,17 @@ def test_two_new_services_cannot_share_a_name() -> None:
 
 
 def test_two_services_may_swap_names() -> None:
-    seen = Snapshot.of(a_service("s1", name="a"), a_service("s2", name="b"))
-    seen = seen.with_changes([Update(a_service("s1", name="b")), Update(a_service("s2", name="a"))], version=2)
-    assert (seen.service_by_name("a"), seen.service_by_name("b")) == (seen.service("s2"), seen.service("s1"))
+    snapshot = Snapshot.of(a_service("s1", name="a"), a_service("s2", name="b"))
+    snapshot = snapshot.with_changes([Update(a_service("s1", name="b")), Update(a_service("s2", name="a"))], version=2)
+    assert (snapshot.service_by_name("a"), snapshot.service_by_name("b")) == (
+        snapshot.service("s2"),
+        snapshot.service("s1"),
+    )
 
 
 def test_events_describe_the_changes_in_order() -> None:
-    seen = Snapshot.of(a_node("n1"), a_task("t1"))
-    _, events = seen.step(
+    snapshot = Snapshot.of(a_node("n1"), a_task("t1"))
+    _, events = snapshot.step(
         [Create(a_task("t2")), Update(a_node("n1", cpus=8)), Expect("task", "t1", 1), Delete("task", "t1")], version=3
     )
     assert [(e.action, e.kind, e.object.id) for e in events] == [
@@ -182,11 +185,11 @@ def test_events_describe_the_changes_in_order() -> None:
 @given(st.data())
 def test_indexes_always_agree_with_the_objects(data: st.DataObject) -> None:
     """Any run of changes leaves the same snapshot as building it from the objects that are left."""
-    seen = Snapshot()
+    snapshot = Snapshot()
     for version in range(1, 12):
         changes: list[Change] = []
         for n in data.draw(st.sets(st.integers(0, 5), max_size=3)):
-            task = seen.task(f"t{n}")
+            task = snapshot.task(f"t{n}")
             node, service = data.draw(st.sampled_from(["", "n1", "n2"])), data.draw(st.sampled_from(["s1", "s2"]))
             wanted = a_task(f"t{n}", node=node, service=service, state=TaskState.NEW)
             if task is None:
@@ -196,42 +199,42 @@ def test_indexes_always_agree_with_the_objects(data: st.DataObject) -> None:
             else:
                 changes.append(Update(replace(wanted, version=task.version)))
         for n in data.draw(st.sets(st.integers(0, 3), max_size=2)):
-            held = seen.service(f"s{n}")
+            held = snapshot.service(f"s{n}")
             if held is None:
                 changes.append(Create(a_service(f"s{n}", name=data.draw(st.sampled_from("abc")))))
             else:
                 changes.append(Delete("service", held.id))
         try:
-            seen = seen.with_changes(changes, version=version)
+            snapshot = snapshot.with_changes(changes, version=version)
         except Conflict:
             continue
-    again = Snapshot.of(*seen.tasks(), *seen.services(), version=seen.version)
-    assert list(again.tasks()) == list(seen.tasks())
+    again = Snapshot.of(*snapshot.tasks(), *snapshot.services(), version=snapshot.version)
+    assert list(again.tasks()) == list(snapshot.tasks())
     for service in ("s1", "s2"):
-        assert again.tasks_of_service(service) == seen.tasks_of_service(service)
-        assert all(isinstance(t, Task) and t.service_id == service for t in seen.tasks_of_service(service))
+        assert again.tasks_of_service(service) == snapshot.tasks_of_service(service)
+        assert all(isinstance(t, Task) and t.service_id == service for t in snapshot.tasks_of_service(service))
     for node in ("n1", "n2"):
-        assert again.tasks_of_node(node) == seen.tasks_of_node(node)
+        assert again.tasks_of_node(node) == snapshot.tasks_of_node(node)
     for name in "abc":
-        found = seen.service_by_name(name)
+        found = snapshot.service_by_name(name)
         assert again.service_by_name(name) == found
         assert isinstance(found, Service | None)
-    assert seen.count("task") == len(list(seen.tasks()))
+    assert snapshot.count("task") == len(list(snapshot.tasks()))
 
 
 @given(st.lists(st.tuples(st.sampled_from(("n1", "n2", "n3")), st.sampled_from(("manager", "worker", "removed")))))
 def test_managers_are_found_among_all_nodes_as_they_come_and_go(steps: list[tuple[str, str]]) -> None:
-    seen = Snapshot()
+    snapshot = Snapshot()
     for version, (id, what) in enumerate(steps, start=1):
-        old = seen.node(id)
+        old = snapshot.node(id)
         if what == "removed":
             changes: list[Change] = [Delete("node", id)] if old else []
         else:
             status = ManagerStatus(raft_id=f"r{version}", addr="") if what == "manager" else None
             node = replace(a_node(id), manager_status=status, version=old.version if old else 0)
             changes = [Update(node) if old else Create(node)]
-        seen = seen.with_changes(changes, version=version)
-        assert list(seen.managers()) == [node for node in seen.nodes() if node.manager_status is not None]
+        snapshot = snapshot.with_changes(changes, version=version)
+        assert list(snapshot.managers()) == [node for node in snapshot.nodes() if node.manager_status is not None]
 
 
 STATES = (TaskState.PENDING, TaskState.STARTING, TaskState.RUNNING, TaskState.FAILED)
@@ -249,23 +252,23 @@ DESIRED_STATES = (TaskState.READY, TaskState.RUNNING, TaskState.COMPLETE, TaskSt
 def test_the_running_tasks_of_a_service_are_counted_as_they_come_and_go(
     steps: list[tuple[str, TaskState | None, TaskState]],
 ) -> None:
-    seen = Snapshot.of()
+    snapshot = Snapshot.of()
     for version, (id, state, desired) in enumerate(steps, start=1):
-        old = seen.task(id)
+        old = snapshot.task(id)
         change: Change
         if state is None:
             change = Delete("task", id)
         else:
             new = replace(a_task(id, state=state, version=old.version if old else 0), desired_state=desired)
             change = Update(new) if old else Create(new)
-        seen = seen.with_changes([change], version=version)
+        snapshot = snapshot.with_changes([change], version=version)
         running = [
             t
-            for t in seen.tasks()
+            for t in snapshot.tasks()
             if t.state is TaskState.RUNNING and t.is_wanted and t.desired_state > DESIRED_STATES[0]
         ]
-        assert seen.running_of_service("web") == len(running)
-    assert seen.running_of_service("other") == 0
+        assert snapshot.running_of_service("web") == len(running)
+    assert snapshot.running_of_service("other") == 0
 
 
 def test_the_tasks_of_a_large_service_are_put_in_order_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch):

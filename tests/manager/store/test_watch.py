@@ -76,7 +76,7 @@ async def test_entries_without_effect_are_not_delivered(store: Store, feed: Feed
     assert [c.version for c in await subscription.next_batch()] == [2]
 
 
-async def test_a_batch_is_all_that_has_come(store: Store, feed: Feeder) -> None:
+async def test_a_batch_holds_all_pending_commits(store: Store, feed: Feeder) -> None:
     _, subscription = store.view_and_watch()
     for n in range(5):
         feed(Create(a_node(f"n{n}")))
@@ -112,7 +112,7 @@ async def test_a_restore_makes_every_watcher_start_over(store: Store, feed: Feed
     subscription.close()
 
 
-async def test_closing_ends_the_iteration_also_for_one_who_waits(store: Store, feed: Feeder) -> None:
+async def test_closing_ends_the_iteration_of_a_waiting_watcher(store: Store, feed: Feeder) -> None:
     _, subscription = store.view_and_watch()
     waiting = asyncio.ensure_future(subscription.next_batch())
     await asyncio.sleep(0)

@@ -108,7 +108,7 @@ async def test_creation_times_that_were_decided_are_kept_and_updates_only_move_u
     assert (stored.created_at, stored.updated_at, stored.slot, stored.version) == (7.0, 1000.0, 2, 2)
 
 
-async def test_nothing_is_proposed_for_nothing() -> None:
+async def test_an_empty_write_proposes_nothing() -> None:
     writer, _, consensus = a_writer()
     assert await writer.write([]) == 0
     assert consensus.proposals == []
@@ -166,7 +166,7 @@ async def test_a_refusal_at_the_first_try_is_certain(step: Step, error: type[Exc
     assert len(consensus.proposals) == 1
 
 
-async def test_a_refusal_after_a_lost_answer_is_not() -> None:
+async def test_a_refusal_after_a_lost_response_is_an_unknown_outcome() -> None:
     writer, _, _ = a_writer(lose, refuse, lose, refuse, lose, refuse)
     writer_task = asyncio.ensure_future(writer.write([Create(a_node("n1"))], timeout_seconds=0.05))
     with pytest.raises(OutcomeUnknown):
@@ -292,7 +292,7 @@ async def test_a_refusal_is_decided_on_a_view_that_is_known_to_be_up_to_date() -
     assert consensus.barriers == 1
 
 
-async def test_that_nothing_is_to_be_done_is_decided_on_a_view_that_is_known_to_be_up_to_date() -> None:
+async def test_an_empty_plan_is_confirmed_on_an_up_to_date_view() -> None:
     writer, store, consensus = a_writer()
     await writer.write([Create(a_node("n1"))])
     consensus.behind = another_leaders_write

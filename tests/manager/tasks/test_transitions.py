@@ -7,7 +7,7 @@ from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 
 
-def test_every_state_that_can_be_left_has_one_component_that_may():
+def test_every_non_terminal_state_has_one_owning_component():
     leavable = {s for s in TaskState if not s.is_terminal}
     assert set(OWNER) == leavable
 

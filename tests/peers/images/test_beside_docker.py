@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from lib.images.build_host import tar_of, write_files
-from lib.images.third_party_tools import Makers, Tool, image_makers
+from lib.images.third_party_tools import ImageTools, Tool, image_makers
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
@@ -51,7 +51,7 @@ def _context(folder: Path) -> Path:
 
 
 @pytest.fixture(scope="module")
-def makers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Makers]:
+def makers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ImageTools]:
     with image_makers(tmp_path_factory.mktemp("i")) as makers:
         makers.ours("save", "-o", makers.folder / "base.tar", "busybox:latest")
         makers.docker("load", "-i", makers.folder / "base.tar")
@@ -113,7 +113,7 @@ def _settings(config: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("case", list(_cases()), ids=lambda case: case.name)
-def test_a_build_gives_the_files_and_the_config_of_dockerds(makers: Makers, case: Case) -> None:
+def test_a_build_produces_the_same_files_and_config_as_dockerd(makers: ImageTools, case: Case) -> None:
     context = write_files(_context(makers.folder / case.name), case.files)
     flags = [word.replace("CONTEXT", str(context)) for word in shlex.split(case.flags)]
     plain = ["-f", f"{context}/Dockerfile.plain"] if "Dockerfile.plain" in case.files else flags
@@ -144,12 +144,12 @@ def _run(tool: Tool, name: str) -> str:
     return tool("run", "--rm", "--network=none", name)
 
 
-def _digest(makers: Makers, name: str) -> str:
+def _digest(makers: ImageTools, name: str) -> str:
     manifest = makers.skopeo("inspect", "--raw", "--tls-verify=false", f"docker://{makers.skopeo.registry}/{name}")
     return "sha256:" + hashlib.sha256(manifest.encode()).hexdigest()
 
 
-def _build_sample_image(makers: Makers, tool: Tool, name: str) -> str:
+def _build_sample_image(makers: ImageTools, tool: Tool, name: str) -> str:
     """Build an image that uses every layer feature, and return its id."""
     context = write_files(makers.folder / name, {"Dockerfile": f"{_TRAVELLER}LABEL name={name}\n"})
     tool("build", "--network=none", "-t", name, "-t", f"{tool.registry}/{name}", context, DOCKER_BUILDKIT="1")
@@ -157,7 +157,7 @@ def _build_sample_image(makers: Makers, tool: Tool, name: str) -> str:
 
 
 @pytest.mark.parametrize("way", ["registry", pytest.param("archive", marks=pytest.mark.thorough)])
-def test_other_tools_accept_images_built_here(makers: Makers, way: str) -> None:
+def test_other_tools_accept_images_built_here(makers: ImageTools, way: str) -> None:
     name, file = f"ours-{way}", makers.folder / "given.tar"
     image = _build_sample_image(makers, makers.ours, name)
     makers.ours(*(("save", "-o", file, name) if way == "archive" else ("push", f"{makers.ours.registry}/{name}")))
@@ -170,7 +170,7 @@ def test_other_tools_accept_images_built_here(makers: Makers, way: str) -> None:
         makers.skopeo("copy", "--src-tls-verify=false", source, f"dir:{makers.folder}/copied")
 
 
-def test_an_image_pushed_by_dockerd_runs_here_and_keeps_its_digest(makers: Makers) -> None:
+def test_an_image_pushed_by_dockerd_runs_here_and_keeps_its_digest(makers: ImageTools) -> None:
     ours, image = makers.ours, _build_sample_image(makers, makers.docker, "theirs")
     makers.docker("push", f"{makers.docker.registry}/theirs")
 
@@ -194,7 +194,7 @@ def test_an_image_pushed_by_dockerd_runs_here_and_keeps_its_digest(makers: Maker
         "skopeo oci-archive",
     ],
 )
-def test_images_from_other_tools_run_here(makers: Makers, way: str) -> None:
+def test_images_from_other_tools_run_here(makers: ImageTools, way: str) -> None:
     name, (program, verb, *flags) = re.sub(r"\W+", "-", way), way.split()
     ours, podman, file, first = makers.ours, makers.podman, makers.folder / f"{name}.tar", makers.folder / "first.tar"
     _build_sample_image(makers, makers.docker, name)
@@ -214,7 +214,7 @@ def test_images_from_other_tools_run_here(makers: Makers, way: str) -> None:
 
 
 @pytest.mark.thorough
-def test_zstd_is_pushed_on_request(makers: Makers) -> None:
+def test_zstd_is_pushed_on_request(makers: ImageTools) -> None:
     image = _build_sample_image(makers, makers.ours, "zstd")
     makers.ours("push", "--compression=zstd", f"{makers.ours.registry}/zstd")
     makers.podman("pull", *makers.podman.plain, f"{makers.podman.registry}/zstd")
@@ -244,7 +244,7 @@ def test_zstd_is_pushed_on_request(makers: Makers) -> None:
         "pull -a REGISTRY/told:latest",
     ],
 )
-def test_commands_match_dockers_output_and_exit_status(makers: Makers, command: str) -> None:
+def test_commands_match_dockers_output_and_exit_status(makers: ImageTools, command: str) -> None:
     if not (file := makers.folder / "told.tar").exists():
         _build_sample_image(makers, makers.docker, "told")
         makers.docker("push", f"{makers.docker.registry}/told")

@@ -144,7 +144,7 @@ def test_presence_of_an_optional_section_is_kept() -> None:
     assert from_message(to_message(ServiceMode(), types_pb2.ServiceMode), ServiceMode) == ServiceMode()
 
 
-def test_an_enumeration_value_from_the_future_is_refused_with_a_remedy() -> None:
+def test_an_unknown_enum_value_is_rejected_with_a_remedy() -> None:
     message = to_message(a_task(), types_pb2.Task)
     message.desired_state = 9999
     with pytest.raises(InvalidArgument, match="9999"):

@@ -76,7 +76,7 @@ async def test_a_server_that_does_not_answer_in_time_is_named(worker: Path):
                 await renew(channel, timeout=0.2)
 
 
-async def test_an_answer_may_be_as_long_as_a_large_cluster_makes_it_but_no_request(ca: ClusterCA, tmp_path: Path):
+async def test_a_response_may_be_large_but_a_request_may_not(ca: ClusterCA, tmp_path: Path):
     """With more than 16 MiB of configs, or 80,000 tasks, listing them used to fail."""
     greeter = Greeter("x" * (MESSAGE_MAX_BYTES + 1))
     async with (
@@ -217,7 +217,7 @@ async def test_a_pool_tries_each_manager_once_and_raises_the_last_error(managers
     await pool.close()
 
 
-async def test_a_pool_does_not_ask_another_manager_about_an_answer_it_got(managers: Managers):
+async def test_a_pool_does_not_retry_an_answered_call_on_another_manager(managers: Managers):
     pool = managers.pool()
     managers.greeters[0].error = NotFound("no such node")
     with pytest.raises(NotFound):
@@ -294,7 +294,7 @@ async def test_a_call_whose_pool_moves_on_fails_as_unreachable_and_not_as_cancel
     await pool.close()
 
 
-async def test_a_last_word_of_a_cancelled_task_fails_as_unreachable_too_when_its_channel_is_closed(managers: Managers):
+async def test_a_final_call_of_a_cancelled_task_fails_as_unreachable_on_a_closed_channel(managers: Managers):
     greeter = managers.greeters[0]
     greeter.hold = asyncio.Event()
     pool = managers.pool()

@@ -116,7 +116,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
             task.cancel()
 
 
-async def test_a_follower_hands_each_kind_of_call_to_the_leader_with_the_callers_identity(world: World):
+async def test_a_follower_forwards_each_kind_of_call_with_the_callers_identity(world: World):
     async with connect(world["m2"].address, world.worker) as channel:
         assert await renew(channel) == "m1:w1"
         assert await listen(channel) == ["0:m1:w1", "1:m1:w1", "2:m1:w1"]
@@ -150,7 +150,7 @@ async def test_a_removed_manager_fails_at_once_without_waiting_for_a_leader(worl
                 await renew(channel)
 
 
-async def test_a_call_that_any_manager_can_answer_is_not_handed_on(world: World):
+async def test_a_call_that_any_manager_can_answer_is_not_forwarded(world: World):
     async with connect(world["m2"].address, world["m3"].certificates) as channel:
         assert await info(channel) == "m2:m3"
 
@@ -191,7 +191,7 @@ async def test_a_refusal_by_the_leader_is_logged_where_the_caller_is_known(
     assert "token was rotated" in line
 
 
-async def test_a_call_is_handed_on_once_only(world: World, monkeypatch: pytest.MonkeyPatch):
+async def test_a_call_is_forwarded_only_once(world: World, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(forward, "ELECTION_SECONDS", 0.0)
     # m2 believes in m3, which does not lead: leadership has just moved.
     world.lead("m3")
@@ -287,7 +287,7 @@ async def test_a_call_that_the_leader_may_have_served_has_an_unknown_outcome(wor
 
 
 @pytest.mark.parametrize("call", [renew, listen], ids=["a change", "a stream that only looks"])
-async def test_a_leader_that_falls_silent_is_waited_for_no_longer_than_it_is_taken_for_the_leader(
+async def test_waiting_for_an_unresponsive_leader_ends_when_it_is_no_longer_the_leader(
     world: World, monkeypatch: pytest.MonkeyPatch, call: Any
 ):
     monkeypatch.setattr(forward, "LAST_WORD_SECONDS", 0.05)
@@ -353,7 +353,7 @@ async def test_a_caller_that_goes_away_ends_the_call_at_the_leader(world: World)
         await leader.left.wait()
 
 
-async def test_strangers_are_handed_on_as_strangers(world: World):
+async def test_anonymous_callers_are_forwarded_as_anonymous(world: World):
     """The bootstrap port has its own forwarder; the leader's bootstrap port ignores a forwarded caller identity."""
     leader, follower = world["m1"], world["m2"]
     async with serving(leader.certificates, leader.greeter, door=Door.BOOTSTRAP) as address:

@@ -85,9 +85,7 @@ async def test_the_caller_is_identified_by_its_certificate(world: World):
     assert caller.peer.startswith("ipv4:127.0.0.1:")
 
 
-async def test_what_a_call_costs_does_not_depend_on_how_many_methods_there_are(
-    world: World, monkeypatch: pytest.MonkeyPatch
-):
+async def test_call_cost_does_not_depend_on_the_number_of_methods(world: World, monkeypatch: pytest.MonkeyPatch):
     waited_for: list[int] = []
     wait = asyncio.wait
 
@@ -104,7 +102,7 @@ async def test_what_a_call_costs_does_not_depend_on_how_many_methods_there_are(
     assert set(waited_for) == {1}
 
 
-async def test_a_workers_certificate_cannot_call_what_is_for_managers(world: World, caplog: pytest.LogCaptureFixture):
+async def test_a_workers_certificate_cannot_call_manager_methods(world: World, caplog: pytest.LogCaptureFixture):
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         with pytest.raises(PermissionDenied, match="GetInfo is not for a worker") as refused:
             await info(channel)
@@ -116,7 +114,7 @@ async def test_a_workers_certificate_cannot_call_what_is_for_managers(world: Wor
     assert "open to manager" in line
 
 
-async def test_a_managers_certificate_can(world: World):
+async def test_a_managers_certificate_can_call_manager_methods(world: World):
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
         assert await info(channel) == "m1:m2"
 
@@ -150,7 +148,7 @@ async def test_a_connection_does_not_outlive_the_certificate_that_opened_it(worl
 
 @pytest.mark.parametrize("method", ["/pyswarm.v1.Forgotten/Open", "/pyswarm.v1.CA/NoSuchMethod", "/x/y"])
 @pytest.mark.parametrize("kind", ["unary_unary", "unary_stream", "stream_unary", "stream_stream"])
-async def test_what_states_no_access_or_is_unknown_is_closed_even_to_managers(
+async def test_unknown_methods_and_those_without_an_access_rule_are_denied_to_managers(
     world: World, caplog: pytest.LogCaptureFixture, method: str, kind: str
 ):
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
@@ -172,7 +170,7 @@ async def test_each_kind_of_call_is_guarded_and_serves_whom_it_admits(world: Wor
     assert world.greeter.published == ["a", "b"]
 
 
-async def test_what_is_sent_on_a_stream_ends_when_its_caller_is_removed(world: World, caplog: pytest.LogCaptureFixture):
+async def test_a_response_stream_ends_when_its_caller_is_removed(world: World, caplog: pytest.LogCaptureFixture):
     world.greeter.hold = asyncio.Event()
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         listening = asyncio.create_task(listen(channel))
@@ -185,7 +183,7 @@ async def test_what_is_sent_on_a_stream_ends_when_its_caller_is_removed(world: W
     assert "call ended" in caplog.text
 
 
-async def test_a_stream_that_a_removed_manager_passes_on_ends_whoever_asked_for_it(world: World):
+async def test_a_stream_forwarded_by_a_removed_manager_ends_for_any_caller(world: World):
     world.greeter.hold = asyncio.Event()
     original = _forwarded(Caller("w7", Role.WORKER, "ours"))
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
@@ -198,7 +196,7 @@ async def test_a_stream_that_a_removed_manager_passes_on_ends_whoever_asked_for_
 
 
 async def test_messages_of_a_removed_node_on_an_open_stream_are_rejected(world: World):
-    async def said() -> AsyncIterator[logs_pb2.PublishLogsMessage]:
+    async def log_messages() -> AsyncIterator[logs_pb2.PublishLogsMessage]:
         yield logs_pb2.PublishLogsMessage(subscription_id="a")
         await world.greeter.entered.wait()
         world.blacklist.add("w1")
@@ -206,7 +204,7 @@ async def test_messages_of_a_removed_node_on_an_open_stream_are_rejected(world: 
 
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         with pytest.raises(PermissionDenied, match="w1 was removed"):
-            await logs_pb2_grpc.LogBrokerStub(channel).PublishLogs(said())
+            await logs_pb2_grpc.LogBrokerStub(channel).PublishLogs(log_messages())
     assert world.greeter.published == ["a"]
 
 
@@ -294,7 +292,7 @@ async def test_the_unix_socket_is_the_administrators(tmp_path: Path):
         await server.stop(None)
 
 
-async def test_a_socket_path_that_cannot_be_is_explained(tmp_path: Path):
+async def test_an_invalid_socket_path_is_explained(tmp_path: Path):
     with pytest.raises(FailedPrecondition, match="cannot listen on") as refused:
         await serve_unix(tmp_path / ("x" * 120 + ".sock"), [])
     assert "shorter" in refused.value.remedy
@@ -323,7 +321,7 @@ async def test_an_error_arrives_as_it_was_raised(world: World, error: SwarmError
 
 
 @pytest.mark.parametrize(("file", "named"), [("/var/lib/pyswarm/x", "/var/lib/pyswarm/x"), (None, "`pyswarm info`")])
-async def test_a_full_disk_is_no_fault_of_ours_whichever_call_meets_it(world: World, file: str | None, named: str):
+async def test_a_full_disk_is_not_an_internal_error_in_any_call(world: World, file: str | None, named: str):
     world.greeter.error = OSError(errno.ENOSPC, "No space left on device", file)
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         with pytest.raises(ResourceExhausted, match=named) as failed:
@@ -331,7 +329,7 @@ async def test_a_full_disk_is_no_fault_of_ours_whichever_call_meets_it(world: Wo
     assert "`pyswarm system prune`" in failed.value.remedy
 
 
-async def test_a_fault_of_ours_is_logged_with_its_traceback_and_named(world: World, caplog: pytest.LogCaptureFixture):
+async def test_an_internal_error_is_logged_with_its_traceback_and_named(world: World, caplog: pytest.LogCaptureFixture):
     world.greeter.error = ZeroDivisionError("division by zero")
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         with pytest.raises(Internal, match="ZeroDivisionError") as failed:

@@ -29,7 +29,7 @@ async def main():
     await server.start()
     print(port, flush=True)
     await asyncio.to_thread(sys.stdin.readline)
-    os.write(2, b"said by a library\\n")
+    os.write(2, b"written by a library\\n")
     await server.stop(None)
 asyncio.run(main())
 """
@@ -141,7 +141,7 @@ def test_a_cluster_member_connects_over_tls_1_3_and_nothing_is_logged(daemon: Da
 
 
 def test_what_others_write_to_standard_error_is_not_lost(daemon: Daemon):
-    assert "said by a library\n" in daemon.stop()
+    assert "written by a library\n" in daemon.stop()
 
 
 def _failure(peer: str) -> HandshakeFailure:

@@ -31,7 +31,7 @@ def is_open(address: str, port: int) -> bool:
         pytest.param("[::]", [True, True], id="IPv6 as well where it is asked for"),
     ],
 )
-async def test_what_listens_on_every_ipv4_address_is_closed_on_ipv6(listen: str, families: list[bool], tmp_path: Path):
+async def test_an_ipv4_wildcard_listener_is_closed_on_ipv6(listen: str, families: list[bool], tmp_path: Path):
     certificates, port = CertificateMaker().issue(tmp_path, "m1"), free_port()
     async with serving(certificates, Greeter(), address=f"{listen}:{port}"):
         assert [is_open(address, port) for address in ("127.0.0.1", "::1")] == families

@@ -65,7 +65,7 @@ async def test_a_task_that_managers_have_dropped_is_stopped_gracefully_too(node:
     assert node.runtime.calls == ["pull", "create", "start", "execute", "stop", "remove"]
 
 
-async def test_a_container_that_went_while_the_runtime_was_away_is_missed(node: Node):
+async def test_a_container_that_vanished_while_the_runtime_was_down_is_detected(node: Node):
     node.agent.assign(assigned("t1"))
     await node.until("t1", TaskState.RUNNING)
     node.runtime.restart(without="t1")

@@ -142,5 +142,5 @@ def test_the_renewal_time_lies_in_the_second_half_of_the_validity_and_differs_fr
     renewal_times = [renewal_time(certificate, SeededEntropy(seed).uniform(EARLIEST, LATEST)) for seed in range(100)]
     whole = DAY + 3600
     begin = certificate.not_valid_before_utc.timestamp()
-    assert all(EARLIEST <= (moment - begin) / whole <= LATEST for moment in renewal_times)
+    assert all(EARLIEST <= (due - begin) / whole <= LATEST for due in renewal_times)
     assert len(set(renewal_times)) == 100

@@ -107,7 +107,7 @@ async def test_a_rotated_token_is_refused_and_logged_with_the_peer(
     _nothing_is_left(manager, paths)
 
 
-async def test_a_token_of_another_cluster_is_found_out_before_it_is_shown(
+async def test_a_token_of_another_cluster_is_detected_before_it_is_sent(
     manager: CAManager, paths: NodePaths, caplog: pytest.LogCaptureFixture
 ):
     other = ClusterCA("theirs").root.join_tokens.worker
@@ -134,9 +134,7 @@ async def test_a_clock_outside_the_managers_certificate_is_explained(
     _nothing_is_left(manager, paths)
 
 
-async def test_a_clock_on_which_the_new_certificate_would_not_hold_is_refused_by_the_ca(
-    tmp_path: Path, paths: NodePaths
-):
+async def test_a_clock_outside_the_new_certificates_validity_is_refused_by_the_ca(tmp_path: Path, paths: NodePaths):
     ca = ClusterCA()
     async with CAManager(tmp_path, ca=ca, clock=FakeClock(ca.now + 6 * 3600)).serving() as manager:
         with pytest.raises(FailedPrecondition, match="the joining machine's clock"):
@@ -242,7 +240,7 @@ async def test_a_join_without_a_leader_is_retried(
     assert [node.id for node in manager.store.view.nodes()] == [made["node_id"]]
 
 
-async def test_a_join_that_may_have_been_written_down_is_not_tried_again(
+async def test_a_join_that_may_have_been_committed_is_not_retried(
     manager: CAManager, paths: NodePaths, monkeypatch: pytest.MonkeyPatch
 ):
     asked = []
@@ -288,7 +286,7 @@ def test_an_address_is_read_with_its_default_port(text: str, address: tuple[str,
 
 
 @pytest.mark.parametrize("text", ["", ":2377", "host:", "host:http", "host:0", "host:65535", f"host:{'9' * 5000}"])
-def test_what_is_no_address_is_refused(text: str):
+def test_an_invalid_address_is_refused(text: str):
     with pytest.raises(InvalidArgument, match="not a manager's address"):
         split_address(text)
 
@@ -314,6 +312,6 @@ async def test_the_one_shot_answers_in_json_whatever_happens(manager: CAManager,
         assert (status, answer["ok"], answer["code"]) == (1, False, InvalidArgument.code)
 
 
-def test_errors_of_enrolment_are_the_protocols():
+def test_enrolment_errors_are_protocol_errors():
     assert issubclass(JoinTokenInvalid, SwarmError)
     assert ssl.HAS_TLSv1_3

@@ -89,7 +89,7 @@ def test_a_journal_line_that_did_not_fit_corrupts_no_other(disk: Disk):
     assert [accepted.task.id for accepted in Journal(disk.path).load()] == held
 
 
-def test_addresses_are_kept_and_taken_back(disk: Disk):
+def test_addresses_are_allocated_and_released_on_a_full_disk(disk: Disk):
     file = disk.path / "network.json"
     addresses = Addresses(file)
     addresses.assign("t1", "172.30.0.2")

@@ -73,7 +73,7 @@ def test_nothing_of_a_task_stays_in_the_file_when_it_is_gone(tmp_path: Path):
 
 
 @pytest.mark.parametrize("lost", [1, 5, 20])
-def test_a_line_torn_by_a_power_cut_costs_only_itself(tmp_path: Path, lost: int):
+def test_a_line_torn_by_a_power_failure_loses_no_other_line(tmp_path: Path, lost: int):
     journal = Journal(tmp_path)
     task = accepted("t1")
     for state in (TaskState.ASSIGNED, TaskState.READY, TaskState.STARTING):
@@ -87,7 +87,7 @@ def test_a_line_torn_by_a_power_cut_costs_only_itself(tmp_path: Path, lost: int)
     assert Journal(tmp_path).load() == [moved(task, TaskState.RUNNING)]
 
 
-def test_how_far_a_task_got_is_written_without_its_spec(tmp_path: Path):
+def test_a_tasks_progress_is_written_without_its_spec(tmp_path: Path):
     journal = Journal(tmp_path)
     journal.write(accepted("t1"))
     file = tmp_path / "tasks.log"

@@ -41,7 +41,7 @@ async def test_reading_without_follow_reports_a_missing_container():
     assert await read(FakeRuntime(), pb.LogOptions(tail=-1)) == ["logs of task t: no such container: t. "]
 
 
-async def test_a_runtime_that_is_restarted_is_read_on_where_it_was(monkeypatch: pytest.MonkeyPatch):
+async def test_reading_resumes_where_it_was_after_a_runtime_restart(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(log_reading, "RETRY_SECONDS", 0)
     asked: list[tuple[int, float]] = []
 

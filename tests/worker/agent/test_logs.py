@@ -12,7 +12,7 @@ from pyswarm.worker.agent import logs as module
 from pyswarm.worker.agent.logs import LogPublisher
 
 
-async def test_it_listens_on_whenever_the_session_moves_on_to_another_manager(monkeypatch: pytest.MonkeyPatch):
+async def test_the_publisher_keeps_listening_when_the_session_moves_to_another_manager(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0)
     # Nothing listens on these ports.
     pool = ManagerPool(["127.0.0.1:1", "127.0.0.1:2"], grpc.local_channel_credentials)

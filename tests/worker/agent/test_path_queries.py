@@ -20,7 +20,7 @@ class Managers:
         self.answers.append(answer)
 
 
-async def test_missing_is_what_a_mount_would_not_find(tmp_path: Path) -> None:
+async def test_a_path_is_missing_if_a_mount_would_not_find_it(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "dangling").symlink_to("nothing")
     missing = [str(tmp_path / name) for name in ("nothing", "dangling", "file/below")]
@@ -29,7 +29,7 @@ async def test_missing_is_what_a_mount_would_not_find(tmp_path: Path) -> None:
     assert managers.answers == [pb.PathAnswer(question_id="q", missing=missing)]
 
 
-async def test_a_server_that_is_gone_keeps_few_threads_and_no_answer_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hung_file_server_blocks_few_threads_and_no_response(monkeypatch: pytest.MonkeyPatch) -> None:
     is_back, stat, before = threading.Event(), os.stat, set(threading.enumerate())
     monkeypatch.setattr(os, "stat", lambda path, **how: is_back.wait() if path == "/nfs" else stat(path, **how))
     monkeypatch.setattr(path_queries, "ANSWER_SECONDS", 0.001)

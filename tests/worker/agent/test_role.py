@@ -56,7 +56,7 @@ async def test_a_desired_role_that_changed_before_the_response_is_applied_next(r
     assert await pyswarmd.asked.get() == WORKER
 
 
-async def test_what_was_asked_for_may_be_done_though_no_answer_came(role: NodeRole, pyswarmd: Pyswarmd):
+async def test_an_unanswered_role_request_may_have_been_applied(role: NodeRole, pyswarmd: Pyswarmd):
     """The desired role is the original one again, but it still has to be requested."""
     role.want(MANAGER)
     await pyswarmd.asked.get()
@@ -67,9 +67,7 @@ async def test_what_was_asked_for_may_be_done_though_no_answer_came(role: NodeRo
     pyswarmd.answers.put_nowait(True)
 
 
-async def test_a_demotion_that_was_taken_back_unheard_is_seen_by_the_number_of_promotions(
-    role: NodeRole, pyswarmd: Pyswarmd
-):
+async def test_a_missed_demotion_and_promotion_is_detected_by_the_promotion_count(role: NodeRole, pyswarmd: Pyswarmd):
     for state in (MANAGER, AGAIN):
         role.want(state)
         assert await pyswarmd.asked.get() == state

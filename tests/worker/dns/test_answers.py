@@ -74,7 +74,7 @@ def resolved(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = 
         pytest.param("primary", ["10.2.0.3"], id="a container's alias"),
     ],
 )
-def test_names_mean_what_they_mean_with_docker(name: str, addresses: list[str], behind: str) -> None:
+def test_names_resolve_as_with_docker(name: str, addresses: list[str], behind: str) -> None:
     assert resolved(name + behind) == addresses
     assert resolved(name + behind, "AAAA") == [f"fd00:2::{int(each.rpartition('.')[2]):x}" for each in addresses]
 
@@ -102,7 +102,7 @@ def test_a_name_that_exists_has_an_empty_answer_for_what_it_lacks(name: str, kin
 
 
 @pytest.mark.parametrize("name", ["secret", "secret.apart", "db.apart", "tasks.tool", "tasks\\.db", "example.com", "."])
-def test_what_is_not_on_the_askers_networks_is_not_ours(name: str) -> None:
+def test_names_outside_the_clients_networks_are_not_answered_locally(name: str) -> None:
     assert resolved(name) is None
 
 
@@ -118,7 +118,7 @@ def test_what_is_not_on_the_askers_networks_is_not_ours(name: str) -> None:
         ("fd00:3::3", None),
     ],
 )
-def test_an_address_leads_back_to_its_name(address: str, answer: list[str] | int | None) -> None:
+def test_a_reverse_lookup_returns_the_name(address: str, answer: list[str] | int | None) -> None:
     assert resolved(str(dns.reversename.from_address(address)), "PTR") == answer
 
 
@@ -137,7 +137,7 @@ def test_a_container_that_the_managers_have_given_up_keeps_the_network_that_it_a
     assert zone.client("192.0.2.1") is None
 
 
-def test_tasks_with_one_host_name_come_and_go_at_a_cost_of_their_own() -> None:
+def test_adding_and_removing_a_task_does_not_cost_more_when_many_share_its_hostname() -> None:
     def work(size: int) -> Callable[[], object]:
         addresses = [str(ip_address("10.4.0.2") + n) for n in range(size)]
         come = [Endpoint("big", each, each, each, ["same"], "s", True) for each in addresses]

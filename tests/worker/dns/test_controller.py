@@ -89,7 +89,7 @@ def output_in(namespace: Path, *command: str) -> str:
     return namespaces.within(namespace, lambda: subprocess.check_output(command, text=True))
 
 
-async def test_what_follow_has_returned_from_is_what_the_next_question_sees(
+async def test_an_update_is_visible_to_the_next_query_once_follow_returns(
     node: NamesNode, names: DnsController
 ) -> None:
     views = VIEWS
@@ -119,7 +119,7 @@ def test_more_addresses_than_fit_are_truncated_and_all_returned_over_tcp(node: N
 
 @pytest.mark.usefixtures("names")
 @pytest.mark.parametrize("firewall", ["", "policy drop; ct state established accept;"])
-def test_two_questions_from_one_port_are_both_answered(node: NamesNode, firewall: str) -> None:
+def test_two_queries_from_one_port_are_both_answered(node: NamesNode, firewall: str) -> None:
     container = node.containers["a"]
     assert output_in(container, "nft", "list", "ruleset") == "", (
         "nothing is translated, so nothing can race for an entry"
@@ -193,7 +193,7 @@ def test_a_program_that_asks_from_its_own_address_is_answered(node: NamesNode) -
         assert heard(asker).answer
 
 
-async def test_a_server_that_is_no_address_is_refused(node: NamesNode, names: DnsController) -> None:
+async def test_a_dns_server_that_is_not_an_ip_address_is_refused(node: NamesNode, names: DnsController) -> None:
     with pytest.raises(InvalidArgument, match="is no IP address"):
         await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[], redirects=["} flush"])
 
@@ -222,7 +222,7 @@ def test_one_containers_flood_and_garbage_leave_the_others_their_answers(node: N
 
 
 @pytest.mark.usefixtures("names")
-def test_no_question_is_lost_when_the_server_is_killed(node: NamesNode) -> None:
+def test_no_query_is_lost_when_the_server_is_killed(node: NamesNode) -> None:
     ask(node, "db")
     for _ in range(3):
         server = node.server()

@@ -82,7 +82,7 @@ def test_a_change_costs_a_line_and_a_shorter_file_is_not_read_again(tmp_path: Pa
     assert all_answers(reader.zone()) == {}
 
 
-def test_a_line_counts_when_it_is_whole_and_a_damaged_one_spoils_no_other(tmp_path: Path) -> None:
+def test_only_complete_lines_count_and_a_damaged_one_affects_no_other(tmp_path: Path) -> None:
     path = tmp_path / "names.log"
     writer, reader = Writer(path, lambda: [NETWORK, records.Admitted("c", "10.0.0.5")]), Reader(path)
     writer.append([])

@@ -111,7 +111,7 @@ def was_asked(other: socket.socket) -> bool:
     return False
 
 
-def test_a_silent_first_server_delays_neither_ours_nor_the_seconds_answer(machine: Machine) -> None:
+def test_an_unresponsive_first_server_delays_neither_local_answers_nor_the_second_server(machine: Machine) -> None:
     foreign = machine.ask("example.test")
     assert heard(machine.ask("db")).answer
     assert b"example" in machine.first.recv(512)
@@ -142,7 +142,7 @@ def test_when_no_upstream_answers_the_client_gets_an_error_in_time(
     assert heard(machine.ask("nobody")).rcode() == dns.rcode.SERVFAIL
 
 
-def test_the_machines_servers_are_those_of_now_and_asked_from_changing_ports_and_ids(machine: Machine) -> None:
+def test_the_hosts_current_servers_are_queried_with_changing_ports_and_ids(machine: Machine) -> None:
     asker = machine.ask("example.test")
     serve_one(machine.first)
     heard(asker)
@@ -154,7 +154,7 @@ def test_the_machines_servers_are_those_of_now_and_asked_from_changing_ports_and
     assert min(len(set(ports)), len(set(ids))) > 4
 
 
-def test_a_reply_with_another_id_or_question_is_not_believed(machine: Machine) -> None:
+def test_a_reply_with_another_id_or_question_is_ignored(machine: Machine) -> None:
     asker = machine.ask("example.test")
     message, sender = machine.first.recvfrom(512)
     query = dns.message.from_wire(message)
@@ -175,7 +175,7 @@ def test_a_container_with_servers_of_its_own_is_answered_by_them(machine: Machin
     assert not was_asked(machine.first)
 
 
-def test_no_question_leaves_an_internal_network(machine: Machine) -> None:
+def test_no_query_leaves_an_internal_network(machine: Machine) -> None:
     own = machine.socket_at(("192.0.2.53", 53))
     assert heard(machine.ask("example.test", source=INTERNAL)).rcode() == dns.rcode.NXDOMAIN
     assert heard(machine.ask("example.test", source="127.9.0.2")).rcode() == dns.rcode.REFUSED

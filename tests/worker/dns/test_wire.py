@@ -24,7 +24,7 @@ QUERIES = st.builds(
 
 @settings(max_examples=60)
 @given(QUERIES, st.sets(st.binary(min_size=4, max_size=4), max_size=5))
-def test_an_answer_is_one_to_the_question_that_was_asked(query: dns.message.Message, addresses: set[bytes]) -> None:
+def test_a_response_matches_its_query(query: dns.message.Message, addresses: set[bytes]) -> None:
     question = wire.read_question(query.to_wire())
     reply = dns.message.from_wire(wire.answer(question, wire.NOERROR, wire.A, list(addresses)))
 
@@ -64,7 +64,7 @@ def test_clients_keep_an_address_for_five_seconds() -> None:
 
 
 @pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (1000, 1000), (4096, 1232)])
-def test_an_answer_is_as_long_as_the_asker_takes_it(payload: int | None, limit: int) -> None:
+def test_a_response_fits_the_clients_payload_size(payload: int | None, limit: int) -> None:
     question = wire.read_question(dns.message.make_query("db", "A", payload=payload).to_wire())
     capacity = wire.max_values(question, 4, question.datagram_bytes)
     assert limit - 16 < len(wire.answer(question, values=[bytes(4)] * capacity)) <= limit

@@ -121,7 +121,7 @@ async def test_a_source_that_is_already_serving_is_waited_for_until_it_begins(
 
 
 @pytest.mark.usefixtures("stalled_layers")
-async def test_a_layer_is_handed_on_while_it_comes_and_its_reader_hears_of_a_break(
+async def test_a_layer_is_forwarded_while_it_downloads_and_a_failure_reaches_its_reader(
     node: Nodes, registry: FaultyRegistry
 ) -> None:
     a, b = await node("a"), await node("b")
@@ -148,7 +148,7 @@ async def test_a_slow_registry_does_not_block_a_node_that_gets_the_layers_from_p
     assert (await asyncio.wait_for(slow, TIMEOUT_SECONDS)).id == IMAGE.id
 
 
-async def test_an_image_that_is_known_by_its_index_is_handed_on(
+async def test_an_image_referenced_by_its_index_is_served_to_peers(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     index = make_index(("amd64", IMAGE), ("arm64", IMAGE))
@@ -207,7 +207,7 @@ async def test_wrong_bytes_are_not_kept_and_their_sender_is_not_asked_again(
     assert (asked, layers_sent(registry)) == ([], 0)
 
 
-async def test_a_source_that_sends_without_end_is_left(
+async def test_a_source_that_sends_endlessly_is_abandoned(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liar, reader = await node("liar", has_it=True), await node("r")
@@ -236,7 +236,9 @@ async def test_nothing_of_a_wrong_layer_is_unpacked(
     assert unpacked == []
 
 
-async def test_layers_without_a_recipe_come_from_the_next_source(node: Nodes, registry: FaultyRegistry) -> None:
+async def test_layers_without_tar_split_metadata_come_from_the_next_source(
+    node: Nodes, registry: FaultyRegistry
+) -> None:
     old, new, reader = await node("old", has_it=True), await node("new", has_it=True), await node("r")
     (old.paths.runtime / "recipes" / digest_of(BASE).removeprefix("sha256:")).unlink()
     assert "an earlier version" in (await old.store.exchange.offer("own/app:1")).hindrance
@@ -256,7 +258,7 @@ async def test_a_layer_that_is_removed_while_it_is_read_ends_as_not_found(node: 
 
 
 @pytest.mark.parametrize("has_registry", [True, False])
-async def test_a_slow_source_is_left_unless_there_is_no_other(
+async def test_a_slow_source_is_abandoned_unless_there_is_no_other(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch, has_registry: bool
 ) -> None:
     monkeypatch.setattr(speed.Speedometer, "after", lambda *_, **__: speed.Speed.SLOW)
@@ -290,8 +292,8 @@ async def test_the_servicer_requires_the_callers_ticket_and_must_be_the_named_no
 
 
 async def test_a_transfer_from_a_node_reports_its_bytes_and_its_source(node: Nodes, registry: FaultyRegistry):
-    holder, reader = await node("keeper", has_it=True), await node("reader")
+    holder, reader = await node("holder", has_it=True), await node("reader")
     reference = f"{registry.reference}@{IMAGE.digest}"
     status = PullStatus(reference)
     await reader.fetch(assigned(MAKER, reader.name, reference, [holder.as_source]), status)
-    assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from keeper", status.reason())
+    assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from holder", status.reason())

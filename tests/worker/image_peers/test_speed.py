@@ -14,7 +14,7 @@ def test_a_source_is_evaluated_every_five_seconds(count: int, is_waiting: bool, 
     assert [meter.after(1.0, count, is_waiting=is_waiting) for _ in range(10)] == [*[Speed.FINE] * 4, found] * 2
 
 
-def test_one_that_only_waits_is_given_up_after_half_a_minute() -> None:
+def test_a_source_that_only_waits_is_abandoned_after_half_a_minute() -> None:
     meter = Speedometer()
     assert [meter.after(1.0, 0, is_waiting=True) for _ in range(30)].index(Speed.STALLED) == 29
 

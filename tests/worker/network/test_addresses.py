@@ -9,7 +9,7 @@ from pyswarm.worker.network.host.addresses import Addresses
 from pyswarm.worker.network.host.joining import PLAIN, Joining
 
 
-def test_what_was_given_and_not_taken_back_is_held_again(tmp_path: Path):
+def test_unreleased_addresses_are_restored_from_the_file(tmp_path: Path):
     addresses = Addresses(tmp_path / "network.json")
     for number in (2, 3, 4):
         addresses.assign(f"t{number}", f"172.30.0.{number}")
@@ -26,7 +26,7 @@ def test_a_file_of_one_object_is_read(tmp_path: Path):
     assert Addresses(tmp_path / "network.json").held == {"t2": "172.30.0.3"}
 
 
-def test_a_line_that_was_cut_short_costs_only_itself(tmp_path: Path):
+def test_a_truncated_line_loses_no_other_line(tmp_path: Path):
     file = tmp_path / "network.json"
     addresses = Addresses(file)
     addresses.assign("t1", "172.30.0.2")
@@ -48,7 +48,7 @@ def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Mon
     assert Addresses(file).held == {"kept": "172.30.0.2"}
 
 
-def test_how_tasks_are_joined_is_kept_beside_what_the_first_release_wrote(tmp_path: Path):
+def test_join_settings_are_stored_beside_what_the_first_release_wrote(tmp_path: Path):
     file = tmp_path / "network.json"
     file.write_text('{"t1": "172.30.0.2"}\n{"t2": "172.30.0.3"}\n{"t1": null}')
     addresses, apart, alone = Addresses(file), Joining(link="eth1", is_apart=True), Joining(link="")

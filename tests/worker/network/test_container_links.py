@@ -9,7 +9,7 @@ OPEN, INTERNAL = NetworkSettings(), NetworkSettings(is_internal=True)
 
 
 @pytest.mark.parametrize(
-    ("wish", "networks", "link"),
+    ("network_request", "networks", "link"),
     [
         pytest.param(NetworkRequest("c"), [], "eth0", id="without a network it is the only one"),
         pytest.param(NetworkRequest("c"), [OPEN, INTERNAL], "eth2", id="behind those of the networks"),
@@ -21,8 +21,10 @@ OPEN, INTERNAL = NetworkSettings(), NetworkSettings(is_internal=True)
         pytest.param(NetworkRequest("c", built_in="none"), [], "", id="none"),
     ],
 )
-def test_the_link_to_the_gateway_is_the_last(wish: NetworkRequest, networks: list[NetworkSettings], link: str):
-    assert gateway_link(wish, networks) == link
+def test_the_link_to_the_gateway_is_the_last(
+    network_request: NetworkRequest, networks: list[NetworkSettings], link: str
+):
+    assert gateway_link(network_request, networks) == link
 
 
 def test_one_more_link_takes_the_first_free_name():

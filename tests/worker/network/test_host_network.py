@@ -145,7 +145,7 @@ def test_an_error_of_the_kernel_is_raised(machine: Machine, wired: dict[str, Pat
     namespaces.remove(tmp_path / "other")
 
 
-def test_addresses_are_kept_over_a_restart_and_a_damaged_file_of_them_is_none(machine: Machine, tmp_path: Path):
+def test_addresses_survive_a_restart_and_a_damaged_file_counts_as_empty(machine: Machine, tmp_path: Path):
     """A file that a power cut has torn: the machine's namespaces are gone with it, so nothing is lost."""
     file, directory = tmp_path / "network.json", tmp_path / "netns"
 
@@ -193,7 +193,7 @@ def test_a_machine_in_the_default_subnet_keeps_its_network(machine: Machine, tmp
     machine.run(lambda: asyncio.run(remove()))
 
 
-def test_a_subnet_that_is_none_is_named_with_its_remedy(tmp_path: Path):
+def test_an_invalid_subnet_is_reported_with_a_remedy(tmp_path: Path):
     with pytest.raises(InvalidArgument, match=r"subnet cannot be '10.40.0.1/24'"):
         NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path, subnet="10.40.0.1/24")
 
@@ -243,7 +243,7 @@ def test_a_udp_client_that_keeps_sending_reaches_the_task_that_has_the_port_now(
         network = NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path / "netns")
         await network.start({})
         sender = _udp_socket("0.0.0.0")
-        sender.sendto(b"nobody has the port yet", (GATEWAY, 5353))
+        sender.sendto(b"no task has the port yet", (GATEWAY, 5353))
         heard = []
         for task_id in ("t1", "t2"):
             attachment = await network.attach(task_id)
@@ -285,7 +285,7 @@ def test_a_task_reaches_the_port_that_it_publishes_itself(machine: Machine, tmp_
     machine.run(lambda: asyncio.run(story()))
 
 
-def test_what_listens_on_the_machines_loopback_is_not_for_containers(machine: Machine, tmp_path: Path):
+def test_containers_cannot_reach_listeners_on_the_hosts_loopback(machine: Machine, tmp_path: Path):
     """The machine reaches ports at 127.0.0.1, for which the kernel routes it; any container may write such packets."""
 
     async def story() -> list[bytes]:

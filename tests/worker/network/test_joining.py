@@ -75,7 +75,7 @@ def _met(node: Node, names: list[str]) -> set[tuple[str, str, int]]:
     return {met for met in found if met[0] != "over"}
 
 
-def test_containers_that_are_apart_meet_no_other_on_the_bridge_nor_by_way_of_the_gateway(node: Node):
+def test_isolated_containers_reach_no_other_on_the_bridge_or_through_the_gateway(node: Node):
     assert _met(node, list(TASKS)) == NEIGHBOURS
     for verb in ("add", "del"):
         for name, joining in TASKS.items():
@@ -86,13 +86,13 @@ def test_containers_that_are_apart_meet_no_other_on_the_bridge_nor_by_way_of_the
             assert _met(node, list(TASKS)) == NEIGHBOURS
 
 
-def test_a_container_that_knows_the_hardware_address_of_one_that_is_apart_does_not_reach_it(node: Node):
+def test_an_isolated_container_is_unreachable_even_by_its_hardware_address(node: Node):
     ip_batch(node.programs["plain"].namespace, "neighbour replace 172.30.0.4 lladdr 02:42:ac:1e:00:04 dev eth0")
     ip_batch(node.programs["apart"].namespace, "neighbour replace 172.30.0.2 lladdr 02:42:ac:1e:00:02 dev eth2")
     assert _met(node, ["plain", "apart"]) == set()
 
 
-def test_published_ports_work_from_and_to_containers_that_are_apart(machines: Machines, node: Node):
+def test_published_ports_work_from_and_to_isolated_containers(machines: Machines, node: Node):
     for name, port in PORTS.items():
         for caller in ("plain", "six", "apart"):
             assert ask(node.programs[caller].namespace, node.address, port)[0] == name
@@ -103,13 +103,13 @@ def test_published_ports_work_from_and_to_containers_that_are_apart(machines: Ma
             assert ask(node.programs["apart"].namespace, node.address6, port)[0] == name
 
 
-def test_containers_call_the_world_under_the_machines_addresses(node: Node):
+def test_outbound_connections_have_the_hosts_source_address(node: Node):
     inside = node.programs["apart"].namespace
     assert ask(inside, CLIENT, 80) == ("world", node.address)
     assert ask(inside, CLIENT6, 80) == ("world", node.address6)
 
 
-def test_a_container_that_may_not_call_out_begins_nothing(node: Node):
+def test_an_internal_container_opens_no_outbound_connection(node: Node):
     inside, machine = node.programs["internal"].namespace, Program("machine", node.path)
     try:
         for address, port in ((CLIENT, 80), (CLIENT6, 80), ("172.30.0.1", 80), (node.address, PORTS["plain"])):
@@ -147,7 +147,7 @@ def test_a_container_without_a_link_has_its_loopback_alone_until_it_is_given_one
     assert not attachment.namespace.exists()
 
 
-def test_the_next_owner_of_an_address_is_not_kept_apart(machines: Machines):
+def test_the_next_owner_of_an_address_is_not_isolated(machines: Machines):
     node = machines.nodes[1]
     node.run_task("first", (), TASKS["internal"])
     address = node.network.address_of("first")
@@ -212,7 +212,7 @@ def test_flushed_rules_are_restored_and_intact_ones_are_left_alone(machines: Mac
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_what_is_for_a_container_that_is_apart_reaches_no_other_that_claims_its_address(node: Node, version: int):
+def test_packets_for_an_isolated_container_reach_no_other_that_claims_its_address(node: Node, version: int):
     """Any container with NET_RAW can announce to the host that it has an address."""
     address = node.network.address_of("apart") if version == 4 else address6_of(node.network.address_of("apart"))
     other, own = node.programs["six"].namespace, node.network.address_of("six")
@@ -230,7 +230,7 @@ def test_what_is_for_a_container_that_is_apart_reaches_no_other_that_claims_its_
 
 
 @pytest.mark.parametrize("forged", ["172.30.0.4", "127.0.0.2"], ids=["one that is apart", "the loopback"])
-def test_the_machine_hears_no_container_under_the_address_of(node: Node, forged: str):
+def test_the_host_drops_container_packets_with_a_forged_source(node: Node, forged: str):
     inside, own = node.programs["plain"].namespace, node.network.address_of("plain")
     with socket_in(node.path, "", socket.SOCK_DGRAM, port=81) as ear, _checking_no_sources(node):
         with namespaces.within(inside, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)) as raw:
@@ -259,7 +259,7 @@ def _datagram(source: str, destination: str, port: int) -> bytes:
 
 
 @pytest.mark.parametrize("port", [("tcp . 1 : 172.30.0.9 . 1, tcp", 8103, 80), ("tcp", 70_000, 80), ("udp", 8103, -1)])
-def test_what_is_no_port_is_refused_before_it_gets_into_the_rules(machines: Machines, port: tuple[str, int, int]):
+def test_an_invalid_port_is_refused_before_it_gets_into_the_rules(machines: Machines, port: tuple[str, int, int]):
     node = machines.nodes[0]
     with pytest.raises(InvalidArgument, match="is no port"):
         node.do(node.network.publish("plain", [port]))

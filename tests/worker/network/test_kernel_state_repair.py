@@ -29,7 +29,7 @@ OWN_ID, OWN_NETWORK_ID = "c" * 64, "d" * 64
 OWN_VETH = f"psw{OWN_ID[:12]}"
 
 
-class Scene:
+class Topology:
     """Node 1 has a task that publishes 8081 and a standalone container that publishes 8083; node 2's task has 8082."""
 
     def __init__(self, cluster: NetworkCluster) -> None:
@@ -90,9 +90,9 @@ def _connects(client: Box, address: str, port: int) -> bool:
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Topology]:
     with closing(NetworkCluster(tmp_path_factory.mktemp("repair"), 2)) as cluster:
-        scene = Scene(cluster)
+        scene = Topology(cluster)
         with cluster.running():
             assert wait_until(lambda: not scene.failing_connections()), scene.failing_connections()
         yield scene
@@ -190,7 +190,7 @@ DAMAGE = [
 
 @pytest.mark.parametrize(("place", "command", "logged"), DAMAGE, ids=[f"{row[0]}: {row[1]}" for row in DAMAGE])
 def test_damage_is_repaired_and_logged_and_traffic_flows_again(
-    scene: Scene, caplog: pytest.LogCaptureFixture, place: str, command: str, logged: str
+    scene: Topology, caplog: pytest.LogCaptureFixture, place: str, command: str, logged: str
 ) -> None:
     scene.run(place, command)
     with scene.node.running():
@@ -200,11 +200,11 @@ def test_damage_is_repaired_and_logged_and_traffic_flows_again(
 
 
 def test_an_intact_node_logs_no_repair_and_reads_no_container(
-    scene: Scene, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    scene: Topology, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, reads = scene.node, []
     links, find_repairs = RtnetlinkSocket.links, container_ends.find_repairs
-    monkeypatch.setattr(RtnetlinkSocket, "links", lambda door: reads.append("links") or links(door))
+    monkeypatch.setattr(RtnetlinkSocket, "links", lambda sock: reads.append("links") or links(sock))
     monkeypatch.setattr(container_ends, "find_repairs", lambda *a, **k: reads.append("end") or find_repairs(*a, **k))
 
     def check_reads_nothing() -> bool:
@@ -234,7 +234,7 @@ def _process_in(namespace: Path, *, has_net_admin: bool) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("has_net_admin", [True, False])
-def test_only_a_container_with_net_admin_keeps_its_own_routes(scene: Scene, has_net_admin: bool) -> None:
+def test_only_a_container_with_net_admin_keeps_its_own_routes(scene: Topology, has_net_admin: bool) -> None:
     node = scene.node
     box = node.join(NetworkRequest("vpn"))
     with _process_in(box.path, has_net_admin=has_net_admin):
@@ -246,7 +246,7 @@ def test_only_a_container_with_net_admin_keeps_its_own_routes(scene: Scene, has_
     node.call(node.networks.leave("vpn"))
 
 
-def test_a_replaced_default_route_is_left_alone(scene: Scene) -> None:
+def test_a_replaced_default_route_is_left_alone(scene: Topology) -> None:
     node = scene.node
     box = node.join(NetworkRequest("routed"))
     box.ip("route", "replace", "default", "via", "172.30.0.99")
@@ -255,7 +255,7 @@ def test_a_replaced_default_route_is_left_alone(scene: Scene) -> None:
     node.call(node.networks.leave("routed"))
 
 
-def test_the_namespace_of_a_running_container_is_mounted_again(scene: Scene) -> None:
+def test_the_namespace_of_a_running_container_is_mounted_again(scene: Topology) -> None:
     path = scene.places["task"].path
     inode = path.stat().st_ino
     with _process_in(path, has_net_admin=False):
@@ -264,7 +264,7 @@ def test_the_namespace_of_a_running_container_is_mounted_again(scene: Scene) -> 
     assert path.stat().st_ino == inode
 
 
-def test_what_cannot_be_restored_is_a_condition_and_holds_no_other_repair_back(scene: Scene) -> None:
+def test_what_cannot_be_restored_is_a_condition_and_holds_no_other_repair_back(scene: Topology) -> None:
     networks = scene.node.networks
     scene.run("host", "ip link del pyswarm0; ip link add pyswarm0 type veth; nft delete table ip pyswarm")
     with scene.node.running():

@@ -21,14 +21,14 @@ SETTINGS = {
     "a": NetworkSettings("a", "10.0.0.0/20", "10.0.0.1"),
     "b": NetworkSettings("b", "10.0.16.0/20", "10.0.16.1"),
 }
-WISH = NetworkRequest("task", (NetworkAddress("a", "a", "10.0.0.2"), NetworkAddress("b", "b", "10.0.16.2")))
+REQUEST = NetworkRequest("task", (NetworkAddress("a", "a", "10.0.0.2"), NetworkAddress("b", "b", "10.0.16.2")))
 
 
 def test_a_link_that_was_deleted_while_no_worker_ran_comes_back(
     machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        ServerActivation, "make", lambda _: asyncio.sleep(0)
+        ServerActivation, "ensure_started", lambda _: asyncio.sleep(0)
     )  # there is no pyswarmd to start a name server
     paths = NodePaths(tmp_path / "node")
 
@@ -40,13 +40,15 @@ def test_a_link_that_was_deleted_while_no_worker_ran_comes_back(
             first.take(
                 NetworkUpdate(place=OwnPlace(1, 4789), networks=tuple(NetworkNews(*each) for each in SETTINGS.items()))
             )
-            inside = Path((await first.join(WISH)).namespace)
+            inside = Path((await first.join(REQUEST)).namespace)
             keeping.cancel()
         await first.close()
         machine.ip("link", "del", "eth1", namespace=inside)
         second = Networks(paths, DEFAULT_SETTINGS, DataPath())
         try:
-            await second.start({WISH: (), NetworkRequest("never-joined", (NetworkAddress("a", "a", "10.0.0.3"),)): ()})
+            await second.start(
+                {REQUEST: (), NetworkRequest("never-joined", (NetworkAddress("a", "a", "10.0.0.3"),)): ()}
+            )
             assert not second.problems()
             return machine.ip("route", namespace=inside)
         finally:

@@ -125,13 +125,13 @@ def _reloaded(machine: Machine) -> None:
     machine.nft(f"add table inet firewalld; delete table inet firewalld; {FIREWALLD}")
 
 
-@pytest.mark.parametrize("load_anew", [_flushed, _reloaded])
+@pytest.mark.parametrize("reload_firewall", [_flushed, _reloaded])
 def test_containers_reach_the_outside_again_after_another_firewall_was_reloaded(
     machine: Machine,
     outside: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    load_anew: Callable[[Machine], None],
+    reload_firewall: Callable[[Machine], None],
 ):
     """They were cut off until the worker was started again."""
     (tmp_path / "firewall-cmd").write_text(FIREWALL_CMD)
@@ -142,10 +142,10 @@ def test_containers_reach_the_outside_again_after_another_firewall_was_reloaded(
         async with _kept_network(tmp_path) as network:
             inside = (await network.attach("t1")).namespace
             for _ in range(2):
-                load_anew(machine)
+                reload_firewall(machine)
                 await eventually(lambda: _reaches(inside, "10.9.0.2", 90))
 
-    load_anew(machine)
+    reload_firewall(machine)
     with namespaces.create_and_run(outside, lambda: socket.create_server(("10.9.0.2", 90))):
         machine.run(lambda: asyncio.run(story()))
     assert BRIDGE not in machine.nft("list", "ruleset"), "no firewall is left with a rule of ours"

@@ -67,13 +67,13 @@ def test_the_same_ports_make_the_same_rules_in_any_order():
     assert rules("234") == rules("432")
 
 
-def test_names_fit_the_kernel_and_addresses_stay():
+def test_link_names_fit_the_kernels_limit_and_addresses_are_stable():
     assert len(host_link("a" * 25)) <= 15
     assert hardware_address_of("172.30.0.1") == "02:42:ac:1e:00:01"
 
 
 @pytest.mark.parametrize(
-    ("conversation", "astray"),
+    ("flow", "expected"),
     [
         pytest.param(ConntrackEntry("10.0.0.1", 53, "172.30.0.2", 5353), False, id="its task has the port"),
         pytest.param(ConntrackEntry("10.0.0.1", 53, "172.30.0.9", 5353), True, id="its task is gone"),
@@ -85,6 +85,6 @@ def test_names_fit_the_kernel_and_addresses_stay():
         pytest.param(ConntrackEntry("10.0.0.1", 53, "192.168.1.4", 53), False, id="another's rule has dealt it"),
     ],
 )
-def test_a_udp_flow_is_stale_when_no_task_with_the_port_receives_it(conversation, astray):
-    targets = [Target("172.30.0.2", 5353)] if conversation.port == 53 else []
-    assert is_stale(conversation, targets, [SUBNET], "10.0.0.1".__eq__) is astray
+def test_a_udp_flow_is_stale_when_no_task_with_the_port_receives_it(flow, expected):
+    targets = [Target("172.30.0.2", 5353)] if flow.port == 53 else []
+    assert is_stale(flow, targets, [SUBNET], "10.0.0.1".__eq__) is expected

@@ -22,39 +22,39 @@ SECOND, THIRD = Peer(number=2, address="10.9.0.2"), Peer(number=3, address="10.9
 
 
 @pytest.fixture
-def door(machine: Machine) -> Iterator[RtnetlinkSocket]:
+def netlink(machine: Machine) -> Iterator[RtnetlinkSocket]:
     with machine.run(RtnetlinkSocket) as made:
         yield made
 
 
-def entries(door: RtnetlinkSocket, tunnel: Tunnel) -> dict[str, str]:
+def entries(netlink: RtnetlinkSocket, tunnel: Tunnel) -> dict[str, str]:
     """Return where packets for each tunnel address are sent."""
-    remotes = {entry.hardware_address: entry.remote for entry in door.fdb_entries(tunnel.index)}
-    neighbours = door.neighbours(tunnel.index)
+    remotes = {entry.hardware_address: entry.remote for entry in netlink.fdb_entries(tunnel.index)}
+    neighbours = netlink.neighbours(tunnel.index)
     assert set(remotes) == {neighbour.hardware_address for neighbour in neighbours}
     return {neighbour.address: remotes[neighbour.hardware_address] for neighbour in neighbours}
 
 
-def test_a_node_with_another_address_is_one_entry_to_change(door: RtnetlinkSocket) -> None:
-    tunnel = Tunnel("tunnel", 7, door)
+def test_a_node_with_another_address_is_one_entry_to_change(netlink: RtnetlinkSocket) -> None:
+    tunnel = Tunnel("tunnel", 7, netlink)
     tunnel.converge(END, [SECOND, THIRD])
     tunnel.follow([Delta(SECOND, Peer(number=2, address="10.9.0.7")), Delta(THIRD, None)])
-    assert entries(door, tunnel) == {"240.0.0.2": "10.9.0.7"}
+    assert entries(netlink, tunnel) == {"240.0.0.2": "10.9.0.7"}
 
 
-def test_a_successor_keeps_the_device_and_does_what_differs(door: RtnetlinkSocket) -> None:
-    first, second = Tunnel("tunnel", 7, door), Tunnel("tunnel", 7, door)
+def test_a_restarted_worker_keeps_the_device_and_applies_only_differences(netlink: RtnetlinkSocket) -> None:
+    first, second = Tunnel("tunnel", 7, netlink), Tunnel("tunnel", 7, netlink)
     first.converge(END, [SECOND])
     second.converge(END._replace(mtu=1400, has_ipv6=True), [THIRD])
-    assert (second.index, door.existing_link("tunnel").mtu) == (first.index, 1400)
-    assert entries(door, second) == {"240.0.0.3": "10.9.0.3", "fe80::f000:3": "10.9.0.3"}
+    assert (second.index, netlink.existing_link("tunnel").mtu) == (first.index, 1400)
+    assert entries(netlink, second) == {"240.0.0.3": "10.9.0.3", "fe80::f000:3": "10.9.0.3"}
 
 
 @pytest.mark.parametrize("end", [END._replace(port=4790), END._replace(address="fd09::1"), END._replace(number=9)])
 def test_the_device_is_recreated_and_sends_from_the_data_address(
-    door: RtnetlinkSocket, machine: Machine, end: TunnelEnd
+    netlink: RtnetlinkSocket, machine: Machine, end: TunnelEnd
 ) -> None:
-    tunnel = Tunnel("tunnel", 7, door)
+    tunnel = Tunnel("tunnel", 7, netlink)
     tunnel.converge(END, [])
     tunnel.converge(end, [])
     shown = machine.ip("-d", "link", "show", "tunnel")
@@ -62,27 +62,27 @@ def test_the_device_is_recreated_and_sends_from_the_data_address(
     assert "nolearning" in shown
 
 
-def test_a_peer_with_an_address_of_the_other_family_is_left_out(door: RtnetlinkSocket) -> None:
-    tunnel = Tunnel("tunnel", 7, door)
+def test_a_peer_with_an_address_of_the_other_family_is_left_out(netlink: RtnetlinkSocket) -> None:
+    tunnel = Tunnel("tunnel", 7, netlink)
     tunnel.converge(END._replace(address="fd09::1"), [SECOND, Peer(number=3, address="fd09::3"), Peer(number=4)])
-    assert entries(door, tunnel) == {"240.0.0.3": "fd09::3"}
+    assert entries(netlink, tunnel) == {"240.0.0.3": "fd09::3"}
 
 
 def test_the_port_is_where_the_device_was_made_and_another_user_of_it_is_named(
-    door: RtnetlinkSocket, machine: Machine, tmp_path: Path
+    netlink: RtnetlinkSocket, machine: Machine, tmp_path: Path
 ) -> None:
-    home = tmp_path / "home"
+    namespace = tmp_path / "home"
     try:
         with (
-            namespaces.create_and_run(home, RtnetlinkSocket) as inner,
+            namespaces.create_and_run(namespace, RtnetlinkSocket) as inner,
             machine.run(lambda: socket.socket(type=socket.SOCK_DGRAM)) as other,
         ):
             other.bind(("0.0.0.0", END.port))
             with pytest.raises(FailedPrecondition, match="has the data path port, udp 4789"):
-                Tunnel("tunnel", 7, inner, made_at=(door, home)).converge(END, [])
+                Tunnel("tunnel", 7, inner, made_at=(netlink, namespace)).converge(END, [])
             assert inner.link("tunnel") is None
     finally:
-        namespaces.remove(home)
+        namespaces.remove(namespace)
 
 
 def test_a_kernel_without_vxlan_is_named_with_a_remedy(machine: Machine) -> None:
@@ -91,6 +91,6 @@ def test_a_kernel_without_vxlan_is_named_with_a_remedy(machine: Machine) -> None
             if any(b"vxlan" in body for _, _, body in requests):
                 raise OSError(errno.EOPNOTSUPP, "Unknown device type")
 
-    with machine.run(Without) as door, pytest.raises(FailedPrecondition, match="no VXLAN") as refused:
-        Tunnel("tunnel", 7, door).converge(END, [])
+    with machine.run(Without) as netlink, pytest.raises(FailedPrecondition, match="no VXLAN") as refused:
+        Tunnel("tunnel", 7, netlink).converge(END, [])
     assert "modprobe vxlan" in refused.value.remedy

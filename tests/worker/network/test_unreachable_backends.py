@@ -83,7 +83,7 @@ def test_the_dns_server_learns_of_a_hidden_backend_and_of_nothing_else() -> None
     assert (record.address, record.is_serving) == ("10.0.1.2", False)
 
 
-class Scene:
+class Topology:
     """Node 1 has a client. Nodes 2 and 3 each have a task of one service, which publishes port 8080."""
 
     def __init__(self, cluster: NetworkCluster) -> None:
@@ -133,12 +133,12 @@ class Scene:
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Topology]:
     directory: Path = tmp_path_factory.mktemp("unreachable")
     with pytest.MonkeyPatch.context() as patch, closing(NetworkCluster(directory, 3)) as cluster, cluster.running():
         for name in ("ROUND_SECONDS", "ATTEMPT_SECONDS"):
             patch.setattr(rounds, name, 0.1)
-        yield Scene(cluster)
+        yield Topology(cluster)
 
 
 @contextmanager
@@ -153,7 +153,9 @@ def _dropping(node: ClusterNode, match: str) -> Iterator[None]:
 
 @pytest.mark.kernel
 @pytest.mark.parametrize(("receiver", "sender"), [(2, 1), (1, 2)], ids=["towards the backend", "from the backend"])
-def test_a_loss_in_one_direction_takes_the_backend_out_until_it_ends(scene: Scene, receiver: int, sender: int) -> None:
+def test_a_loss_in_one_direction_takes_the_backend_out_until_it_ends(
+    scene: Topology, receiver: int, sender: int
+) -> None:
     assert wait_until(lambda: scene.all_paths_reach({2, 3}))
     flow = scene.udp_flow_to(2)
     with _dropping(scene.cluster.nodes[receiver - 1], f"ip saddr 10.9.0.{sender}"):
@@ -164,7 +166,7 @@ def test_a_loss_in_one_direction_takes_the_backend_out_until_it_ends(scene: Scen
 
 
 @pytest.mark.kernel
-def test_only_the_node_that_reaches_no_peer_has_a_condition_and_it_keeps_all_backends(scene: Scene) -> None:
+def test_only_the_node_that_reaches_no_peer_has_a_condition_and_it_keeps_all_backends(scene: Topology) -> None:
     broken, *others = scene.cluster.nodes
     with _dropping(broken, ""):
         assert wait_until(broken.networks.conditions)

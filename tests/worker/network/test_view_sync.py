@@ -17,7 +17,7 @@ from pyswarm.worker.network.view_sync import ViewSync
 from pyswarm.worker.network.views import Changes, NetworkUpdate, Views
 
 
-class Part:
+class RecordingComponent:
     """Records the calls that it receives, and fails while `failure` is set."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Part:
 
 
 @asynccontextmanager
-async def followed_by(directory: Path, *parts: Part) -> AsyncIterator[ViewSync]:
+async def followed_by(directory: Path, *parts: RecordingComponent) -> AsyncIterator[ViewSync]:
     made = ViewSync(ViewFile(directory / "networks.log"), parts)
     await made.start()
     async with asyncio.TaskGroup() as group:
@@ -51,7 +51,7 @@ def network(id: str) -> NetworkUpdate:
 
 
 async def test_a_worker_without_managers_resumes_from_the_stored_views(tmp_path: Path):
-    first, second = Part(), Part()
+    first, second = RecordingComponent(), RecordingComponent()
     async with followed_by(tmp_path, first) as node:
         node.take(network("a"))
         node.take(network("b"))
@@ -65,7 +65,7 @@ async def test_a_failing_component_reports_why_and_resyncs_until_that_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(view_sync, "RETRY_SECONDS", 0.001)
-    failing, other = Part(), Part()
+    failing, other = RecordingComponent(), RecordingComponent()
     async with followed_by(tmp_path, failing, other) as node:
         failing.failure = FailedPrecondition("no VXLAN", remedy="Load it.")
         node.take(network("a"))
@@ -76,8 +76,8 @@ async def test_a_failing_component_reports_why_and_resyncs_until_that_succeeds(
     assert failing.asked == ["all ", "all a"]
 
 
-async def test_a_part_with_a_fault_of_ours_does_not_end_the_worker(tmp_path: Path):
-    broken = Part()
+async def test_a_bug_in_a_component_does_not_end_the_worker(tmp_path: Path):
+    broken = RecordingComponent()
     broken.failure = KeyError("t1")
     async with followed_by(tmp_path, broken) as node:
         assert node.problems() == (
@@ -87,7 +87,7 @@ async def test_a_part_with_a_fault_of_ours_does_not_end_the_worker(tmp_path: Pat
 
 async def test_updates_that_pile_up_are_merged_and_none_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(view_sync, "PENDING_UPDATES_MAX", 2)
-    part = Part()
+    part = RecordingComponent()
     async with followed_by(tmp_path, part) as node:
         for id in "abcdefg":
             node.take(network(id))

@@ -37,7 +37,7 @@ def test_what_a_complete_set_does_not_name_is_gone():
     assert changes.peers == (Delta(W2, None),)
 
 
-def test_a_peer_stays_while_any_view_has_it_and_the_node_is_not_its_own():
+def test_a_peer_stays_while_any_view_has_it_and_the_node_is_not_its_own_peer():
     views = views_of(FIRST, NetworkUpdate(mesh=(MeshNews(True, peers=(W2,)),)), NetworkUpdate(gone_networks=("f",)))
     assert dict(views.peers) == {2: W2}
     assert apply_updates(views, [NetworkUpdate(is_mesh_gone=True)])[1].peers == (Delta(W2, None),)
@@ -49,7 +49,7 @@ def test_of_a_local_network_the_node_keeps_its_own_endpoints_alone():
     assert (list(views.networks["l"].endpoints.values()), dict(views.peers)) == ([HERE], {})
 
 
-def test_a_network_that_goes_comes_before_one_that_takes_its_subnet():
+def test_a_removed_network_is_ordered_before_one_that_takes_its_subnet():
     _, changes = apply_updates(
         views_of(FIRST), [NetworkUpdate(networks=(NetworkNews("a", FRONT),), gone_networks=("f",))]
     )

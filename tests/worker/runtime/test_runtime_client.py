@@ -16,7 +16,7 @@ from pyswarm.worker.runtime.port import OUTPUT_BYTES, Executed
 Script = list[pb.ExecOutput | Exception]
 
 
-class Scripted(runtime_pb2_grpc.RuntimeServicer):
+class ScriptedRuntime(runtime_pb2_grpc.RuntimeServicer):
     def __init__(self, script: Script) -> None:
         self.script = script
         self.started = pb.ExecConfig()
@@ -35,7 +35,7 @@ Execute = Callable[[Script], Any]
 @pytest.fixture
 async def execute(tmp_path: Path) -> Execute:
     async def run(script: Script) -> tuple[Executed, pb.ExecConfig]:
-        servicer, socket = Scripted(script), tmp_path / "runtime.sock"
+        servicer, socket = ScriptedRuntime(script), tmp_path / "runtime.sock"
         with serving(socket, lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(servicer, server)):
             client = RuntimeClient(socket)
             try:
@@ -46,7 +46,7 @@ async def execute(tmp_path: Path) -> Execute:
     return run
 
 
-async def test_what_a_program_wrote_and_how_it_ended(execute: Execute) -> None:
+async def test_exec_returns_the_output_and_the_exit_status(execute: Execute) -> None:
     script = [pb.ExecOutput(pid=7), pb.ExecOutput(stdout=b"a"), pb.ExecOutput(stderr=b"b"),
               pb.ExecOutput(end=pb.ExecEnd(exit_code=3))]  # fmt: skip
     executed, started = await execute(script)
@@ -60,14 +60,14 @@ async def test_only_the_beginning_of_much_output_is_kept(execute: Execute) -> No
     assert executed.output == bytes(3000) + b"x" * (OUTPUT_BYTES - 3000)
 
 
-async def test_one_that_was_killed_for_its_timeout_and_one_that_is_not_there(execute: Execute) -> None:
+async def test_exec_reports_a_timeout_and_a_missing_program(execute: Execute) -> None:
     executed, _ = await execute([pb.ExecOutput(end=pb.ExecEnd(exit_code=137, timed_out=True))])
     assert executed == Executed(137, timed_out=True)
     executed, _ = await execute([pb.ExecOutput(end=pb.ExecEnd(exit_code=127, error="not found"))])
     assert executed == Executed(127, b"not found")
 
 
-async def test_what_is_no_answer_is_an_error(execute: Execute) -> None:
+async def test_an_invalid_response_is_an_error(execute: Execute) -> None:
     with pytest.raises(FailedPrecondition):
         await execute([FailedPrecondition("it is paused", remedy="Unpause it.")])
     with pytest.raises(Unavailable):

@@ -98,7 +98,7 @@ def _in_version(id: str) -> ContainerSpec:
     return replace(IN_PLACE, secrets=(replace(key, secret_id=id),))
 
 
-async def test_a_file_is_replaced_whole_under_the_eyes_of_a_container(files: SecretFiles, tmp_path: Path):
+async def test_a_file_is_replaced_atomically_while_a_container_reads_it(files: SecretFiles, tmp_path: Path):
     files.take({"s1": b"old", "c1": b"S"})
     (directory,) = await files.write("t1", IN_PLACE, {})
     assert directory.target == "/run/secrets"
@@ -136,15 +136,15 @@ async def test_a_template_is_filled_in_for_each_task(files: SecretFiles):
         assert Path(mount.source).read_text() == {"1": "1 world=1 K", "2": "2 world=1 K two"}[slot]
 
 
-@pytest.mark.parametrize(("template", "error", "said"), [
+@pytest.mark.parametrize(("template", "error", "message"), [
     ("{{config \"none\"}}", NotFound, "the task has no file called 'none'"),
     ("{{range (secret \"key\")}}{{end}}", InvalidArgument, "cannot be filled in with what this task has"),
 ])  # fmt: skip
 async def test_a_template_error_does_not_reveal_secrets(
-    files: SecretFiles, template: str, error: type[Exception], said: str
+    files: SecretFiles, template: str, error: type[Exception], message: str
 ):
     files.take({"s1": b"hunter2", "c1": Template(template.encode())})
-    with pytest.raises(error, match=said) as caught:
+    with pytest.raises(error, match=message) as caught:
         await files.write("t1", SPEC, {})
     assert "hunter2" not in str(caught.value)
 

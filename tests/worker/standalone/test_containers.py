@@ -57,7 +57,7 @@ async def test_a_password_in_the_environment_leaves_the_node_with_its_container(
     own_node.until(lambda: not files_with_it(), "the password to be in no file")
 
 
-async def test_a_name_is_one_containers_until_it_is_renamed(own: StandaloneClient):
+async def test_a_name_is_taken_until_its_container_is_renamed(own: StandaloneClient):
     first, nameless = await own.create(a_spec(name="taken")), await own.create(a_spec())
     assert "_" in (await own.get(nameless)).spec.name
     with pytest.raises(AlreadyExists, match=f'"/taken" is already in use by container "{first}"'):
@@ -72,8 +72,8 @@ async def test_a_container_that_cannot_be_created_leaves_nothing(own: Standalone
     before = await own.ids()
     with pytest.raises(NotFound, match=r"^No such image: absent:latest"):
         await own.create(a_spec(container={"image": "absent"}, name="again"))
-    with pytest.raises(InvalidArgument, match=r"^No such container: nobody"):
-        await own.create(a_spec(volumes_from=("nobody",), name="again"))
+    with pytest.raises(InvalidArgument, match=r"^No such container: unknown"):
+        await own.create(a_spec(volumes_from=("unknown",), name="again"))
     assert await own.ids() == before
     await own.create(a_spec(name="again"))
 
@@ -147,7 +147,7 @@ async def test_link_variables_are_recomputed_at_each_start(own: StandaloneClient
 
 
 @pytest.mark.parametrize("how", ["stop", "kill", "kill TERM", "stop past the worker"])
-async def test_a_policy_outlives_other_signals_and_ends_with(own: StandaloneClient, how: str):
+async def test_a_restart_policy_survives_other_signals_and_ends_with_a_stop_or_kill(own: StandaloneClient, how: str):
     id = await own.run(a_spec(restart="always"))
     await own.kill(id, "USR1")
     await own.until_runs(id, 2)
@@ -179,7 +179,7 @@ async def test_a_restart_keeps_a_container_with_auto_remove_and_emits_an_event(o
     ]
 
 
-async def test_one_that_is_removed_past_the_worker_is_forgotten(own: StandaloneClient):
+async def test_a_container_removed_directly_in_the_runtime_is_forgotten(own: StandaloneClient):
     id = await own.run(a_spec(restart="always", name="doomed"))
     end = await own.waiting(id, "removed")
     await own.runtime.RemoveContainer(runtime_pb2.RemoveContainerRequest(id=id, force=True))
@@ -187,7 +187,7 @@ async def test_one_that_is_removed_past_the_worker_is_forgotten(own: StandaloneC
     await own.create(a_spec(name="doomed"))
 
 
-async def test_many_callers_at_once_leave_worker_runtime_and_network_agreed(own: StandaloneClient):
+async def test_concurrent_callers_leave_worker_runtime_and_network_consistent(own: StandaloneClient):
     id = await own.create(a_spec("sleep 1000", restart="always", container={"stop_grace_period_seconds": 0}))
     restart = pb.StopOwnContainerRequest(container=id)
     calls = [

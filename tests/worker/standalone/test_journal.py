@@ -47,7 +47,7 @@ def test_an_unreadable_file_is_left_alone_unless_it_is_empty(tmp_path: Path, con
     assert (Journal(tmp_path).load(), (tmp_path / "ab12.log").exists()) == ([], stays)
 
 
-def test_an_id_comes_before_a_name_and_a_name_before_a_beginning(tmp_path: Path):
+def test_an_id_wins_over_a_name_and_a_name_over_a_prefix(tmp_path: Path):
     for id, name in (("ab12", "web"), ("ab34", "ab12"), ("cd56", "ab3")):
         Journal(tmp_path).write(ContainerRecord(id, "", a_spec(name=name)))
     table = Table(Journal(tmp_path))

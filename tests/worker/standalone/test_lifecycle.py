@@ -24,7 +24,9 @@ def ended(exit_code: int = 0, *, after: float = 1.0, was_stopped: bool = False) 
         ("on-failure", False, True, False, False),
     ],
 )
-def test_a_policy_starts_it_again(policy, after_success, after_failure, after_boot, after_stop_and_boot):
+def test_the_restart_policy_decides_whether_a_container_starts_again(
+    policy, after_success, after_failure, after_boot, after_stop_and_boot
+):
     spec = a_spec(restart=policy)
     for state, is_due in (
         (lifecycle.after_exit(UP, spec, ended(0), now=0), after_success),
@@ -69,7 +71,7 @@ def test_a_clock_that_is_set_back_makes_no_pause_longer(now: float, step: Step):
     )
 
 
-def test_a_start_that_is_due_is_called_off_by_a_stop_and_with_the_policy():
+def test_a_pending_restart_is_cancelled_by_a_stop_or_by_removing_the_policy():
     waiting = lifecycle.after_exit(UP, a_spec(restart="always"), ended(), now=0)
     assert lifecycle.stopped(waiting).phase is lifecycle.after_update(waiting, a_spec()).phase is Phase.RESTING
     assert lifecycle.after_update(LifecycleState(was_started=True), a_spec(restart="always")).phase is Phase.RESTING

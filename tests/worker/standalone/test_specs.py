@@ -39,12 +39,12 @@ def test_a_generated_name_is_valid_and_free(id: bytes):
         (a_spec(container={"env": ("=x",)}), "has no name"),
     ],
 )
-def test_what_cannot_be_had_is_refused_by_name(spec: OwnSpec, words: str):
+def test_an_unsupported_option_is_refused_by_name(spec: OwnSpec, words: str):
     with pytest.raises(InvalidArgument, match=words):
         validate(spec)
 
 
-def test_what_docker_lets_a_container_have_and_no_task_is_taken():
+def test_options_that_docker_allows_for_containers_but_not_for_tasks_are_accepted():
     off = HealthConfig(test=("NONE",), retries=3)
     spec = a_spec(container={"env": ("F={{.Json}}", "UNSET"), "stop_grace_period_seconds": -1, "healthcheck": off})
     validate(spec)
@@ -64,7 +64,9 @@ def test_no_label_makes_it_a_tasks_container():
         (a_spec(container={"hostname": "mine"}), "", "mine"),
     ],
 )
-def test_its_hostname_is_that_of_whose_network_it_has(spec: OwnSpec, of_owner: str, hostname: str):
+def test_a_container_that_shares_a_network_namespace_has_its_owners_hostname(
+    spec: OwnSpec, of_owner: str, hostname: str
+):
     assert hostname_of("0123456789abcdef", spec, of_node="node", of_owner=of_owner) == hostname
 
 

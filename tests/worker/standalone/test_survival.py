@@ -113,7 +113,7 @@ async def test_after_a_boot_containers_run_according_to_their_policy(node: Stand
         assert page(node) == "page"
 
 
-async def test_a_cluster_comes_and_goes_unnoticed(node: StandaloneNode):
+async def test_joining_and_leaving_a_cluster_does_not_affect_containers(node: StandaloneNode):
     image = f"{REGISTRY}/busybox:1"
     node.load(busybox_image(), image)
     async with own_containers(node) as own:
@@ -176,9 +176,7 @@ async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: Standalo
         assert page(node) == "page"
 
 
-def test_what_brings_something_onto_a_machine_starts_its_daemons_and_a_list_does_not(
-    node: StandaloneNode, tmp_path: Path
-):
+def test_commands_that_create_something_start_the_daemons_and_a_list_does_not(node: StandaloneNode, tmp_path: Path):
     """All that a script starts ends with it."""
     root = node.lab.directory  # short enough for sockets
     config = (node.host.state / "etc/pyswarm/config.toml").read_text()

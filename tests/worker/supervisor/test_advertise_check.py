@@ -10,7 +10,7 @@ from pyswarm.worker.supervisor import advertise_check
 from pyswarm.worker.supervisor.advertise_check import check_reachable
 
 
-async def test_an_address_of_this_machine_is_not_looked_into(monkeypatch: pytest.MonkeyPatch):
+async def test_a_local_address_is_not_probed(monkeypatch: pytest.MonkeyPatch):
     async def heard_at(address: str, port: int) -> bytes:
         raise AssertionError("it was asked")
 
@@ -19,7 +19,7 @@ async def test_an_address_of_this_machine_is_not_looked_into(monkeypatch: pytest
         await check_reachable(address)
 
 
-async def test_a_translated_address_is_one_at_which_this_machine_hears_itself(monkeypatch: pytest.MonkeyPatch):
+async def test_a_nat_address_is_accepted_if_it_leads_back_to_this_machine(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(advertise_check, "_is_local", lambda address: False)
     await check_reachable("127.0.0.1", port=free_port())
 

@@ -90,11 +90,11 @@ async def test_waiting_for_a_crash_looping_daemon_fails_early_with_its_error(
     node = NodeDaemons(NodePaths(tmp_path))
     (tmp_path / "run/pyswarm").mkdir(parents=True)
 
-    async def say(text: str) -> None: ...
+    async def report(text: str) -> None: ...
 
     node.manager.start()
     with pytest.raises(Unavailable, match=r"(?s)exits right after starting; its log ends with:.*no_such_daemon"):
-        await node.until_member(say)
+        await node.until_member(report)
     await node.manager.stop()
 
 

@@ -25,7 +25,12 @@ MIB = 1 << 20
 
 
 def verdicts(
-    behaviour: Behaviour, seconds: int, *, probe: Probe = Probe.STARTING, has_started: bool = True, patience: float = 1
+    behaviour: Behaviour,
+    seconds: int,
+    *,
+    probe: Probe = Probe.STARTING,
+    has_started: bool = True,
+    limit_factor: float = 1,
 ) -> list[Verdict]:
     """Return the verdict for each second from 0 on. By default the process sleeps and its heartbeat stands still."""
     samples = [
@@ -36,7 +41,7 @@ def verdicts(
     results = [evaluate(evidence)]
     for sample in samples[1:]:
         evidence = accumulate(evidence, sample, probe)
-        results.append(evaluate(evidence, patience=patience))
+        results.append(evaluate(evidence, limit_factor=limit_factor))
     return results
 
 
@@ -117,8 +122,8 @@ def test_progress_does_not_excuse_a_missing_heartbeat_forever():
 
 
 def test_the_limit_factor_extends_the_cpu_limit_but_not_the_one_for_a_stopped_daemon():
-    assert first_hang(computing(1), patience=4) == (60, Hang.SPINNING)
-    assert first_hang(lambda _: {"state": RunState.STOPPED}, patience=4) == (10, Hang.STOPPED)
+    assert first_hang(computing(1), limit_factor=4) == (60, Hang.SPINNING)
+    assert first_hang(lambda _: {"state": RunState.STOPPED}, limit_factor=4) == (10, Hang.STOPPED)
 
 
 @pytest.mark.parametrize("jump_seconds", [3600, -3600])

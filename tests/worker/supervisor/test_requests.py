@@ -9,7 +9,7 @@ from pyswarm.worker.supervisor import requests
 
 
 @pytest.mark.parametrize(
-    ("said", "refusal"),
+    ("raw", "refusal"),
     [
         ({}, "no operation None"),
         ({"op": "explode"}, "no operation 'explode'"),
@@ -22,9 +22,9 @@ from pyswarm.worker.supervisor import requests
         ({"op": "managers", "managers": ["m1"]}, "no list of node_id and addr"),
     ],
 )
-def test_a_request_that_cannot_be_meant_is_refused(said: dict[str, Any], refusal: str):
+def test_an_invalid_request_is_refused(raw: dict[str, Any], refusal: str):
     with pytest.raises(InvalidArgument, match=refusal):
-        requests.read(said)
+        requests.read(raw)
 
 
 def test_unknown_fields_from_a_newer_cli_are_ignored():

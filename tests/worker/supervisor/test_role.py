@@ -68,7 +68,7 @@ async def test_a_manager_that_missed_its_demotion_is_replaced_by_one_that_joins_
     first, before = await node.begun.get()
     await node.role(SetRole("manager", 1))
     assert node.daemons.manager.process is not None
-    assert node.daemons.manager.process.pid == first, "told the same, it changes nothing"
+    assert node.daemons.manager.process.pid == first, "the same request changes nothing"
     await node.role(SetRole("manager", 2))
     second, after = await node.begun.get()
     assert second != first

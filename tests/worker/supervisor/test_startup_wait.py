@@ -38,10 +38,10 @@ def test_a_process_that_computes_is_busy() -> None:
 
 
 async def test_a_daemon_that_has_written_nothing_still_gives_a_reason(tmp_path: Path) -> None:
-    async def say(_: str) -> None: ...
+    async def report(_: str) -> None: ...
 
     with pytest.raises(Unavailable, match="pyswarm-manager has logged nothing"):
-        await NodeDaemons(NodePaths(tmp_path)).until_member(say)
+        await NodeDaemons(NodePaths(tmp_path)).until_member(report)
 
 
 async def test_progress_is_repeated_with_the_current_problem() -> None:
@@ -55,7 +55,7 @@ async def test_progress_is_repeated_with_the_current_problem() -> None:
     assert heard[1].endswith("s): no route")
 
 
-async def test_systemd_hears_of_pyswarmd_and_of_none_of_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_pyswarmd_notifies_systemd_and_none_of_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
     name = f"pyswarm-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as ear:
         ear.bind(f"\0{name}")

@@ -20,12 +20,12 @@ GetProblems = Callable[[], tuple[NetworkTrouble, ...]]
 
 class NetworkReporter:
     def __init__(
-        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], troubles: GetProblems | None
+        self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], problems: GetProblems | None
     ) -> None:
         """`in_force` returns once all updates that the agent has received are applied."""
         self._stream = stream
         self._in_force = in_force
-        self._problems = troubles
+        self._problems = problems
         self._pending_receipt = 0
         """The sequence number of the latest assignments that still need a receipt."""
 
@@ -36,8 +36,8 @@ class NetworkReporter:
                 group.create_task(self._send_receipts(), name="receipts")
             self._pending_receipt = receipt
         if has_place and self._problems is not None:
-            troubles, self._problems = self._problems, None
-            group.create_task(self._report_problems(troubles), name="network-problems")
+            get_problems, self._problems = self._problems, None
+            group.create_task(self._report_problems(get_problems), name="network-problems")
 
     async def _send_receipts(self) -> None:
         while sequence := self._pending_receipt:

@@ -96,7 +96,7 @@ class Sessions:
         on_message: OnMessage,
         contact: Contact,
         may_try: Callable[[], Awaitable[None]] = _at_once,
-        troubles: GetProblems | None = None,
+        problems: GetProblems | None = None,
         layers_port: int = 0,
         conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
         instance: Instance | None = None,
@@ -111,7 +111,7 @@ class Sessions:
         """Its id, and how many heartbeats and reports were sent in it."""
         self._conditions = conditions
         self._sent_conditions: tuple[NodeCondition, ...] = ()
-        self._network_problems = troubles
+        self._network_problems = problems
         self._pool = pool
         self._agent = agent
         self._reporter = reporter
@@ -266,7 +266,7 @@ class Sessions:
 
     async def _run_session(self, stream: SessionStream) -> None:
         network_reporter = NetworkReporter(
-            stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._network_problems
+            stream, in_force=lambda: self._agent.networks_in_force(), problems=self._network_problems
         )
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(stream), name="heartbeats")

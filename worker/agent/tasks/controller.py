@@ -39,13 +39,13 @@ answered, before it gets the stop signal.
 
 
 class TaskController:
-    def __init__(self, accepted: Accepted, at: TaskContext, holdings: Sequence[TaskResource]) -> None:
+    def __init__(self, accepted: Accepted, at: TaskContext, resources: Sequence[TaskResource]) -> None:
         """`resources` lists every kind of resource that a task may hold on this node, in order."""
         self._context = at
         self._record = TaskRecord(accepted, at)
         self._wait = WaitReporter(at.waiting, lambda: self.status, self._record.note_wait)
         self._container = TaskContainer(at.runtime, accepted.task.id, self._wait.begin)
-        self._resources = TaskResources(accepted.task.id, holdings, may_hold=self._record.state >= TaskState.PREPARING)
+        self._resources = TaskResources(accepted.task.id, resources, may_hold=self._record.state >= TaskState.PREPARING)
         self._woken = asyncio.Event()
         self._woken.set()
         self._health = HealthWatch(at, self._record, self._container, self._woken.set)

@@ -57,11 +57,11 @@ RELEASE_SECONDS = 2.0
 class StandaloneNetworks:
     """One per worker process. With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
 
-    def __init__(self, paths: NodePaths, settings: NodeSettings, *, tell: EmitEvent, is_in_cluster: bool) -> None:
+    def __init__(self, paths: NodePaths, settings: NodeSettings, *, emit: EmitEvent, is_in_cluster: bool) -> None:
         self.catalogue = Catalogue(paths.local_networks, settings.subnet)
         self.provider = NetworkProvider(paths, settings, is_in_cluster=is_in_cluster)
         self.cluster: ClusterNetworks | None = None
-        self._emit = tell
+        self._emit = emit
         self._ports = PortAllocator()
         self._links: dict[str, tuple[Sandbox, OwnSpec, tuple[OwnLink, ...]]] = {}
         """Cache of the links of joined containers, with their inputs: every container list needs them all."""

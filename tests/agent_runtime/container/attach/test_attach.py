@@ -28,7 +28,7 @@ on_one_loop = pytest.mark.asyncio(loop_scope="module")
 @kernel
 @on_one_loop
 @pytest.mark.parametrize("driver", ["json-file", "none"])
-async def test_streams_are_apart_and_the_exit_code_comes_last(box: RuntimeHost, driver: str) -> None:
+async def test_streams_are_separate_and_the_exit_code_comes_last(box: RuntimeHost, driver: str) -> None:
     await box.start("talks", "sh", "-c", ECHO, open_stdin=True, log_driver=types.LogDriver(name=driver))
     async with attached(box, "talks") as one:
         one.write_stdin(b"hello\n")
@@ -55,7 +55,7 @@ async def test_a_client_that_attaches_from_the_start_gets_the_first_output(box: 
 
 @kernel
 @on_one_loop
-async def test_several_are_attached_at_once_and_one_that_leaves_takes_nothing_with_it(box: RuntimeHost) -> None:
+async def test_several_clients_attach_and_a_detach_does_not_affect_the_others(box: RuntimeHost) -> None:
     await box.start("talks", "sh", "-c", ECHO, open_stdin=True)
     async with attached(box, "talks") as one:
         async with attached(box, "talks") as other, attached(box, "talks", stdin=False) as listener:
@@ -124,13 +124,13 @@ async def test_the_last_terminal_output_of_a_program_that_exits_at_once_is_logge
 
 @kernel
 @on_one_loop
-async def test_without_an_open_stdin_there_is_an_end_to_read(box: RuntimeHost) -> None:
+async def test_without_an_open_stdin_the_program_reads_eof(box: RuntimeHost) -> None:
     assert await box.run("reads", "cat") == (0, [])
 
 
 @kernel
 @on_one_loop
-async def test_a_signal_is_handed_on(box: RuntimeHost) -> None:
+async def test_a_signal_is_forwarded(box: RuntimeHost) -> None:
     await box.start("waits", "sh", "-c", "trap 'exit 7' TERM; echo up; while :; do sleep 1000 & wait; done")
     await box.follow_until("waits", "up")  # before its trap is set it would not feel it
     async with attached(box, "waits", stdin=False) as one:
@@ -140,7 +140,7 @@ async def test_a_signal_is_handed_on(box: RuntimeHost) -> None:
 
 @kernel
 @on_one_loop
-async def test_only_what_runs_can_be_attached_to(box: RuntimeHost) -> None:
+async def test_only_a_running_container_can_be_attached_to(box: RuntimeHost) -> None:
     await box.create("created", "true")
     with pytest.raises(FailedPrecondition, match="cannot attach to a stopped container"):
         async with attached(box, "created"):

@@ -42,7 +42,7 @@ async def test_streams_and_exit_status_pass_through(shared_host: RuntimeHost) ->
     assert (done.returncode, done.stdout, done.stderr) == (5, b"out end\n", b"err end\n")
 
 
-async def test_the_detach_keys_let_go_of_a_terminal(shared_host: RuntimeHost) -> None:
+async def test_the_detach_keys_detach_from_a_terminal(shared_host: RuntimeHost) -> None:
     await shared_host.start("box", "sh", tty=True, open_stdin=True)
     master, slave = pty.openpty()
     termios.tcsetwinsize(slave, (33, 99))
@@ -61,7 +61,7 @@ async def test_the_detach_keys_let_go_of_a_terminal(shared_host: RuntimeHost) ->
     assert (await shared_host.get("box")).pid, "the shell goes on"
 
 
-async def test_signals_are_the_containers_unless_they_shall_not_be(shared_host: RuntimeHost) -> None:
+async def test_signals_are_forwarded_unless_sig_proxy_is_off(shared_host: RuntimeHost) -> None:
     script = "trap 'exit 7' TERM; echo ready; while :; do echo tick; sleep 0.1; done"
     for proxy, status in (("true", 7), ("false", 128 + signal.SIGTERM)):
         await shared_host.start(f"box-{proxy}", "sh", "-c", script)
@@ -77,7 +77,7 @@ async def test_signals_are_the_containers_unless_they_shall_not_be(shared_host: 
             client.stdout.close()
 
 
-async def test_what_cannot_be_is_refused(shared_host: RuntimeHost) -> None:
+async def test_an_invalid_attach_is_refused(shared_host: RuntimeHost) -> None:
     await shared_host.start("shell", "sh", tty=True, open_stdin=True)
     for words, message in (
         (("shell",), b"because stdin is not a terminal"),

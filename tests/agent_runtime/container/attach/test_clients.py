@@ -73,7 +73,7 @@ async def test_a_container_waits_for_a_client_that_does_not_read_until_it_discon
 
 @kernel
 @on_one_loop
-async def test_input_ends_with_who_is_attached_only_if_that_was_asked_for(shared_host: RuntimeHost) -> None:
+async def test_a_detach_closes_stdin_only_on_request(shared_host: RuntimeHost) -> None:
     for name in ("once", "ever"):
         await shared_host.create_standalone(name, "cat", open_stdin=True, stdin_once=name == "once")
         await shared_host.start_in(name)

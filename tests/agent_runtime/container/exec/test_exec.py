@@ -118,14 +118,14 @@ async def test_the_execs_environment_and_directory_override_the_containers(host:
     assert result.stdout == b"yes too\n/tmp\n"
 
 
-async def test_input_is_handed_on_until_it_ends(host: RuntimeHost) -> None:
+async def test_input_is_forwarded_until_eof(host: RuntimeHost) -> None:
     data = bytes(range(256)) * 4096
     chunks = [pb.ExecInput(data=data[at : at + 65536]) for at in range(0, len(data), 65536)]
     result = await execute(host, "cat", stdin=True, then=[*chunks, pb.ExecInput(close=True)])
     assert (result.code, result.stdout == data) == (0, True)
 
 
-async def test_without_input_it_reads_an_end_at_once(host: RuntimeHost) -> None:
+async def test_without_input_it_reads_eof_at_once(host: RuntimeHost) -> None:
     assert (await execute(host, "cat")).code == 0
 
 
@@ -134,7 +134,7 @@ async def test_large_output_arrives_whole(host: RuntimeHost) -> None:
     assert result.stdout == bytes(20_000_000)
 
 
-async def test_a_terminal_is_one_with_a_size_that_follows(host: RuntimeHost) -> None:
+async def test_an_exec_gets_a_resizable_terminal(host: RuntimeHost) -> None:
     result = await execute(
         host, *sh("test -t 0 && test -t 1 && test -t 2 && stty size; echo $TERM"), tty=True,
         size=pb.TerminalSize(rows=33, columns=101),
@@ -173,7 +173,7 @@ async def test_a_command_must_be_given(host: RuntimeHost) -> None:
         await execute(host)
 
 
-async def test_it_goes_on_when_its_caller_goes_away(host: RuntimeHost) -> None:
+async def test_it_continues_when_its_caller_disconnects(host: RuntimeHost) -> None:
     call = host.stub.ExecContainer(iter(inputs(*sh("while :; do echo much; done"))))
     assert (await call.read()).pid > 0
     assert (await call.read()).stdout.startswith(b"much")
@@ -192,7 +192,7 @@ async def test_it_outlives_the_daemon_and_is_not_taken_for_one_started_later(hos
     assert host.spawner_pid() == spawner
 
 
-async def test_after_its_timeout_it_is_killed_whether_or_not_anybody_listens(host: RuntimeHost) -> None:
+async def test_it_is_killed_after_its_timeout_with_or_without_a_client(host: RuntimeHost) -> None:
     call = host.stub.ExecContainer(iter(inputs(*sh("echo up; exec sleep 1000"), timeout_seconds=0.3)))
     seen = [output async for output in call]
     assert seen[-1].end == pb.ExecEnd(exit_code=137, timed_out=True)
@@ -211,14 +211,14 @@ async def test_only_standard_streams_are_open(host: RuntimeHost) -> None:
 
 
 @pytest.mark.parametrize("number", range(3, 24))
-async def test_no_descriptor_of_ours_is_a_way_out(host: RuntimeHost, number: int) -> None:
+async def test_no_runtime_descriptor_allows_an_escape(host: RuntimeHost, number: int) -> None:
     # CVE-2024-21626
     for step in ("", "/..", "/../../.."):
         assert (await execute(host, "pwd", dir=f"/proc/self/fd/{number}{step}")).code != 0
         assert (await execute(host, f"/proc/self/fd/{number}{step}/bin/sh", "-c", "true")).code in (126, 127)
 
 
-async def test_a_container_cannot_look_into_a_process_that_joins_it(host: RuntimeHost) -> None:
+async def test_a_container_cannot_inspect_a_process_that_joins_it(host: RuntimeHost) -> None:
     # CVE-2019-5736: whatever is seen through /proc/PID/exe is the container's own program, or nothing.
     inside = Path(f"/proc/{(await host.get('box')).pid}/root")
     spy = (

@@ -29,7 +29,7 @@ async def test_input_output_and_exit_status_pass_through(host: RuntimeHost) -> N
     assert (await host.command("exec", "box", "missing"))[0] == 127
 
 
-async def test_on_a_terminal_it_is_a_shell_and_the_detach_keys_let_go_of_it(host: RuntimeHost) -> None:
+async def test_an_interactive_shell_works_and_the_detach_keys_detach(host: RuntimeHost) -> None:
     master, slave = pty.openpty()
     before = termios.tcgetattr(slave)
     words = (*host.pyswarm, "container", "exec", "-it", "box", "sh")

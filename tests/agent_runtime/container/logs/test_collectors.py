@@ -60,9 +60,15 @@ async def test_gelf_over_tcp_ends_each_message_with_a_zero_byte() -> None:
         )
         sink.close()
         first, second, rest = (await received()).split(b"\0")
-    told = json.loads(first)
-    assert told.pop("host")
-    assert told == {"version": "1.1", "short_message": "one", "timestamp": 1700000000.123, "level": 6, "_tag": "t"}
+    gelf_message = json.loads(first)
+    assert gelf_message.pop("host")
+    assert gelf_message == {
+        "version": "1.1",
+        "short_message": "one",
+        "timestamp": 1700000000.123,
+        "level": 6,
+        "_tag": "t",
+    }
     assert (json.loads(second)["short_message"], json.loads(second)["level"], rest) == ("tw\ufffd", 3, b"")
 
 
@@ -97,7 +103,7 @@ async def test_lines_wait_for_a_fluentd_that_is_not_there_yet(monkeypatch: pytes
     assert 0 < data.find(b"early") < data.find(b"late")
 
 
-async def test_a_fluentd_that_must_be_there_is_named_when_it_is_not() -> None:
+async def test_an_unreachable_required_fluentd_is_named_in_the_error() -> None:
     settings = log_settings(LogDriver("fluentd", {"fluentd-address": "127.0.0.1:1"}))
     async with asyncio.TaskGroup() as tasks:
         relay = Relay("c", FluentdSink(settings, "t", {}), settings, tasks)
@@ -106,7 +112,7 @@ async def test_a_fluentd_that_must_be_there_is_named_when_it_is_not() -> None:
 
 
 @pytest.mark.kernel
-async def test_a_containers_lines_reach_graylog_with_what_it_is(host: RuntimeHost) -> None:
+async def test_a_containers_lines_reach_graylog_with_its_metadata(host: RuntimeHost) -> None:
     async with datagrams_at(("127.0.0.1", 0)) as receiver:
         port = receiver.socket.getsockname()[1]
         options = {"gelf-address": f"udp://127.0.0.1:{port}", "labels": "tier"}

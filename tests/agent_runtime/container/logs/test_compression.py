@@ -23,7 +23,7 @@ def packed(path: Path, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 7])
-def test_any_stretch_is_read_as_from_the_file_itself(tmp_path: Path, size: int) -> None:
+def test_any_range_reads_the_same_as_the_uncompressed_file(tmp_path: Path, size: int) -> None:
     data = random.Random(size).randbytes(size)
     packed(tmp_path / "000001.stdout", data)
     assert gzip.decompress((tmp_path / "000001.stdout.gz").read_bytes()) == data if size else True
@@ -90,7 +90,7 @@ async def test_the_log_drivers_option_controls_compression(
     assert (tmp_path / f"000001.stdout{kind}").exists()
 
 
-async def test_what_a_killed_daemon_has_left_is_compressed_with_the_next_full_file(tmp_path: Path) -> None:
+async def test_files_left_by_a_killed_daemon_are_compressed_at_the_next_rotation(tmp_path: Path) -> None:
     ContainerLog(tmp_path, largest_file_bytes=100, most_files=9).append(b"x" * 250, "stderr", 1.0)
     (tmp_path / "000001.stderr.gz.new").write_bytes(b"half")
     async with asyncio.TaskGroup() as packing:

@@ -69,7 +69,7 @@ def test_a_field_of_the_journal_has_a_name_that_it_allows() -> None:
 LONG = b"x" * 100_000
 
 
-async def test_a_long_line_is_one_in_a_syslog_that_can_hold_it(tmp_path: Path) -> None:
+async def test_a_long_line_is_not_split_if_syslog_can_hold_it(tmp_path: Path) -> None:
     async with datagrams_at(tmp_path / "log") as syslog:
         sink = SyslogSink(log_settings(LogDriver("syslog", {"syslog-address": f"unixgram://{tmp_path}/log"})), "tag")
         await sink.open()
@@ -90,7 +90,7 @@ async def test_a_line_too_long_for_a_datagram_reaches_syslog_in_chunks() -> None
 
 
 @pytest.mark.parametrize("length", [100_000, 1_000_000], ids=["in a datagram", "in a file"])
-async def test_a_long_line_is_one_in_the_journal(tmp_path: Path, length: int) -> None:
+async def test_a_long_line_is_not_split_in_the_journal(tmp_path: Path, length: int) -> None:
     async with datagrams_at(tmp_path / "journal") as journal:
         sink = JournalSink({"TAG": "t"}, str(tmp_path / "journal"))
         await sink.open()
@@ -153,7 +153,7 @@ async def test_a_blocking_relay_takes_no_more_than_it_can_hold_and_loses_nothing
         os.close(end)
 
 
-async def test_a_relay_that_does_not_wait_drops_what_does_not_fit() -> None:
+async def test_a_non_blocking_relay_drops_what_does_not_fit() -> None:
     sink, pipe = HeldSink(), os.pipe()
     async with asyncio.TaskGroup() as tasks:
         relay = Relay("c", sink, LogSettings(is_blocking=False, buffer_bytes=1000), tasks)
@@ -170,7 +170,7 @@ async def test_a_relay_that_does_not_wait_drops_what_does_not_fit() -> None:
         os.close(end)
 
 
-async def test_lines_after_the_other_side_is_back_arrive_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_delivery_resumes_when_the_sink_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_relay, "REOPEN_SECONDS", 0.0)
     sink, pipe = HeldSink(), os.pipe()
     sink.failures = 1
@@ -188,7 +188,7 @@ async def test_lines_after_the_other_side_is_back_arrive_again(monkeypatch: pyte
         os.close(end)
 
 
-async def test_a_relay_whose_other_side_stands_still_ends_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_relay_with_a_stalled_sink_still_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_relay, "FLUSH_SECONDS", 0.05)
     sink, pipe = HeldSink(), os.pipe()
     async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as tasks:
@@ -224,7 +224,7 @@ async def test_a_syslog_on_tcp_gets_lines() -> None:
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM], ids=["datagrams", "stream"])
-async def test_a_syslog_at_a_path_is_spoken_to_as_it_listens(tmp_path: Path, kind: socket.SocketKind) -> None:
+async def test_a_unix_syslog_is_reached_with_its_socket_type(tmp_path: Path, kind: socket.SocketKind) -> None:
     path = tmp_path / "log"
     with socket.socket(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK) as own:
         own.bind(str(path))

@@ -103,7 +103,7 @@ def pipe() -> Iterator[tuple[int, int]]:
         os.close(end)
 
 
-async def test_what_is_in_a_pipe_is_taken_as_it_is(tmp_path: Path, pipe: tuple[int, int]) -> None:
+async def test_pipe_contents_are_logged_unchanged(tmp_path: Path, pipe: tuple[int, int]) -> None:
     read, write = pipe
     log = opened(tmp_path)
     for stream, text in (("stdout", b"one\ntw"), ("stderr", b"oh\n"), ("stdout", b"o\n\xff\0\n")):
@@ -119,7 +119,7 @@ async def test_what_is_in_a_pipe_is_taken_as_it_is(tmp_path: Path, pipe: tuple[i
     ]
 
 
-async def test_what_a_killed_daemon_moved_without_an_entry_is_still_there(tmp_path: Path) -> None:
+async def test_output_that_a_killed_daemon_did_not_index_is_still_readable(tmp_path: Path) -> None:
     log = opened(tmp_path)
     log.append(b"one\n", "stdout", 1.0)
     log.append(b"oh\n", "stderr", 2.0)
@@ -230,7 +230,7 @@ async def test_a_long_index_is_scanned_in_parts_without_blocking_the_loop(
     assert turns >= 40 // 3
 
 
-async def test_a_long_line_is_one(tmp_path: Path) -> None:
+async def test_a_long_line_is_not_split(tmp_path: Path) -> None:
     log = opened(tmp_path)
     long = b"x" * 100_000
     for at in range(0, len(long), 7000):
@@ -282,7 +282,7 @@ async def test_a_line_that_lost_its_beginning_to_rotation_is_dropped(tmp_path: P
     assert await read_all(log) == [b"whole"]
 
 
-async def test_old_files_go_and_what_is_left_is_the_newest(tmp_path: Path) -> None:
+async def test_rotation_deletes_old_files_and_keeps_the_newest(tmp_path: Path) -> None:
     log = opened(tmp_path, largest_file_bytes=1000, most_files=3)
     for number in range(1000):
         log.append(f"line {number}\n".encode(), "stdout", 0.0)
@@ -304,7 +304,7 @@ async def test_a_follower_misses_nothing_through_rotations_and_ends_with_the_con
     assert await following == [str(number).encode() for number in range(200)]
 
 
-async def test_a_new_daemon_goes_on_in_the_same_file(tmp_path: Path) -> None:
+async def test_a_new_daemon_appends_to_the_same_file(tmp_path: Path) -> None:
     for text in (b"one\n", b"two\n"):
         log = opened(tmp_path)
         log.append(text, "stdout", 0.0)

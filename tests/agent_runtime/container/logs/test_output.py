@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.container.logs.terminal_pump import TerminalPump
 from pyswarm.common.clock import SYSTEM_CLOCK
 
 
-class WrittenOn:
+class RefillingSink:
     """Takes output, and has more come each time: another container was given the other end."""
 
     def __init__(self, write: Callable[[], object]) -> None:
@@ -45,18 +45,18 @@ def pipe(tmp_path: Path) -> Iterator[int]:
     os.close(descriptor)
 
 
-async def test_a_pipe_that_somebody_else_writes_to_is_read_to_its_present_end(tmp_path: Path, pipe: int) -> None:
-    target = WrittenOn(lambda: os.write(pipe, b"another's"))
+async def test_a_pipe_with_another_writer_is_read_to_its_current_end(tmp_path: Path, pipe: int) -> None:
+    target = RefillingSink(lambda: os.write(pipe, b"another's"))
     pump = PipePump(tmp_path, target, SYSTEM_CLOCK)
     os.write(pipe, b"last words")
     pump.finish()
     assert target.heard == b"last words"
 
 
-async def test_a_terminal_that_somebody_else_writes_to_is_not_read_for_ever() -> None:
+async def test_a_terminal_with_another_writer_is_not_read_forever() -> None:
     master, slave = os.openpty()
     os.set_blocking(master, False)
-    target = WrittenOn(lambda: os.write(slave, b"x" * 1000))
+    target = RefillingSink(lambda: os.write(slave, b"x" * 1000))
     pump = TerminalPump(master, target, SYSTEM_CLOCK)
     os.write(slave, b"last words")
     pump.finish()

@@ -75,7 +75,7 @@ async def test_a_tasks_volumes_are_taken_over_and_its_secrets_are_not(host: Runt
     assert (taken.mount.target, taken.directory) == ("/a", task.mounts[0].directory)
 
 
-async def test_what_cannot_be_created_leaves_no_volume(host: RuntimeHost) -> None:
+async def test_a_failed_create_leaves_no_volume(host: RuntimeHost) -> None:
     with pytest.raises(NotFound, match="nobody"):
         await host.create_standalone("c", "true", mounts=[volume("/a")], volumes_from=["nobody"])
     with pytest.raises(InvalidArgument, match="invalid mode: z"):

@@ -41,7 +41,7 @@ async def boot(host: RuntimeHost, disk: Path) -> None:
 
 
 @pytest.mark.skipif(not Path("/dev/loop-control").exists(), reason="the kernel lacks loop devices")
-async def test_what_it_has_synced_is_there_after_a_power_cut(layer: Path, tmp_path: Path) -> None:
+async def test_synced_data_survives_a_power_cut(layer: Path, tmp_path: Path) -> None:
     before, after = tmp_path / "before", tmp_path / "after"
     await asyncio.to_thread(run, "mkfs.ext4", "-q", before, "32M")
     async with runtime_host(layer, prefix=HOST_OF_ITS_OWN) as host:

@@ -79,7 +79,7 @@ async def test_a_stop_is_remembered_until_the_next_start(shared_host: RuntimeHos
     assert (again.was_stopped, again.exit_code, again.limits.pids) == (False, 0, 7)
 
 
-async def test_only_what_is_to_last_has_an_overlay_that_waits_for_the_disk(shared_host: RuntimeHost) -> None:
+async def test_only_persistent_containers_have_an_overlay_that_syncs(shared_host: RuntimeHost) -> None:
     for name, is_volatile in (("lasts", False), ("passes", True)):
         await shared_host.create_standalone(
             name, "grep", "-q", " / overlay .*volatile", "/proc/mounts", volatile=is_volatile
@@ -109,7 +109,7 @@ async def test_the_events_of_a_run_with_a_volume_come_in_dockers_order(shared_ho
         await host.stub.TellEvent(pb.ContainerEvent(kind="planet", action="rise"))
 
 
-async def test_a_task_runs_once_in_the_network_and_under_the_name_that_it_has(shared_host: RuntimeHost) -> None:
+async def test_a_task_runs_once_and_keeps_its_network_and_name(shared_host: RuntimeHost) -> None:
     await shared_host.create("task", "true")
     with pytest.raises(FailedPrecondition, match="network that it was created with"):
         await shared_host.start_in("task")

@@ -66,7 +66,7 @@ async def fill_socket(client: SpawnerClient) -> asyncio.Future[list[BaseExceptio
     return asyncio.gather(*dropping, return_exceptions=True)
 
 
-async def test_all_who_wait_for_a_slow_spawner_go_on_with_it(spawner: FakeSpawner) -> None:
+async def test_all_senders_waiting_for_a_slow_spawner_resume(spawner: FakeSpawner) -> None:
     sending = await fill_socket(spawner.client)
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await asyncio.to_thread(spawner.receive, MORE_THAN_A_SOCKET_HOLDS)
@@ -80,7 +80,7 @@ async def test_all_waiting_senders_fail_when_the_spawner_disconnects(spawner: Fa
         assert {type(error) for error in await sending} == {type(None), Unavailable}
 
 
-async def test_a_start_that_fails_after_its_daemon_died_is_an_end_to_the_next_daemon(spawner: FakeSpawner) -> None:
+async def test_a_start_that_fails_after_its_daemon_died_is_an_exit_for_the_next_daemon(spawner: FakeSpawner) -> None:
     spawner.send(event="failed", id="adopted", index=70, errno=2)
     spawner.send(event="failed", id="given up long ago", index=70, errno=2)
     spawner.send(event="exit", id="last", status=0)
@@ -89,7 +89,7 @@ async def test_a_start_that_fails_after_its_daemon_died_is_an_end_to_the_next_da
 
 
 @pytest.mark.kernel
-async def test_a_spawner_goes_on_when_a_full_disk_does_not_take_its_complaints(tmp_path: Path) -> None:
+async def test_a_spawner_continues_when_it_cannot_log_to_a_full_disk(tmp_path: Path) -> None:
     (tmp_path / "log").symlink_to("/dev/full")
     client = SpawnerClient(tmp_path, tmp_path / "log", native=False, on_exit=lambda *_: None, on_lost=lambda: None)
     await client.connect()

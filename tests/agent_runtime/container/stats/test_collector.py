@@ -43,7 +43,7 @@ async def test_what_was_used_is_counted(host: RuntimeHost) -> None:
     assert later.read_at >= used.read_at
 
 
-async def test_what_goes_over_its_network_is_counted(host: RuntimeHost) -> None:
+async def test_network_traffic_is_counted(host: RuntimeHost) -> None:
     # Both ends of a wire: the question for its neighbour's address goes out at one and comes in at the other.
     wire = "ip link add one type veth peer name two; ip address add 10.9.9.1/24 dev one"
     wire += "; ip link set one up; ip link set two up"
@@ -63,7 +63,7 @@ async def test_what_goes_over_its_network_is_counted(host: RuntimeHost) -> None:
         await holder.wait()
 
 
-async def test_what_is_written_to_disk_is_counted(host: RuntimeHost) -> None:
+async def test_disk_writes_are_counted(host: RuntimeHost) -> None:
     await host.start("box", "sh", "-c", "dd if=/dev/zero of=/file bs=1M count=8 conv=fsync; echo up; sleep 1000")
     await host.follow_until("box", "up")
     (used,) = await stats(host, "box")
@@ -83,7 +83,7 @@ async def test_waiting_for_a_processor_shows_as_pressure(host: RuntimeHost) -> N
     assert used.cpu_pressure.some_total_us > 0
 
 
-async def test_one_that_does_not_run_has_used_nothing(host: RuntimeHost) -> None:
+async def test_a_container_that_is_not_running_has_no_usage(host: RuntimeHost) -> None:
     await host.start("box", "true")
     await host.wait("box")
     assert await stats(host) == []

@@ -42,7 +42,7 @@ class Node:
         return {name: stats.memory_bytes for name, stats in found.items()}
 
 
-async def test_all_that_ran_are_read_again(tmp_path: Path) -> None:
+async def test_all_active_containers_are_reread(tmp_path: Path) -> None:
     node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     assert set((await node.memory()).values()) == {1000}
     for record in node.records:
@@ -59,7 +59,7 @@ async def test_idle_containers_are_reread_in_rotation(tmp_path: Path) -> None:
     assert known == [IDLE_REFRESH_COUNT, 2 * IDLE_REFRESH_COUNT, 3 * IDLE_REFRESH_COUNT]
 
 
-async def test_with_few_containers_nothing_is_old(tmp_path: Path) -> None:
+async def test_with_few_containers_nothing_is_stale(tmp_path: Path) -> None:
     node = Node(tmp_path, 3)
     await node.memory()
     node.write("c1", cpu=1, memory=500)
@@ -77,7 +77,7 @@ async def test_new_limits_show_at_once_and_another_container_of_that_name_has_co
     assert (await node.memory())[last.id] == 7
 
 
-async def test_one_that_has_gone_is_forgotten(tmp_path: Path) -> None:
+async def test_a_removed_container_is_forgotten(tmp_path: Path) -> None:
     node = Node(tmp_path, 3 * IDLE_REFRESH_COUNT)
     await node.memory()
     await node.counts.read([], [])

@@ -68,11 +68,13 @@ async def test_a_saved_image_is_loaded_with_its_names(store: ImageStore, tmp_pat
         pytest.param("lab.example/two:1", ["lab.example/two:1"], id="of another registry"),
     ],
 )
-async def test_what_is_saved_with_which_names(store: ImageStore, wanted: str, names: list[str] | None) -> None:
+async def test_the_reference_decides_which_names_are_saved(
+    store: ImageStore, wanted: str, names: list[str] | None
+) -> None:
     assert listed_images(await saved(store, wanted)) == [(config_of(TWO if "two" in wanted else ONE), names)]
 
 
-async def test_what_a_service_has_pulled_is_saved_by_the_name_that_is_listed(tmp_path: Path) -> None:
+async def test_an_image_pulled_for_a_service_is_saved_by_its_listed_name(tmp_path: Path) -> None:
     store = ImageStore(tmp_path / "images")
     await store.load(given(oci_layout((f"one:1@sha256:{'a' * 64}", ONE))))
     assert listed_images(await saved(store, "one:1")) == [(config_of(ONE), ["one:1"])]

@@ -133,7 +133,7 @@ async def test_an_image_that_cannot_be_fetched_again_stays(node: Node) -> None:
         assert closed.seen[401, f"/v2/web/manifests/{private.digest}"] == 1, "it is not asked at every look"
 
 
-async def test_copies_for_tasks_leave_unasked_the_longest_unused_first_and_no_more_than_needed(node: Node) -> None:
+async def test_task_copies_are_evicted_lru_first_without_a_registry_check_and_only_as_needed(node: Node) -> None:
     older, own = an_image("older"), an_image("own")
     await node.load("example.org/own:1", own)
     for image in (own, WEB, older):
@@ -150,7 +150,7 @@ async def test_copies_for_tasks_leave_unasked_the_longest_unused_first_and_no_mo
 
 
 @pytest.mark.parametrize("lost", ["origins.json", "kept.json"])
-async def test_after_an_upgrade_or_without_word_of_managers_the_registry_is_asked(node: Node, lost: str) -> None:
+async def test_the_registry_is_checked_after_an_upgrade_or_without_data_from_managers(node: Node, lost: str) -> None:
     await node.pull(WEB, for_a_task=True)
     write_kept_images(node.kept, {"sha256:other": "task"})
     (node.folder / lost).unlink()

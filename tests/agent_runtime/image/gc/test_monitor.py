@@ -20,7 +20,7 @@ ANY_DISK = 1
 
 
 @dataclass
-class Later:
+class OffsetClock:
     hours: float
 
     def now(self) -> float:
@@ -32,7 +32,7 @@ class Later:
 async def test_an_image_is_collected_an_hour_after_its_last_use_by_any_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    paths, clock = NodePaths(tmp_path), Later(24)
+    paths, clock = NodePaths(tmp_path), OffsetClock(24)
     store, inventory = ImageStore(paths.runtime), Inventory(clock)
     async with faulty_registry(WEB) as registry:
         await store.pull(registry.reference, lambda _: None)

@@ -36,12 +36,12 @@ def damages() -> st.SearchStrategy[list[Damage]]:
     return st.lists(st.tuples(anywhere | in_a_field, st.binary(max_size=12) | digits), max_size=6)
 
 
-def damaged(archive: bytes, changes: list[Damage], cut: int | None, *, mend: bool) -> bytes:
+def damaged(archive: bytes, changes: list[Damage], cut: int | None, *, repair: bool) -> bytes:
     """Return the archive with bytes overwritten; `repair` recomputes the checksums of its headers."""
     data = bytearray(archive)
     for place, what in changes:
         data[place : place + len(what)] = what
-    if mend:
+    if repair:
         for at in range(0, len(data) - BLOCK + 1, BLOCK):
             if bytes(data[at + 257 : at + 262]) == b"ustar":
                 data[at + 148 : at + 156] = b" " * 8
@@ -54,17 +54,17 @@ def damaged(archive: bytes, changes: list[Damage], cut: int | None, *, mend: boo
     archive=st.sampled_from(SEEDS),
     changes=damages(),
     cut=st.none() | st.integers(0, 4 * BLOCK),
-    mend=st.booleans(),
+    repair=st.booleans(),
 )
 def test_a_damaged_archive_is_extracted_or_refused(
-    tmp_path_factory: pytest.TempPathFactory, archive: bytes, changes: list[Damage], cut: int | None, mend: bool
+    tmp_path_factory: pytest.TempPathFactory, archive: bytes, changes: list[Damage], cut: int | None, repair: bool
 ) -> None:
     around = tmp_path_factory.mktemp("around")
     (around / "outside").write_text("untouched")
     (around / "layer").mkdir()
     descriptor = os.open(around / "layer", os.O_RDONLY | os.O_DIRECTORY)
     try:
-        extract(io.BytesIO(damaged(archive, changes, cut, mend=mend)), descriptor)
+        extract(io.BytesIO(damaged(archive, changes, cut, repair=repair)), descriptor)
     except BadLayer:
         pass
     finally:
@@ -76,7 +76,9 @@ def test_a_damaged_archive_is_extracted_or_refused(
 
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.binary(max_size=4 * BLOCK))
-def test_what_is_no_archive_is_refused_or_empty(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
+def test_arbitrary_bytes_are_refused_or_extract_to_nothing(
+    tmp_path_factory: pytest.TempPathFactory, data: bytes
+) -> None:
     folder = tmp_path_factory.mktemp("layer")
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -90,6 +92,6 @@ def test_what_is_no_archive_is_refused_or_empty(tmp_path_factory: pytest.TempPat
 
 def test_the_damage_does_reach_the_archives_headers() -> None:
     whole = SEEDS[0]
-    assert damaged(whole, [(100, b"0000000")], None, mend=True) != whole
-    with tarfile.open(fileobj=io.BytesIO(damaged(whole, [(0, b"e")], None, mend=True))) as tar:
+    assert damaged(whole, [(100, b"0000000")], None, repair=True) != whole
+    with tarfile.open(fileobj=io.BytesIO(damaged(whole, [(0, b"e")], None, repair=True))) as tar:
         assert tar.getnames()[0] == "e"

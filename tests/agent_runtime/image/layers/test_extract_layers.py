@@ -47,8 +47,8 @@ def test_files_keep_owner_mode_time_and_capabilities(layer: Path) -> None:
     unpack(
         layer,
         folder("./", mode=0o711, owner=(5, 6)),
-        folder("d", mode=0o1777, moment=1_000_000_000),
-        entry("d/tool", b"run", mode=0o4755, owner=(1000, 2000), headers=header, moment=1_234_567_890),
+        folder("d", mode=0o1777, mtime=1_000_000_000),
+        entry("d/tool", b"run", mode=0o4755, owner=(1000, 2000), headers=header, mtime=1_234_567_890),
         symlink("d/link", "/outside"),
         entry("d/pipe", kind=tarfile.FIFOTYPE, mode=0o600),
     )
@@ -218,7 +218,7 @@ MEMBERS = st.one_of(
 
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(members=st.lists(MEMBERS, max_size=8))
-def test_whatever_a_layer_brings_the_rest_of_the_machine_stays(
+def test_no_layer_changes_files_outside_its_directory(
     tmp_path_factory: pytest.TempPathFactory, members: list[Member]
 ) -> None:
     around = tmp_path_factory.mktemp("around")

@@ -54,7 +54,7 @@ SPARSE = ("--sparse", "--blocking-factor=200")
     ("form", "options"),
     [("gnu", ()), ("oldgnu", ()), ("pax", ()), ("ustar", ()), ("gnu", SPARSE), ("oldgnu", SPARSE), ("pax", SPARSE)],
 )
-def test_what_gnu_tar_writes(tree: Path, tmp_path: Path, form: str, options: tuple[str, ...]) -> None:
+def test_gnu_tar_archives_round_trip(tree: Path, tmp_path: Path, form: str, options: tuple[str, ...]) -> None:
     command = ["tar", "-C", str(tree), f"--format={form}", *options, "-c", "."]
     made = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False).stdout
     assert len(made) > 3_000_000
@@ -62,7 +62,7 @@ def test_what_gnu_tar_writes(tree: Path, tmp_path: Path, form: str, options: tup
 
 
 @pytest.mark.parametrize("form", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
-def test_what_python_writes(tree: Path, tmp_path: Path, form: int) -> None:
+def test_python_tarfile_archives_round_trip(tree: Path, tmp_path: Path, form: int) -> None:
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w", format=form) as tar:
         tar.add(tree, "./")
@@ -105,7 +105,7 @@ MEMBERS = st.one_of(
 
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(members=st.lists(MEMBERS, max_size=8))
-def test_any_archive_is_refused_or_comes_back(tmp_path_factory: pytest.TempPathFactory, members: list[object]) -> None:
+def test_any_archive_is_refused_or_round_trips(tmp_path_factory: pytest.TempPathFactory, members: list[object]) -> None:
     tar = layer_tar(*members)  # type: ignore[arg-type]
     try:
         assert given_back(tmp_path_factory.mktemp("layer"), tar) == tar

@@ -108,7 +108,7 @@ async def test_an_index_without_this_platform_lists_the_available_ones(
         await store.pull(f"{registry.host}/foreign:1", ignore)
 
 
-async def test_a_pull_by_digest_of_what_is_here_needs_no_registry(store: ImageStore) -> None:
+async def test_a_pull_by_digest_of_a_local_image_needs_no_registry(store: ImageStore) -> None:
     made = make_image(LOWER)
     with docker_registry() as short_lived:
         push(short_lived.url, "pinned", "1", made)
@@ -165,7 +165,7 @@ async def test_progress_ends_with_all_bytes_of_every_layer(registry: LocalRegist
 
 
 @pytest.mark.parametrize("missing", ["absent:1", "present:2"])
-async def test_what_the_registry_does_not_have_is_named(
+async def test_the_error_names_what_the_registry_lacks(
     registry: LocalRegistry, store: ImageStore, missing: str
 ) -> None:
     push(registry.url, "present", "1", make_image(LOWER))
@@ -234,9 +234,7 @@ async def test_a_tag_is_resolved_without_a_pull(registry: LocalRegistry, store: 
         await store.resolve_digest(f"{registry.host}/moving:2")
 
 
-async def test_an_image_that_is_here_by_its_tag_is_here_by_its_digest(
-    registry: LocalRegistry, store: ImageStore
-) -> None:
+async def test_an_image_pulled_by_tag_is_also_found_by_digest(registry: LocalRegistry, store: ImageStore) -> None:
     """Services name images by digest, and must start while the registry is away."""
     made = make_image(LOWER)
     push(registry.url, "known", "1", made)

@@ -190,22 +190,22 @@ async def test_a_registry_that_wants_a_login_is_given_the_nodes(
 
 
 @pytest.mark.parametrize("token", ["", "abc"])
-async def test_a_login_is_checked_as_it_will_be_shown(registry: FaultyRegistry, store: ImageStore, token: str) -> None:
+async def test_a_login_is_checked_the_way_it_will_be_used(
+    registry: FaultyRegistry, store: ImageStore, token: str
+) -> None:
     registry.token, registry.login = token, "bWU6c2VjcmV0"
     await store.check_login(registry.host, registry.login)
     with pytest.raises(PermissionDenied, match="name and password"):
         await store.check_login(registry.host, "d3Jvbmc6b25l")
 
 
-async def test_a_token_that_cannot_be_had_at_first_is_asked_for_again(
-    registry: FaultyRegistry, store: ImageStore
-) -> None:
+async def test_a_failed_token_request_is_retried(registry: FaultyRegistry, store: ImageStore) -> None:
     registry.token, registry.token_failures = "abc", 2
 
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_a_pull_ends_when_no_token_can_be_had(registry: FaultyRegistry, store: ImageStore) -> None:
+async def test_a_pull_fails_when_no_token_is_available(registry: FaultyRegistry, store: ImageStore) -> None:
     registry.token, registry.token_failures = "abc", 1000
 
     with pytest.raises(Unavailable, match="503 for a token"):
@@ -230,7 +230,7 @@ async def test_a_registry_that_wants_a_login_is_refused(registry: FaultyRegistry
 
 
 @pytest.mark.parametrize("step", ["Pulling from", "Downloading", "Extracting", "Pull complete"])
-async def test_a_cancelled_pull_leaves_the_one_that_waits_for_it_alone(
+async def test_a_cancelled_pull_does_not_affect_a_pull_that_waits_for_it(
     registry: FaultyRegistry, store: ImageStore, step: str
 ) -> None:
     def cancel(seen: pb.PullProgress) -> None:
@@ -246,7 +246,7 @@ async def test_a_cancelled_pull_leaves_the_one_that_waits_for_it_alone(
     assert len(await store.images()) == 1
 
 
-async def test_a_cancelled_pull_ends_once_nothing_is_unpacked_for_it_any_more_and_leaves_nothing(
+async def test_a_cancelled_pull_waits_for_its_unpacking_and_leaves_nothing(
     registry: FaultyRegistry, store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its leftovers on a full disk used to survive the cleanup, or appear just after it."""
@@ -329,7 +329,7 @@ async def test_slow_layer_unpacking_does_not_exhaust_the_thread_pool(
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(LAYERS_AT_ONCE))
     may_go_on, all_extract, extracting = threading.Event(), asyncio.Event(), 0
     monkeypatch.setattr(StagedLayer, "extract", lambda *_: may_go_on.wait(TIMEOUT_SECONDS))
-    monkeypatch.setattr(StagedLayer, "settle", lambda *_: None)
+    monkeypatch.setattr(StagedLayer, "commit", lambda *_: None)
 
     def note(step: pb.PullProgress) -> None:
         nonlocal extracting

@@ -132,7 +132,7 @@ async def test_a_pulled_image_is_recompressed_when_its_registry_is_gone(
     assert await pulled(tmp_path / "other", name) == (result.digest, [["common"], ["made"], ["common"]])
 
 
-async def test_a_repository_that_has_no_blobs_to_give_is_passed_over(
+async def test_a_repository_without_blobs_to_mount_is_skipped(
     registry: LocalRegistry, store: ImageStore, tmp_path: Path
 ) -> None:
     names = [f"{registry.host}/{name}:1" for name in ("never-pushed", "pushed")]
@@ -177,7 +177,7 @@ async def test_a_push_needs_the_right_login(store: ImageStore, tmp_path: Path) -
         await store.push(f"{strict.host}/web:1", ignore)
 
 
-async def test_what_cannot_be_pushed_is_an_error_and_leaves_no_tag(registry: LocalRegistry, store: ImageStore) -> None:
+async def test_a_failed_push_is_an_error_and_leaves_no_tag(registry: LocalRegistry, store: ImageStore) -> None:
     name = f"{registry.host}/damaged:1"
     with pytest.raises(NotFound, match="no such image"):
         await store.push(name, ignore)

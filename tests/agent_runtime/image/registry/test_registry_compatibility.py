@@ -54,7 +54,7 @@ async def registry() -> AsyncIterator[FaultyRegistry]:
         pytest.param((BEARER.replace(",scope=", ", x=")), id="without a scope"),
     ],
 )
-async def test_a_token_is_had_whatever_the_challenge_looks_like(
+async def test_a_token_is_obtained_for_any_form_of_challenge(
     registry: FaultyRegistry, tmp_path: Path, challenges: tuple[str, ...]
 ) -> None:
     registry.token, registry.challenges = "abc", challenges if isinstance(challenges, tuple) else (challenges,)
@@ -71,7 +71,7 @@ async def test_a_token_is_had_whatever_the_challenge_looks_like(
         ('=,"" Basic realm="not closed', [Challenge("basic", {"realm": ""}), Challenge("not"), Challenge("closed")]),
     ],
 )
-def test_challenges_are_read_as_they_are_written(header: str, found: list[Challenge]) -> None:
+def test_challenges_are_parsed(header: str, found: list[Challenge]) -> None:
     assert read_challenges([header]) == found
 
 
@@ -126,20 +126,20 @@ def logged_in(folder: Path, host: str, **members: Any) -> ImageStore:
     return ImageStore(folder / "store", logins=folder / "registries.json")
 
 
-async def test_an_identity_token_is_shown_in_the_place_of_a_password(registry: FaultyRegistry, tmp_path: Path) -> None:
+async def test_an_identity_token_is_sent_instead_of_a_password(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.token, registry.identity_token = "abc", "who I am"
     store = logged_in(tmp_path, registry.host, auth="PHRva2VuPjo=", identitytoken="who I am")
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
 
 
-async def test_a_registry_token_is_shown_to_the_registry(registry: FaultyRegistry, tmp_path: Path) -> None:
+async def test_a_registry_token_is_sent_to_the_registry(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.token, registry.gives_tokens = "abc", False
     assert (
         await logged_in(tmp_path, registry.host, registrytoken="abc").pull(registry.reference, ignore)
     ).id == MADE.id
 
 
-async def test_a_login_may_stand_under_the_registrys_whole_address(registry: FaultyRegistry, tmp_path: Path) -> None:
+async def test_a_login_may_be_stored_under_the_registrys_full_url(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.login = "bWU6c2VjcmV0"
     store = logged_in(tmp_path, f"https://{registry.host}/v1/", username="me", password="secret")
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
@@ -213,7 +213,7 @@ GO_RULES = "10.0.0.0/8, .inside.lab,corp.example,host:5000,[fd00::1]:443,*.star.
         ("http://docker.io/v2/", False),
     ],
 )
-def test_who_is_reached_through_a_proxy(url: str, is_proxied: bool) -> None:
+def test_which_urls_go_through_a_proxy(url: str, is_proxied: bool) -> None:
     environment = {"HTTPS_PROXY": "proxy:3128", "no_proxy": GO_RULES}
     assert proxy_for(url, environment) == ("http://proxy:3128" if is_proxied else None)
     assert proxy_for(url, {**environment, "NO_PROXY": "*"}) is None

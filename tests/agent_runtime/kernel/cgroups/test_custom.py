@@ -19,7 +19,7 @@ from pyswarm.proto.model.confinement import DeviceLimits, Tuning
 FILES = {"cpu.weight": "100", "cpu.max": "5000 100000", "cpuset.cpus": "1", "memory.low": "9", "io.max": "8:0 wiops=7"}
 
 
-def test_a_tuning_goes_into_the_files_of_version_2(tmp_path: Path):
+def test_resource_tuning_is_written_to_the_v2_files(tmp_path: Path):
     (tmp_path / "p/box").mkdir(parents=True)
     (tmp_path / "cgroup.controllers").write_text("cpuset cpu memory pids")
     for file in ("cgroup.subtree_control", "p/cgroup.subtree_control", "p/io.max", *(f"p/box/{f}" for f in FILES)):
@@ -41,7 +41,7 @@ def test_a_tuning_goes_into_the_files_of_version_2(tmp_path: Path):
     }
 
 
-def test_a_parent_counts_from_our_place_apart_or_from_the_top_and_is_no_containers():
+def test_a_cgroup_parent_is_relative_or_absolute_and_never_a_containers_cgroup():
     cgroups = Cgroups(Layout({}, None), "p")
     found = [custom.parent_for(cgroups, wanted) for wanted in ("", "a/b", "/a", "/p", "a-b.slice")]
     assert found == ["p.apart", "p.apart/a/b", "a", "p.apart", "a.slice/a-b.slice"]
@@ -51,7 +51,7 @@ def test_a_parent_counts_from_our_place_apart_or_from_the_top_and_is_no_containe
 
 @pytest.mark.kernel
 @pytest.mark.skipif(layout.detect().version != "hybrid", reason="the kernel lacks the hybrid layout")
-def test_the_filter_of_version_2_lets_through_what_was_granted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_the_v2_device_filter_allows_granted_devices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     # This hierarchy has no controllers, so it can have no limits.
     monkeypatch.setattr(Cgroups, "enable_controllers", lambda *_: None)
     monkeypatch.setattr(Cgroups, "_decide_files", lambda *_: ())

@@ -14,7 +14,7 @@ NULL, ZERO = (1, 3), (1, 5)
 DENY_ALL = Rule(False)
 
 
-def test_what_comes_before_a_rule_for_everything_is_left_out() -> None:
+def test_rules_before_a_wildcard_rule_are_dropped() -> None:
     assert assemble([Rule(True, "c", 1, 3), DENY_ALL]) == assemble([DENY_ALL])
     assert len(assemble([DENY_ALL, Rule(True, "c", 1, 3)])) > len(assemble([DENY_ALL]))
 

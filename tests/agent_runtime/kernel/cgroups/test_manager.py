@@ -96,7 +96,7 @@ def test_memory_and_swap_share_one_limit() -> None:
 
 
 @pytest.mark.parametrize(("swap", "together", "alone"), [(MIB, 65 * MIB, str(MIB)), (-1, -1, "max")])
-def test_swap_is_had_besides_memory_where_it_is_asked_for(swap: int, together: int, alone: str) -> None:
+def test_requested_swap_is_in_addition_to_memory(swap: int, together: int, alone: str) -> None:
     limits = Limits(memory_bytes=64 * MIB, swap_bytes=swap)
     for v1, v2 in (
         (v1_settings(limits), v2_settings(limits)),

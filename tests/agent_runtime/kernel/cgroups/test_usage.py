@@ -62,7 +62,7 @@ def test_v1_files(tmp_path: Path) -> None:
     assert (usage.pids, usage.pids_limit) == (2, 0)
 
 
-def test_one_that_has_gone_has_used_nothing(tmp_path: Path) -> None:
+def test_a_removed_cgroup_has_no_usage(tmp_path: Path) -> None:
     usage = read_usage(Cgroups(Layout({}, tmp_path), "p"), "box")
     assert (usage.cpu, usage.memory, usage.pids, usage.pressure) == (0, 0, 0, {})
 

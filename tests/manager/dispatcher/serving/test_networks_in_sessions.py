@@ -223,7 +223,7 @@ async def test_a_node_that_sends_no_receipt_holds_a_stop_up_for_two_seconds(monk
 
 @on_a_virtual_clock
 @pytest.mark.parametrize("are_few", [True, False])
-async def test_in_a_large_cluster_a_few_nodes_hear_at_once_that_a_task_is_leaving(
+async def test_in_a_large_cluster_a_few_nodes_are_notified_at_once_of_a_stopping_task(
     monkeypatch: pytest.MonkeyPatch, are_few: bool
 ):
     monkeypatch.setattr(hub, "ASSIGNMENTS_PER_SECOND_MAX", 0.1)

@@ -36,7 +36,7 @@ class Clock:
         return self.seconds
 
 
-class Watched:
+class NodeWatchHarness:
     def __init__(self) -> None:
         self.store = Store()
         self.consensus = SingleNodeConsensus(self.store)
@@ -64,9 +64,9 @@ class Watched:
 
 
 @pytest.fixture
-async def watched(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Watched]:
+async def watched(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NodeWatchHarness]:
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
-    watched = Watched()
+    watched = NodeWatchHarness()
     nodes = [a_node(f"n{n}", state=NodeState.UNKNOWN, version=0) for n in range(5)]
     await watched.writer.write([Create(a_cluster(version=0)), *map(Create, nodes)])
     watched.running = asyncio.create_task(watched.watch.run())
@@ -75,7 +75,7 @@ async def watched(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Watched]:
     await asyncio.gather(watched.running, return_exceptions=True)
 
 
-async def test_a_node_that_falls_silent_while_nothing_can_be_written_is_declared_down_later(watched: Watched):
+async def test_a_node_that_falls_silent_while_nothing_can_be_written_is_declared_down_later(watched: NodeWatchHarness):
     await watched.open("n0")
     watched.consensus.lose_quorum()
     watched.clock.seconds = 100.0
@@ -88,7 +88,7 @@ async def test_a_node_that_falls_silent_while_nothing_can_be_written_is_declared
     await watched.until(lambda: watched.state_of("n0") is NodeState.DOWN)
 
 
-async def test_a_changed_period_holds_at_once_and_for_nodes_from_their_next_heartbeat_on(watched: Watched):
+async def test_a_changed_period_holds_at_once_and_for_nodes_from_their_next_heartbeat_on(watched: NodeWatchHarness):
     session_id = await watched.open("n0")
     cluster = watched.store.view.cluster
     assert cluster is not None
@@ -103,7 +103,7 @@ async def test_a_changed_period_holds_at_once_and_for_nodes_from_their_next_hear
     assert watched.state_of("n0") is NodeState.READY
 
 
-async def test_a_node_that_is_back_before_it_could_be_declared_down_stays_ready(watched: Watched):
+async def test_a_node_that_is_back_before_it_could_be_declared_down_stays_ready(watched: NodeWatchHarness):
     await watched.open("n0")
     await watched.open("n1")
     watched.consensus.lose_quorum()
@@ -119,7 +119,7 @@ async def test_a_node_that_is_back_before_it_could_be_declared_down_stays_ready(
     assert watched.state_of("n0") is NodeState.READY
 
 
-async def test_a_node_whose_agent_is_being_restarted_is_waited_for(watched: Watched):
+async def test_a_node_whose_agent_is_being_restarted_is_waited_for(watched: NodeWatchHarness):
     session_id = await watched.open("n0")
     with pytest.raises(module.SessionOver):
         watched.watch.pause("n0", "another")
@@ -131,7 +131,7 @@ async def test_a_node_whose_agent_is_being_restarted_is_waited_for(watched: Watc
     assert watched.state_of("n0") is NodeState.READY
 
 
-async def test_nodes_that_fall_silent_together_are_declared_down_in_one_write(watched: Watched):
+async def test_nodes_that_fall_silent_together_are_declared_down_in_one_write(watched: NodeWatchHarness):
     for number in range(4):
         await watched.open(f"n{number}")
     before = watched.store.view.version
@@ -142,7 +142,7 @@ async def test_nodes_that_fall_silent_together_are_declared_down_in_one_write(wa
     assert watched.store.view.version == before + 2
 
 
-async def test_a_node_that_was_down_before_this_leader_is_not_marked_down_again(watched: Watched):
+async def test_a_node_that_was_down_before_this_leader_is_not_marked_down_again(watched: NodeWatchHarness):
     """Swarm mistake 59: since when it has been down outlives leaders, so that it is given up in time."""
     node = a_node("gone", state=NodeState.DOWN, version=0)
     await watched.writer.write([Create(replace(node, status=replace(node.status, changed_at=5.0)))])
@@ -160,7 +160,7 @@ async def test_a_node_that_was_down_before_this_leader_is_not_marked_down_again(
 
 
 async def test_after_an_outage_nodes_are_unknown_until_they_open_a_session_and_stay_so_for_the_next_leader(
-    watched: Watched,
+    watched: NodeWatchHarness,
 ):
     parts: dict[str, Any] = {"store": watched.store, "writer": watched.writer, "clock": watched.clock}
     await watched.open("n0")
@@ -189,7 +189,7 @@ async def test_after_an_outage_nodes_are_unknown_until_they_open_a_session_and_s
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_second_session_ends_the_first_and_a_flood_of_them_writes_nothing(watched: Watched):
+async def test_a_second_session_ends_the_first_and_a_flood_of_them_writes_nothing(watched: NodeWatchHarness):
     """Swarm mistake 47: SwarmKit limits the rate; here a registration that changes nothing costs no entry."""
     first, first_end = await watched.watch.register("n0", NodeDescription(hostname="n0"), "10.0.0.1")
     second, second_end = await watched.watch.register("n0", NodeDescription(hostname="n0"), "10.0.0.1")
@@ -206,7 +206,7 @@ async def test_a_second_session_ends_the_first_and_a_flood_of_them_writes_nothin
 
 
 async def test_an_agent_that_gives_up_while_others_open_their_sessions_costs_no_write(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: NodeWatchHarness, monkeypatch: pytest.MonkeyPatch
 ):
     """When thousands of agents come back at once, the leader's time is for those who still wait."""
     written: list[int] = []
@@ -232,7 +232,7 @@ async def test_an_agent_that_gives_up_while_others_open_their_sessions_costs_no_
 
 
 async def test_a_node_that_comes_back_while_it_is_being_declared_down_opens_another_session(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
+    watched: NodeWatchHarness, monkeypatch: pytest.MonkeyPatch
 ):
     """Its first one found it READY still and had nothing to write: it stayed DOWN for good, with a session."""
     await watched.open("n0")
@@ -274,7 +274,7 @@ def test_no_node_is_down_for_heartbeats_that_the_manager_had_no_time_to_read():
     loop = VirtualLoop()
 
     async def story() -> None:
-        held = Watched()
+        held = NodeWatchHarness()
         await held.writer.write([Create(a_cluster(version=0)), Create(a_node("n0", version=0))])
         held.watch = NodeWatch(store=held.store, writer=held.writer, clock=LoopClock(), entropy=SYSTEM_ENTROPY)
         async with asyncio.TaskGroup() as group:
@@ -300,7 +300,7 @@ def test_no_node_is_down_for_heartbeats_left_unread_while_another_is_being_decla
     loop = VirtualLoop()
 
     async def story() -> None:
-        held = Watched()
+        held = NodeWatchHarness()
         nodes = [a_node(id, version=0) for id in ("gone", "there")]
         await held.writer.write([Create(a_cluster(version=0)), *map(Create, nodes)])
         held.watch = NodeWatch(store=held.store, writer=held.writer, clock=LoopClock(), entropy=SYSTEM_ENTROPY)

@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import NodeState
 
 
 @pytest.fixture(params=["127.0.0.1", "::1"])
-def door(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+def probe_socket(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
     """A socket at a node's address that receives the probes."""
     address = request.param
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as listening:
@@ -36,15 +36,15 @@ def node_at(address: str, state: NodeState = NodeState.UNKNOWN) -> Node:
     return replace(a_node("n1", version=0), status=NodeStatus(state=state, addr=address))
 
 
-async def test_a_node_is_probed_until_it_connects(door: socket.socket):
+async def test_a_node_is_probed_until_it_connects(probe_socket: socket.socket):
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-    address = door.getsockname()[0]
+    address = probe_socket.getsockname()[0]
     await writer.write([Create(node_at(address))])
     knocking = asyncio.create_task(outage.probe_until_connected(["n1"], store=store))
     async with asyncio.timeout(TIMEOUT_SECONDS):
         for _ in range(2):
-            assert await asyncio.get_running_loop().sock_recv(door, 100) == b""
+            assert await asyncio.get_running_loop().sock_recv(probe_socket, 100) == b""
         present = store.view.node("n1")
         assert present is not None
         await writer.write([Update(replace(present, status=replace(present.status, state=NodeState.READY)))])

@@ -37,7 +37,7 @@ TASKS = 40
 HEARTBEAT = pb.SessionRequest(heartbeat=pb.HeartbeatRequest())
 
 
-class AgentsEnd:
+class AgentStream:
     """The agent's end of a session's stream: sends requests, and reads on demand."""
 
     def __init__(self, servicer: DispatcherServicer) -> None:
@@ -93,7 +93,7 @@ class Leader:
         self.writer = writer
         self.edge = Dispatcher(store=self.store, writer=writer, clock=self.clock, entropy=SYSTEM_ENTROPY)
         self.servicer = DispatcherServicer(lambda: self.edge)
-        self.agent = AgentsEnd(self.servicer)
+        self.agent = AgentStream(self.servicer)
         self.running: asyncio.Task[None]
 
     async def write(self, *changes: Change) -> None:
@@ -137,7 +137,7 @@ async def leader() -> AsyncIterator[Leader]:
     await asyncio.gather(made.running, return_exceptions=True)
 
 
-async def test_each_heartbeat_on_a_stream_is_answered_with_the_period_to_keep(leader: Leader):
+async def test_each_heartbeat_response_carries_the_heartbeat_period(leader: Leader):
     leader.agent.send(*[HEARTBEAT] * 3)
     answers = [(await leader.agent.read_next("heartbeat")).heartbeat for _ in range(3)]
     assert [answer.period_seconds for answer in answers] == [leader.edge.nodes.period_seconds] * 3
@@ -145,7 +145,7 @@ async def test_each_heartbeat_on_a_stream_is_answered_with_the_period_to_keep(le
 
 async def test_a_session_ends_when_another_one_of_the_node_opens_and_its_requests_no_longer_count(leader: Leader):
     await leader.agent.read_next("assignments")
-    following = AgentsEnd(leader.servicer)
+    following = AgentStream(leader.servicer)
     await following.open()
     with pytest.raises(SessionOver):
         leader.edge.count_heartbeat(current_caller(), leader.agent.session_id)
@@ -171,11 +171,11 @@ async def test_a_session_ends_when_its_node_disconnects_gracefully(leader: Leade
     assert await leader.agent.read_to_the_end() == []
 
 
-@pytest.mark.parametrize("said", ["heartbeat", "reports"])
-async def test_a_session_ends_with_the_certificate_it_was_opened_with(leader: Leader, said: str):
+@pytest.mark.parametrize("request_kind", ["heartbeat", "reports"])
+async def test_a_session_ends_with_the_certificate_it_was_opened_with(leader: Leader, request_kind: str):
     await leader.report(TaskState.RUNNING, "t00")
     leader.clock.advance(1_001)
-    leader.agent.send(HEARTBEAT) if said == "heartbeat" else leader.agent.report(TaskState.RUNNING, "t01")
+    leader.agent.send(HEARTBEAT) if request_kind == "heartbeat" else leader.agent.report(TaskState.RUNNING, "t01")
     with pytest.raises(PermissionDenied, match="expired"):
         await leader.agent.read_to_the_end()
     assert leader.store.view.task("t01").state is TaskState.ASSIGNED
@@ -191,7 +191,7 @@ async def test_heartbeats_of_a_node_that_was_removed_are_refused(leader: Leader)
 
 
 async def test_only_the_first_message_opens_a_session(leader: Leader):
-    early = AgentsEnd(leader.servicer)
+    early = AgentStream(leader.servicer)
     early.send(HEARTBEAT)
     with pytest.raises(InvalidArgument, match="opens"):
         await early.read()
@@ -200,9 +200,9 @@ async def test_only_the_first_message_opens_a_session(leader: Leader):
         await leader.agent.read_to_the_end()
 
 
-async def test_a_node_that_describes_itself_at_great_length_opens_no_session(leader: Leader):
+async def test_an_oversized_node_description_opens_no_session(leader: Leader):
     """Stored, it would not fit the entry that declares the node down, and end every manager that leads."""
-    talkative = AgentsEnd(leader.servicer)
+    talkative = AgentStream(leader.servicer)
     description = types_pb2.NodeDescription(engine_labels={"novel": "x" * 1_572_500})
     talkative.send(pb.SessionRequest(open=pb.OpenSessionRequest(description=description)))
     with pytest.raises(InvalidArgument, match="bytes"):
@@ -261,7 +261,7 @@ async def test_answers_overtake_the_assignments_of_an_agent_that_reads_slowly(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(assignments, "TASKS_PER_PART", 1)
-    slow = AgentsEnd(leader.servicer)
+    slow = AgentStream(leader.servicer)
     await slow.open()
     slow.send(HEARTBEAT)
     read = [await slow.read()]
@@ -359,7 +359,7 @@ async def test_tasks_placed_one_after_the_other_on_a_node_of_a_large_cluster_tra
 async def test_a_node_gets_keepalives_while_others_open_their_sessions(leader: Leader, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(dispatcher, "QUEUED_NOTICE_SECONDS", 0.01)
     leader.edge.nodes._openings = others = asyncio.Semaphore(0)
-    agent = AgentsEnd(leader.servicer)
+    agent = AgentStream(leader.servicer)
     agent.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
     assert [(await agent.read()).session for _ in range(3)] == [pb.SessionMessage()] * 3
     others.release()
@@ -368,7 +368,7 @@ async def test_a_node_gets_keepalives_while_others_open_their_sessions(leader: L
     await agent.vanish()
 
 
-async def test_a_node_that_was_admitted_and_never_comes_is_down_when_its_time_is_up(leader: Leader):
+async def test_an_admitted_node_that_never_connects_is_down_after_its_timeout(leader: Leader):
     """Otherwise it would stay UNKNOWN until another leader expects it, and could be removed by force alone."""
     await leader.write(Create(a_node("late", state=NodeState.UNKNOWN, version=0)))
     _, commits = leader.store.view_and_watch({"node"})
@@ -383,7 +383,7 @@ async def test_a_node_that_was_admitted_and_never_comes_is_down_when_its_time_is
                 await anext(commits)
 
 
-async def test_a_node_that_opened_its_first_session_before_its_admission_was_read_of_stays(leader: Leader):
+async def test_a_node_stays_ready_if_its_session_precedes_its_admission_event(leader: Leader):
     await leader.write(Create(a_node("quick", state=NodeState.UNKNOWN, version=0)))
     admitted = leader.store.view.node("quick")
     session_id, _ = await leader.edge.nodes.register("quick", NodeDescription(), "")

@@ -101,12 +101,12 @@ async def test_a_snapshot_and_the_log_behind_it_are_read_together(tmp_path: Path
     assert machine.entries == WRITES
 
 
-def test_where_there_is_nothing_nothing_is_made_up(tmp_path: Path):
+def test_an_empty_directory_recovers_no_state(tmp_path: Path):
     with pytest.raises(FailedPrecondition, match="no cluster state"):
         replay_state(tmp_path / "raft", sealer=open_sealer(tmp_path / "sealing"), machine=Ledger())
 
 
-async def test_damage_is_not_read_over(tmp_path: Path):
+async def test_recovery_fails_on_corruption(tmp_path: Path):
     lab = await written(tmp_path)
     survivor = lab.members[0]
     (segment,) = (survivor.directory / "raft" / "journal").iterdir()

@@ -46,7 +46,7 @@ def test_a_newer_snapshot_replaces_an_older_one(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == 1
 
 
-class Replacing(RealDisk):
+class SnapshotReplacingDisk(RealDisk):
     """Another thread puts a newer snapshot in the place of the one that was just listed."""
 
     def __init__(self, directory: Path) -> None:
@@ -61,10 +61,10 @@ class Replacing(RealDisk):
         return listed
 
 
-def test_one_that_is_replaced_while_it_is_looked_for_is_no_failure(tmp_path: Path) -> None:
+def test_a_snapshot_replaced_during_lookup_is_no_failure(tmp_path: Path) -> None:
     """A leader that reads the newest for a follower writes the next one in another thread."""
     store(tmp_path).write(header(5), CHUNKS)
-    found = SnapshotStore(tmp_path, SEALER, disk=Replacing(tmp_path)).open_newest()
+    found = SnapshotStore(tmp_path, SEALER, disk=SnapshotReplacingDisk(tmp_path)).open_newest()
     assert found is not None
     newest, reader = found
     reader.close()
@@ -73,7 +73,7 @@ def test_one_that_is_replaced_while_it_is_looked_for_is_no_failure(tmp_path: Pat
 
 def test_the_salts_are_those_of_the_snapshots_that_are_there_when_one_is_replaced_meanwhile(tmp_path: Path) -> None:
     store(tmp_path).write(header(5), CHUNKS)
-    found = SnapshotStore(tmp_path, SEALER, disk=Replacing(tmp_path)).salts()
+    found = SnapshotStore(tmp_path, SEALER, disk=SnapshotReplacingDisk(tmp_path)).salts()
     assert found == store(tmp_path).salts()
     assert len(found) == 1
 

@@ -28,7 +28,7 @@ FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 both = pytest.mark.parametrize("make", [DiskThread, NativeDiskThread])
 
 
-class Watched(RealDisk):
+class SyncCountingDisk(RealDisk):
     """Counts the syncs that go through the port: those of the native thread do not."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ async def test_frames_and_jobs_are_done_in_the_order_in_which_they_were_given(
 
 
 async def test_a_frame_that_fits_its_segment_is_written_by_the_native_thread(tmp_path: Path) -> None:
-    disk = Watched()
+    disk = SyncCountingDisk()
     thread, wal = NativeDiskThread(), opened(tmp_path, disk)
     await append(thread, wal, b"first", 1)
     began = disk.syncs
@@ -209,7 +209,7 @@ def marked_file(tmp_path: Path) -> Iterator[int]:
     os.close(descriptor)
 
 
-def test_what_is_filled_is_what_was_asked_for_and_later_writes_stay(marked_file: int) -> None:
+def test_zero_fill_covers_the_requested_range_and_keeps_later_writes(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
     writer = Writer()

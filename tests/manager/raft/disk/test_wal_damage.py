@@ -27,7 +27,7 @@ contents = st.lists(st.integers(1, 1500), min_size=1, max_size=8).map(
 
 
 @dataclass(frozen=True)
-class Written:
+class WrittenWal:
     directory: Path
     contents: list[bytes]
 
@@ -40,14 +40,14 @@ class Written:
 
 
 @contextmanager
-def written(contents: list[bytes]) -> Iterator[Written]:
+def written(contents: list[bytes]) -> Iterator[WrittenWal]:
     """A log as a crash leaves it: the last segment still has its preallocated space."""
     with tempfile.TemporaryDirectory() as name:
         log = Wal(Path(name), SEALER, segment_bytes=SEGMENT_BYTES)
         assert list(log.recover()) == []
         for mark, content in enumerate(contents, start=1):
             log.append(content, mark)
-        yield Written(Path(name), contents)
+        yield WrittenWal(Path(name), contents)
 
 
 def place_of_last(contents: list[bytes]) -> tuple[int, int]:
@@ -60,7 +60,7 @@ def place_of_last(contents: list[bytes]) -> tuple[int, int]:
     return start, end
 
 
-def outcome(log: Written) -> tuple[list[bytes], JournalDamaged | None]:
+def outcome(log: WrittenWal) -> tuple[list[bytes], JournalDamaged | None]:
     """Return what reading gives, or why it was refused."""
     try:
         return log.read(), None
@@ -139,7 +139,7 @@ def test_a_segment_of_another_branch_of_the_same_journal_is_refused(tmp_path: Pa
 def test_what_a_killed_process_left_unsynced_is_synced_before_it_is_relied_on(tmp_path: Path) -> None:
     synced: list[str] = []
 
-    class Watched(RealDisk):
+    class SyncRecordingDisk(RealDisk):
         def sync(self, descriptor: int) -> None:
             synced.append("file")
             super().sync(descriptor)
@@ -151,6 +151,6 @@ def test_what_a_killed_process_left_unsynced_is_synced_before_it_is_relied_on(tm
     log = Wal(tmp_path, SEALER, segment_bytes=SEGMENT_BYTES)
     assert list(log.recover()) == []
     log.append(b"one", 1)
-    again = Wal(tmp_path, SEALER, segment_bytes=SEGMENT_BYTES, disk=Watched())
+    again = Wal(tmp_path, SEALER, segment_bytes=SEGMENT_BYTES, disk=SyncRecordingDisk())
     assert [content for _, content in again.recover()] == [b"one"]
     assert synced == ["file", "directory"]

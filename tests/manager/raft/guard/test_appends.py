@@ -76,7 +76,7 @@ def test_a_committed_entry_is_never_given_up(message: Append) -> None:
         pytest.param(Append(9, 1, 0, 3, 1, ((b"", 4, 1),)), id="nothing at all"),
     ],
 )
-def test_what_no_leader_sends_is_refused(message: Append) -> None:
+def test_a_malformed_append_is_refused(message: Append) -> None:
     with pytest.raises(BadMessage):
         check_append(message)
 

@@ -20,7 +20,7 @@ from pyswarm.manager.raft.records.codec import (
     Message,
     PreVote,
     PreVoteRequest,
-    SnapshotPiece,
+    SnapshotChunk,
     SnapshotReply,
     TermNotice,
     TimeoutNow,
@@ -485,7 +485,7 @@ def test_a_removed_member_is_neither_followed_nor_elected_nor_answered(member: M
     assert a.take() == []
 
 
-def snapshot_chunks(directory: Path, stream: int, texts: Iterable[bytes]) -> list[SnapshotPiece]:
+def snapshot_chunks(directory: Path, stream: int, texts: Iterable[bytes]) -> list[SnapshotChunk]:
     """Return all chunks of a snapshot of entry 50, as a leader of term 3 sends them."""
     store = SnapshotStore(directory / f"leader-{stream}", Sealer(b"e" * 32))
     store.prepare()

@@ -55,7 +55,7 @@ def test_an_own_snapshot_that_is_finished_after_a_newer_one_was_received_counts_
     play(course, members=4)
 
 
-def test_a_leader_whose_snapshot_has_rotted_writes_another_one_and_leads_on() -> None:
+def test_a_leader_with_a_corrupt_snapshot_writes_another_and_stays_leader() -> None:
     """Its state is whole. Were it to stop, it could not start again, and it may be the only manager there is."""
 
     async def course(group: Simulation) -> None:

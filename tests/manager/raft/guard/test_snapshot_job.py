@@ -18,7 +18,7 @@ from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.sealing.sealer import Sealer
 
 
-class Full(RealDisk):
+class FullDisk(RealDisk):
     def write(self, descriptor: int, data: bytes | bytearray, offset: int) -> None:
         raise OSError(28, "No space left on device")
 
@@ -55,10 +55,10 @@ async def test_one_snapshot_is_hurried_and_the_next_is_throttled_again(tmp_path:
         await job.settle()
 
 
-async def test_one_that_fails_while_its_member_stops_leaves_nothing_unlooked_at(tmp_path: Path) -> None:
+async def test_a_snapshot_failure_during_shutdown_leaves_no_unretrieved_exception(tmp_path: Path) -> None:
     unexpected: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: unexpected.append(context))
-    store = SnapshotStore(tmp_path, Sealer(b"d" * 32), disk=Full())
+    store = SnapshotStore(tmp_path, Sealer(b"d" * 32), disk=FullDisk())
     store.prepare()
     with ThreadPoolExecutor(1) as executor:
         job = job_of(store, executor)

@@ -7,7 +7,7 @@ import pytest
 from lib.raft.scripted_member import ScriptedMember, all_chunks, command
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
-from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, SnapshotPiece, SnapshotReply
+from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, SnapshotChunk, SnapshotReply
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.sealing.sealer import Sealer
 
@@ -40,8 +40,8 @@ def leader(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMember:
     return leading_behind(monkeypatch, tmp_path, (NOOP_COMMAND, 0, 0), (NOOP_COMMAND, 1, 0), [b"x", b"y"])
 
 
-def chunks(a: ScriptedMember) -> list[SnapshotPiece]:
-    return [m for to, m in a.take() if to == "b" and isinstance(m, SnapshotPiece)]
+def chunks(a: ScriptedMember) -> list[SnapshotChunk]:
+    return [m for to, m in a.take() if to == "b" and isinstance(m, SnapshotChunk)]
 
 
 def heartbeats(a: ScriptedMember, seconds: float) -> Iterator[None]:
@@ -123,7 +123,7 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMembe
     return leading_behind(monkeypatch, tmp_path, (NOOP_COMMAND, 1, 0), (TAIL[0][0], 2, 1), frames)
 
 
-def reconnected(a: ScriptedMember, *, after_seconds: float) -> list[SnapshotPiece]:
+def reconnected(a: ScriptedMember, *, after_seconds: float) -> list[SnapshotChunk]:
     """Return what is sent when the link to "b" broke and is there again."""
     a.guard.link_down("b", a.now)
     for _ in range(int(after_seconds / 0.1)):

@@ -20,7 +20,7 @@ from pyswarm.manager.raft.records.codec import (
     BadMessage,
     FrameReader,
     Hello,
-    SnapshotPiece,
+    SnapshotChunk,
     VoteRequest,
     decode,
     encode_frame,
@@ -65,7 +65,7 @@ whole_messages = st.one_of(
     st.builds(Append, small, small, small, small, small, st.lists(st.tuples(commands, small, small)).map(tuple)),
     st.builds(AppendReply, small, small, small, st.booleans()),
     st.builds(VoteRequest, small, small, small, st.booleans()),
-    st.builds(SnapshotPiece, small, small, small, st.booleans(), bytes_from_anywhere),
+    st.builds(SnapshotChunk, small, small, small, st.booleans(), bytes_from_anywhere),
 ).map(lambda message: encode_frame(message)[LENGTH_BYTES:])
 
 
@@ -157,7 +157,7 @@ def directory(tmp_path: Path) -> Path:
 def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(
     directory: Path, frames: list[bytes], address: str
 ) -> None:
-    async def told() -> None:
+    async def send_frames() -> None:
         async with raft_lab(directory / str(len(list(directory.iterdir()))), 1) as lab:
             peer = lab.certificates.issue(directory / "peer", "node-9")
             await send_frames(lab, peer, frames, address=address)
@@ -166,7 +166,7 @@ def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(
                 while not await still_writes(lab):
                     pass
 
-    asyncio.run(told())
+    asyncio.run(send_frames())
 
 
 def test_a_membership_change_that_cannot_be_read_is_refused_as_part_of_an_append() -> None:

@@ -162,7 +162,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await server.stop(None)
 
 
-async def test_a_session_beats_for_as_long_as_it_is_answered(node: Node):
+async def test_a_session_sends_heartbeats_while_they_are_answered(node: Node):
     async with asyncio.timeout(TIMEOUT_SECONDS):
         beats = [await node.dispatcher.beats.get() for _ in range(5)]
     assert beats == ["session1"] * 5
@@ -215,7 +215,7 @@ async def test_an_unanswered_heartbeat_makes_the_agent_ask_another_manager(node:
     assert node.pool.moves >= 1
 
 
-async def test_a_node_that_was_removed_asks_ever_more_rarely(node: Node, monkeypatch: pytest.MonkeyPatch):
+async def test_a_removed_node_retries_with_growing_delays(node: Node, monkeypatch: pytest.MonkeyPatch):
     asked: list[int] = []
 
     class Pauses:
@@ -229,7 +229,7 @@ async def test_a_node_that_was_removed_asks_ever_more_rarely(node: Node, monkeyp
     assert asked == [1, 2, 3, 4, 5]
 
 
-async def test_a_node_whose_reports_are_answered_need_not_beat(node: Node):
+async def test_a_node_whose_reports_are_answered_needs_no_heartbeats(node: Node):
     node.dispatcher.period = 1.0
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await node.dispatcher.beats.get()  # its response sets a period of one second
@@ -303,25 +303,25 @@ def test_other_messages_from_a_slow_manager_extend_the_timeout():
         await at(loop.time() + 0.9)
         return "answer"
 
-    async def silence() -> str:
+    async def late_response() -> str:
         await at(loop.time() + 1.1)
         return "too late"
 
-    async def at(moment: float) -> None:
+    async def at(when: float) -> None:
         come = loop.create_future()
-        loop.call_at(moment, come.set_result, None)
+        loop.call_at(when, come.set_result, None)
         await come
 
     async def story() -> None:
         assert await module._within(1.0, answer(), lambda: max(received_at, default=0.0)) == "answer"
         with pytest.raises(TimeoutError):
-            await module._within(1.0, silence(), lambda: max(received_at, default=0.0))
+            await module._within(1.0, late_response(), lambda: max(received_at, default=0.0))
 
     loop.run_until_complete(story())
     loop.close()
 
 
-async def test_an_answer_that_came_while_the_agent_did_something_else_is_read_before_it_is_missed():
+async def test_a_response_that_arrived_while_the_agent_was_busy_is_not_a_timeout():
     """The time is up at the very end of what the agent did: its timer is in time, and the answer unread."""
     loop = asyncio.get_running_loop()
     answered = loop.create_future()

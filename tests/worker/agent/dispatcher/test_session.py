@@ -53,7 +53,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         """It sends assignments like managers that have no Assignment message."""
         self.period = 60.0
         self.beats = 0
-        self.say: defaultdict[int, Script] = defaultdict(asyncio.Queue)
+        self.scripts: defaultdict[int, Script] = defaultdict(asyncio.Queue)
         self.reports: list[dict[str, int]] = []
         self.mentioned: list[pb.SessionRequest] = []
         self._changed = asyncio.Condition()
@@ -65,7 +65,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         kinds = (await anext(requests)).open.kinds
         assert kinds == ["task", "payload", "volume", "place", "network", "mesh", "packed", "image"]
         self.sessions += 1
-        script = self.say[self.sessions]
+        script = self.scripts[self.sessions]
         await self._notify()
         for _ in range(self.in_line):
             yield pb.SessionResponse(session=pb.SessionMessage())
@@ -161,7 +161,7 @@ class QuietNetwork(FakeNetwork):
         """Nothing was."""
 
 
-class World:
+class SessionHarness:
     running: asyncio.Task[None]
     """Its sessions."""
 
@@ -196,7 +196,7 @@ class World:
             addr="10.0.0.1",
             on_message=self._heard,
             contact=Contact(),
-            troubles=lambda: self.problems,
+            problems=lambda: self.problems,
         )
 
     async def _heard(self, message: pb.SessionMessage) -> None:
@@ -211,7 +211,7 @@ class World:
 @pytest.fixture
 async def world(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
-) -> AsyncIterator[World]:
+) -> AsyncIterator[SessionHarness]:
     """Its runtime is up from the start, unless the test's parameter overrides that."""
     monkeypatch.setattr(module, "reconnect_backoff", lambda period: Backoff(first_seconds=0.01, cap_seconds=0.4))
     dispatcher = Dispatcher()
@@ -219,7 +219,7 @@ async def world(
     dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
     port = server.add_secure_port("127.0.0.1:0", grpc.local_server_credentials())
     await server.start()
-    world = World(tmp_path, port, dispatcher)
+    world = SessionHarness(tmp_path, port, dispatcher)
     if getattr(request, "param", "up") == "up":
         world.runtime.is_up.set()
     world.running = asyncio.create_task(world.sessions.run())
@@ -271,29 +271,31 @@ def incremental(after: int, *ids: str, remove: tuple[str, ...] = (), **of_payloa
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-async def test_what_tasks_need_comes_before_them_and_goes_after_them(world: World, is_older: bool):
+async def test_secrets_arrive_before_their_tasks_and_are_removed_after_them(world: SessionHarness, is_older: bool):
     """Swarm mistake 44. Also while an older manager leads."""
     world.dispatcher.is_older = is_older
-    world.dispatcher.say[1].put_nowait(complete("t1", payloads=("key",)))
+    world.dispatcher.scripts[1].put_nowait(complete("t1", payloads=("key",)))
     await world.until_reported("t1", TaskState.RUNNING)
     new = [pb.Payload(id="site", data=b"x")]
-    world.dispatcher.say[1].put_nowait(incremental(1, "t2", remove=("t1",), payloads=new, remove_payload_ids=["key"]))
+    world.dispatcher.scripts[1].put_nowait(
+        incremental(1, "t2", remove=("t1",), payloads=new, remove_payload_ids=["key"])
+    )
     await world.until_reported("t2", TaskState.RUNNING)
     assert world.trace == ["keep key", "assign t1", "take site", "assign t2", "forget t1", "drop key"]
 
 
-async def test_after_a_gap_the_agent_asks_for_the_whole_set_and_takes_nothing_of_what_came(world: World):
+async def test_after_a_gap_the_agent_discards_the_update_and_requests_the_complete_set(world: SessionHarness):
     """Swarm mistake 45."""
-    world.dispatcher.say[1].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
-    world.dispatcher.say[1].put_nowait(incremental(2, "t3"))
-    world.dispatcher.say[2].put_nowait(complete("t1", "t2"))
+    world.dispatcher.scripts[1].put_nowait(incremental(2, "t3"))
+    world.dispatcher.scripts[2].put_nowait(complete("t1", "t2"))
     await world.until_reported("t2", TaskState.RUNNING)
     assert world.dispatcher.sessions == 2
     assert "assign t3" not in world.trace
 
 
-async def test_what_a_complete_set_omits_is_removed_including_an_unknown_container(world: World):
+async def test_what_a_complete_set_omits_is_removed_including_an_unknown_container(world: SessionHarness):
     """Swarm mistake 45."""
     config = runtime_pb2.ContainerConfig(labels={"pyswarm.task": "leftover"})
     leftover = runtime_pb2.Container(id="leftover", config=config, state=runtime_pb2.CONTAINER_RUNNING)
@@ -302,11 +304,11 @@ async def test_what_a_complete_set_omits_is_removed_including_an_unknown_contain
     for container in (leftover, other):
         for notify in world.runtime.observers:
             notify(container)
-    world.dispatcher.say[1].put_nowait(complete("t1", "t2"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1", "t2"))
     await world.until_reported("t1", TaskState.RUNNING)
     await world.until_reported("t2", TaskState.RUNNING)
-    world.dispatcher.say[1].put_nowait(None)
-    world.dispatcher.say[2].put_nowait(complete("t2", "t3"))
+    world.dispatcher.scripts[1].put_nowait(None)
+    world.dispatcher.scripts[2].put_nowait(complete("t2", "t3"))
     await world.until_reported("t3", TaskState.RUNNING)
     async with asyncio.timeout(TIMEOUT_SECONDS):
         assert {await world.runtime.gone.get() for _ in range(2)} == {"leftover", "t1"}
@@ -314,23 +316,23 @@ async def test_what_a_complete_set_omits_is_removed_including_an_unknown_contain
 
 
 @pytest.mark.parametrize(
-    "news",
+    "newer_fields",
     [
         pytest.param(types_pb2.ContainerSpec(mounts=[{"type": 99, "target": "/data"}]).SerializeToString(), id="value"),
         pytest.param(b"\xba\x3e\x01x", id="member"),
     ],
 )
-async def test_a_task_that_managers_of_a_newer_version_describe_in_their_way_is_refused_alone(
-    world: World, news: bytes
+async def test_a_task_with_fields_from_a_newer_manager_is_rejected_without_ending_the_session(
+    world: SessionHarness, newer_fields: bytes
 ):
     """Each session ended over it, so that the node got no task at all while its cluster was being upgraded."""
-    world.dispatcher.say[1].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
-    world.dispatcher.say[1].put_nowait(None)
+    world.dispatcher.scripts[1].put_nowait(None)
     everything = complete("t1", "t2", "t3")
     for update in everything.update[:2]:
-        update.spec.container_spec.MergeFromString(news)
-    world.dispatcher.say[2].put_nowait(everything)
+        update.spec.container_spec.MergeFromString(newer_fields)
+    world.dispatcher.scripts[2].put_nowait(everything)
     await world.until_reported("t2", TaskState.REJECTED)
     await world.until_reported("t3", TaskState.RUNNING)
     assert set(world.runtime.kept) == {"t1", "t3"}, "what runs goes on"
@@ -338,22 +340,22 @@ async def test_a_task_that_managers_of_a_newer_version_describe_in_their_way_is_
     assert world.dispatcher.sessions == 2
 
 
-async def test_each_session_begins_with_the_status_of_every_task(world: World):  # swarm mistake 48
-    world.dispatcher.say[1].put_nowait(complete("t1", "t2"))
+async def test_each_session_begins_with_the_status_of_every_task(world: SessionHarness):  # swarm mistake 48
+    world.dispatcher.scripts[1].put_nowait(complete("t1", "t2"))
     await world.until_reported("t1", TaskState.RUNNING)
     await world.until_reported("t2", TaskState.RUNNING)
     world.dispatcher.reports.clear()
-    world.dispatcher.say[1].put_nowait(None)
+    world.dispatcher.scripts[1].put_nowait(None)
     # Nothing has changed since, and what the managers received may have been lost with their leader.
     await world.dispatcher.until(lambda: bool(world.dispatcher.reports))
     assert world.dispatcher.reports[0] == {"t1": TaskState.RUNNING, "t2": TaskState.RUNNING}
 
 
 @pytest.mark.parametrize("world", ["not up"], indirect=True)
-async def test_assignments_wait_for_a_runtime_that_comes_up_after_the_managers(world: World):
+async def test_assignments_wait_for_a_runtime_that_comes_up_after_the_managers(world: SessionHarness):
     """The worker ended over them, and was started again until the runtime was there: its node was taken for dead."""
-    world.dispatcher.say[1].put_nowait(complete("t1"))
-    await world.dispatcher.until(world.dispatcher.say[1].empty)
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
+    await world.dispatcher.until(world.dispatcher.scripts[1].empty)
     done, _ = await asyncio.wait({world.running}, timeout=0.5)  # no event shows that it keeps running
     assert not done
     world.runtime.is_up.set()
@@ -362,13 +364,13 @@ async def test_assignments_wait_for_a_runtime_that_comes_up_after_the_managers(w
 
 
 @pytest.mark.parametrize("world", ["not up"], indirect=True)
-async def test_heartbeats_are_sent_and_answered_whatever_else_waits(world: World):
+async def test_heartbeats_are_sent_and_answered_whatever_else_waits(world: SessionHarness):
     """On the one stream that all of it comes by."""
     world.dispatcher.period = 0.01
-    world.dispatcher.say[1].put_nowait(None)
-    world.dispatcher.say[2].put_nowait(pb.SessionMessage(session_id="2", desired_role=types_pb2.Role.MANAGER))
-    world.dispatcher.say[2].put_nowait(complete("t1"))
-    await world.dispatcher.until(world.dispatcher.say[2].empty)
+    world.dispatcher.scripts[1].put_nowait(None)
+    world.dispatcher.scripts[2].put_nowait(pb.SessionMessage(session_id="2", desired_role=types_pb2.Role.MANAGER))
+    world.dispatcher.scripts[2].put_nowait(complete("t1"))
+    await world.dispatcher.until(world.dispatcher.scripts[2].empty)
     beats = world.dispatcher.beats
     await world.dispatcher.until(lambda: world.dispatcher.beats >= beats + 5)
     assert world.dispatcher.sessions == 2
@@ -379,39 +381,39 @@ async def test_heartbeats_are_sent_and_answered_whatever_else_waits(world: World
 
 @pytest.mark.parametrize("world", ["not up"], indirect=True)
 async def test_a_node_that_could_take_no_assignments_for_long_asks_for_the_whole_set(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: SessionHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(stream, "ASSIGNMENTS_WAITING_MAX", 2)
-    world.dispatcher.say[1].put_nowait(None)
-    world.dispatcher.say[2].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(None)
+    world.dispatcher.scripts[2].put_nowait(complete("t1"))
     for after in range(1, 5):
-        world.dispatcher.say[2].put_nowait(incremental(after, f"new{after}"))
-    world.dispatcher.say[3].put_nowait(complete("t2"))
-    await world.dispatcher.until(world.dispatcher.say[3].empty)
+        world.dispatcher.scripts[2].put_nowait(incremental(after, f"new{after}"))
+    world.dispatcher.scripts[3].put_nowait(complete("t2"))
+    await world.dispatcher.until(world.dispatcher.scripts[3].empty)
     world.runtime.is_up.set()
     await world.until_reported("t2", TaskState.RUNNING)
     assert world.trace == ["assign t2"]
 
 
-async def test_a_set_that_comes_in_parts_is_taken_as_a_whole(world: World):
+async def test_a_set_that_comes_in_parts_is_taken_as_a_whole(world: SessionHarness):
     """Its first part alone would end the tasks that the others name."""
     first = complete("t1", payloads=("key",))
     first.is_continued = True
-    world.dispatcher.say[1].put_nowait(first)
-    world.dispatcher.say[1].put_nowait(complete("t2", payloads=("site",)))
+    world.dispatcher.scripts[1].put_nowait(first)
+    world.dispatcher.scripts[1].put_nowait(complete("t2", payloads=("site",)))
     await world.until_reported("t2", TaskState.RUNNING)
     assert world.trace == ["keep key", "keep site", "assign t1", "assign t2"]
 
 
-async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world: World):
+async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world: SessionHarness):
     """In another session it got its tasks again, and was finally killed by the process that waited for it
     to be empty.
     """
-    world.dispatcher.say[1].put_nowait(complete("t1"))
-    world.dispatcher.say[2].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
+    world.dispatcher.scripts[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     world.sessions.stop_reconnecting()
-    world.dispatcher.say[1].put_nowait(None)  # what the managers do when a node has announced that it leaves
+    world.dispatcher.scripts[1].put_nowait(None)  # what the managers do when a node has announced that it leaves
     async with asyncio.timeout(TIMEOUT_SECONDS):
         await world.running
         await world.agent.remove_everything()
@@ -419,9 +421,9 @@ async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world
     assert not world.runtime.kept
 
 
-async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_and_reports_none(world: World):
+async def test_a_node_that_shuts_down_stops_its_tasks_and_starts_and_reports_none(world: SessionHarness):
     """Its leave request covers all tasks. Reported one by one, each would count as restarted."""
-    world.dispatcher.say[1].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     world.dispatcher.reports.clear()
     world.reporter.mute()
@@ -432,28 +434,28 @@ async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_an
     world.agent.assign(Accepted(task=other, spec=WEB.spec.task_template, status=other.status))
     assert [(each.task.id, each.status.state) for each in world.journal.load()] == [("t1", TaskState.SHUTDOWN)]
     # A new session begins with every status: this one had none left to report.
-    world.dispatcher.say[1].put_nowait(None)
+    world.dispatcher.scripts[1].put_nowait(None)
     await world.dispatcher.until(lambda: bool(world.dispatcher.reports))
     assert world.dispatcher.reports == [{"t1": TaskState.SHUTDOWN}]
 
 
-async def test_a_queued_node_keeps_its_place(world: World):
+async def test_a_queued_node_keeps_its_place(world: SessionHarness):
     """Reconnecting would cost it its place, and a busy leader another connection."""
     world.dispatcher.in_line = 4
-    world.dispatcher.say[1].put_nowait(None)
-    world.dispatcher.say[2].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(None)
+    world.dispatcher.scripts[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     assert world.dispatcher.sessions == 2
 
 
-async def test_a_receipt_is_sent_once_updates_are_applied_and_no_task_waits_for_that(world: World):
+async def test_a_receipt_is_sent_once_updates_are_applied_and_no_task_waits_for_that(world: SessionHarness):
     world.dispatcher.is_older = True  # messages go as they are written here
     world.network.is_in_force.clear()
     update = incremental(1, assigned=[pb.Assignment(network=networks_pb2.NetworkNews(id="front"))], wants_receipt=True)
     for message in (complete(), update, incremental(2, "t1")):
-        world.dispatcher.say[1].put_nowait(message)
+        world.dispatcher.scripts[1].put_nowait(message)
     await world.until_reported("t1", TaskState.RUNNING)
-    assert [network.id for each in world.network.news for network in each.networks] == ["front"]
+    assert [network.id for each in world.network.updates for network in each.networks] == ["front"]
     assert world.dispatcher.mentioned == []
     world.network.is_in_force.set()
     await world.dispatcher.until(lambda: bool(world.dispatcher.mentioned))
@@ -461,15 +463,17 @@ async def test_a_receipt_is_sent_once_updates_are_applied_and_no_task_waits_for_
 
 
 async def test_network_problems_are_reported_when_they_change_and_only_to_managers_that_know_networks(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: SessionHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(network_reporter, "POLL_SECONDS", 0.001)
     world.dispatcher.is_older = True
     world.problems = (NetworkTrouble("w1 does not hear m1"),)
-    world.dispatcher.say[1].put_nowait(complete("t1"))
+    world.dispatcher.scripts[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     assert world.dispatcher.mentioned == []
-    world.dispatcher.say[1].put_nowait(incremental(1, assigned=[pb.Assignment(place=networks_pb2.OwnPlace(number=1))]))
+    world.dispatcher.scripts[1].put_nowait(
+        incremental(1, assigned=[pb.Assignment(place=networks_pb2.OwnPlace(number=1))])
+    )
     await eventually(lambda: len(world.dispatcher.mentioned) == 1)
     world.problems = ()
     await eventually(lambda: len(world.dispatcher.mentioned) == 2)
@@ -478,7 +482,7 @@ async def test_network_problems_are_reported_when_they_change_and_only_to_manage
 
 
 @pytest.mark.parametrize("turns", range(8))
-async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: World, turns: int):
+async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: SessionHarness, turns: int):
     await world.dispatcher.until(lambda: bool(world.dispatcher.sessions))
     is_failing = asyncio.Event()
 
@@ -488,7 +492,7 @@ async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: Wor
             raise Unreachable("no manager is reachable")
 
     world.sessions._on_message = fail
-    world.dispatcher.say[1].put_nowait(pb.SessionMessage(session_id="1", desired_role=1))
+    world.dispatcher.scripts[1].put_nowait(pb.SessionMessage(session_id="1", desired_role=1))
     await is_failing.wait()
     for _ in range(turns):
         await asyncio.sleep(0)

@@ -46,19 +46,21 @@ async def server() -> AsyncIterator[Server]:
 
 
 @pytest.mark.parametrize(
-    ("answer", "passed", "told"),
+    ("answer", "passed", "output"),
     [
         pytest.param(b"HTTP/1.1 200 OK\r\n\r\n", True, "HTTP status 200 OK", id="a page is there"),
         pytest.param(b"HTTP/1.1 302 Found\r\n\r\n", True, "HTTP status 302 Found", id="or elsewhere"),
-        pytest.param(b"HTTP/1.1 503 Busy\r\n\r\n", False, "HTTP status 503 Busy", id="the server says no"),
+        pytest.param(b"HTTP/1.1 503 Busy\r\n\r\n", False, "HTTP status 503 Busy", id="the server returns an error"),
         pytest.param(b"SSH-2.0\r\n", False, "the answer is not HTTP", id="it is no web server"),
         pytest.param(b"HTTP/1.1 2", False, "the answer is not HTTP", id="it broke off"),
         pytest.param(b"x" * 5000, False, "the answer is not HTTP", id="it talks without end"),
     ],
 )
-async def test_a_web_server_is_asked_for_a_page(server: Server, answer: bytes, passed: bool, told: str):
+async def test_an_http_probe_requests_the_path_and_evaluates_the_status(
+    server: Server, answer: bytes, passed: bool, output: str
+):
     server.answer = answer
-    assert await probe("HTTP", f"{server.port}/healthz?full=1") == ProbeResult(passed, told)
+    assert await probe("HTTP", f"{server.port}/healthz?full=1") == ProbeResult(passed, output)
     assert server.asked == [b"GET /healthz?full=1 HTTP/1.0\r\n"]
 
 

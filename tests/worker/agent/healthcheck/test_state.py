@@ -43,7 +43,7 @@ def after(config: HealthConfig, *probes: tuple[float, bool], was_passing: bool =
         pytest.param(CONFIG, [(1, True), *((n, False) for n in (11, 21, 31))], HealthState.FAILING, id="and used up"),
     ],
 )
-def test_what_probes_mean(config, probes, verdict):
+def test_probe_results_determine_the_health_status(config, probes, verdict):
     assert after(config, *probes).verdict is verdict
 
 
@@ -64,13 +64,13 @@ def test_the_first_failure_of_a_starting_container_and_the_counted_ones_are_repo
     assert reported == [1, 11, 21]
 
 
-def test_a_container_known_to_be_well_is_not_probed_as_one_that_starts():
+def test_a_container_known_to_be_healthy_is_not_probed_as_starting():
     assert pause_before_probe(after(CONFIG, was_passing=True), CONFIG) == 10
     assert pause_before_probe(after(CONFIG), CONFIG) == 2
 
 
 @given(st.lists(st.tuples(st.floats(0.1, 40), st.booleans()), max_size=40))
-def test_no_container_is_given_up_earlier_than_docker_would(steps):
+def test_no_container_becomes_unhealthy_earlier_than_with_docker(steps):
     """Docker probes once an interval: it needs `retries` whole intervals to give up one that starts."""
     now, health, failed_since_pass = 0.0, initial_health(0.0, was_passing=False), 0
     for pause, passed in steps:
@@ -99,7 +99,7 @@ def test_the_service_overrides_the_image_value_by_value():
         pytest.param(HealthConfig(test=("CMD", "x")), ("CMD", "x"), id="but not words that need no shell"),
     ],
 )
-def test_the_shell_of_the_image_runs_what_is_for_a_shell(wanted: HealthConfig, test: tuple[str, ...]) -> None:
+def test_a_shell_form_check_runs_in_the_images_shell(wanted: HealthConfig, test: tuple[str, ...]) -> None:
     found = effective(wanted, HealthConfig(test=("CMD-SHELL", "from image")), ["/bin/bash", "-ec"])
     assert found is not None
     assert found.test == test
@@ -108,7 +108,7 @@ def test_the_shell_of_the_image_runs_what_is_for_a_shell(wanted: HealthConfig, t
 @pytest.mark.parametrize(
     ("wanted", "image"),
     [
-        pytest.param(HealthConfig(), HealthConfig(), id="nobody asks for it"),
+        pytest.param(HealthConfig(), HealthConfig(), id="no check is configured"),
         pytest.param(HealthConfig(test=("NONE",)), HealthConfig(test=("CMD", "x")), id="the service forbids it"),
         pytest.param(HealthConfig(), HealthConfig(test=("NONE",)), id="the image has none"),
     ],

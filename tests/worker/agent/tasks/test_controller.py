@@ -37,14 +37,14 @@ async def test_a_task_is_prepared_and_started_and_each_state_is_reported_once(dr
     assert driven.network.attached == {"t1"}
 
 
-async def test_a_container_that_ends_before_its_start_is_answered_is_seen_to_have_ended(driven: TaskHarness):
+async def test_an_exit_before_the_start_call_returns_is_detected(driven: TaskHarness):
     driven.runtime.on_start = lambda id: driven.runtime.change(id, pb.STOPPED, exit_code=3) and None
     driven.start()
     ended = await driven.until(TaskState.COMPLETE)
     assert (ended.state, ended.err) == (TaskState.FAILED, "task: non-zero exit (3)")
 
 
-async def test_a_container_that_ends_well_completes_its_task_and_gives_back_its_network(driven: TaskHarness):
+async def test_a_successful_exit_completes_the_task_and_releases_its_network(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     driven.runtime.change("t1", pb.STOPPED)
@@ -125,7 +125,7 @@ async def test_a_task_that_is_stopped_is_shutdown_not_failed(driven: TaskHarness
     assert driven.network.published == {}
 
 
-async def test_an_image_that_cannot_be_had_rejects_the_task_with_the_cause(driven: TaskHarness):
+async def test_an_unavailable_image_rejects_the_task_with_the_cause(driven: TaskHarness):
     driven.runtime.failures["pull"] = NotFound("no such image: web:9")
     driven.start()
     rejected = await driven.until(TaskState.COMPLETE)
@@ -162,7 +162,7 @@ async def test_a_container_that_is_gone_fails_its_task(driven: TaskHarness):
     assert (lost.state, lost.err) == (TaskState.FAILED, "the container is gone")
 
 
-async def test_a_container_that_is_removed_right_after_its_end_has_ended_as_it_did(driven: TaskHarness):
+async def test_a_container_removed_right_after_its_exit_keeps_its_exit_status(driven: TaskHarness):
     """The agent died of it: `container rm` came while the task's ports were being closed."""
     driven.start()
     await driven.until(TaskState.RUNNING)
@@ -253,7 +253,7 @@ async def test_new_versions_of_files_reach_the_container_and_outlive_the_agent(d
     assert kept.spec.container_spec.secrets[0].secret_id == "s2"
 
 
-async def test_a_task_whose_machine_goes_down_is_stopped_in_order_and_remembered_as_that(driven: TaskHarness):
+async def test_a_machine_shutdown_stops_a_task_gracefully_and_records_it(driven: TaskHarness):
     driven.start()
     await driven.until(TaskState.RUNNING)
     async with asyncio.timeout(TIMEOUT_SECONDS):
@@ -262,7 +262,7 @@ async def test_a_task_whose_machine_goes_down_is_stopped_in_order_and_remembered
     assert [each.status.state for each in driven.journal.load()] == [TaskState.SHUTDOWN]
 
 
-async def test_a_task_that_never_ran_is_not_waited_for_when_the_machine_goes_down_and_never_will(driven: TaskHarness):
+async def test_a_machine_shutdown_neither_waits_for_nor_starts_a_task_that_never_ran(driven: TaskHarness):
     driven.accepted = replace(driven.accepted, task=replace(driven.accepted.task, desired_state=TaskState.READY))
     driven.controller = driven.make()
     driven.start()
@@ -291,7 +291,7 @@ async def test_what_cannot_be_removed_is_tried_again_at_intervals(driven: TaskHa
     assert attempts == 1
 
 
-async def test_nothing_of_a_failed_task_runs_on_when_the_runtime_was_away_as_it_failed(
+async def test_a_task_that_failed_while_the_runtime_was_down_leaves_nothing_running(
     driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)

@@ -241,7 +241,7 @@ async def test_health_is_reported_again_to_a_restarted_runtime(driven: TaskHarne
     await eventually(lambda: [health.status for health in driven.runtime.reported][2:] == ["healthy"])
 
 
-async def test_a_runtime_that_takes_no_report_of_health_costs_a_task_nothing(driven: TaskHarness):
+async def test_a_runtime_that_rejects_health_reports_does_not_affect_the_task(driven: TaskHarness):
     with_spec(driven, healthcheck=OFTEN)
     driven.runtime.failures["report_health"] = FailedPrecondition("container t1 is not running", remedy="")
     driven.start()

@@ -45,7 +45,7 @@ async def test_fifty_tasks_of_one_image_ask_the_registry_twice():
     assert (await another).id == "db:1-2"
 
 
-async def test_a_later_task_asks_again_what_the_tag_means():
+async def test_a_later_task_resolves_the_tag_again():
     runtime = SlowRegistry()
     runtime.go_on.set()
     images = Images(runtime)
@@ -53,7 +53,7 @@ async def test_a_later_task_asks_again_what_the_tag_means():
 
 
 @pytest.mark.parametrize("name", ["web:1", "docker.io/library/web:1", "web:1@sha256:abc"])
-async def test_the_image_that_is_here_will_do_when_the_registry_is_away(name: str):
+async def test_the_local_image_is_used_when_the_registry_is_down(name: str):
     runtime = SlowRegistry()
     runtime.here = [pb.Image(id="sha256:1", references=["other:1"]), pb.Image(id="sha256:2", references=[name])]
     runtime.failures["pull"] = Unavailable("the registry does not answer")

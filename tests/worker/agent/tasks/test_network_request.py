@@ -39,7 +39,7 @@ def test_a_task_has_one_address_on_each_of_its_networks():
     )
 
 
-def test_ports_mean_nothing_on_the_machines_network():
+def test_ports_are_ignored_on_the_host_network():
     assert published_ports(on("host", ports=(WEB,))) == []
     assert published_ports(on(ports=(WEB,))) == [("tcp", 8080, 80)]
 
@@ -47,7 +47,7 @@ def test_ports_mean_nothing_on_the_machines_network():
 @pytest.mark.parametrize(
     ("task", "ports"),
     [
-        pytest.param(on(), set(), id="nobody deals connections to a task without network or port"),
+        pytest.param(on(), set(), id="a task without network or port gets no connections"),
         pytest.param(on(ports=(WEB,)), {80}, id="what is published"),
         pytest.param(on(ports=(replace(WEB, publish_mode=PublishMode.HOST),)), set(), id="host mode has no other task"),
         pytest.param(on("a", addresses=("10.0.0.2",)), {5432}, id="what the image exposes"),

@@ -18,7 +18,7 @@ from pyswarm.worker.agent.tasks.resources import Prepared, TaskResource
 NAMES = ("image", "network", "files", "container")
 
 
-class Traced:
+class TracedResource:
     """Records when it is prepared and released; `prepares` may fail, or wait for ever."""
 
     may_take_long = False
@@ -45,7 +45,7 @@ def nothing() -> None:
 
 def traced(trace: list[str], at: str = "", how: Callable[[], object] = nothing) -> tuple[TaskResource, ...]:
     """Return resources of which the one called `at` is prepared by `how`."""
-    return tuple(Traced(name, trace, how if name == at else nothing) for name in NAMES)
+    return tuple(TracedResource(name, trace, how if name == at else nothing) for name in NAMES)
 
 
 def refuse() -> None:
@@ -77,7 +77,7 @@ async def test_a_task_that_ends_keeps_its_container_until_it_is_forgotten(driven
         pytest.param("container", ["no files", "no network"], id="container"),
     ],
 )
-async def test_a_task_that_fails_halfway_gives_back_what_it_may_have_got(
+async def test_a_task_that_fails_halfway_releases_what_it_may_have_acquired(
     driven: TaskHarness, at: str, released: list[str]
 ):
     trace: list[str] = []
@@ -89,9 +89,7 @@ async def test_a_task_that_fails_halfway_gives_back_what_it_may_have_got(
 
 
 @pytest.mark.parametrize("at", NAMES)
-async def test_an_agent_that_dies_halfway_is_followed_by_one_that_prepares_all_of_it_or_gives_all_back(
-    driven: TaskHarness, at: str
-):
+async def test_after_a_crash_halfway_the_next_agent_prepares_or_releases_everything(driven: TaskHarness, at: str):
     trace: list[str] = []
     driven.controller = driven.make(traced(trace, at, lambda: "never"))
     driven.start()

@@ -26,7 +26,7 @@ ENDED = pb.Container(id="t", state=pb.STOPPED, exit_code=1)
         pytest.param(S.RUNNING, S.STARTING, ENDED, Step.WATCH_END, id="it ended before it was seen to run"),
         pytest.param(S.RUNNING, S.RUNNING, RUNS, Step.WAIT, id="a running task is left alone"),
         pytest.param(S.RUNNING, S.RUNNING, ENDED, Step.WATCH_END, id="its end is noted"),
-        pytest.param(S.RUNNING, S.RUNNING, None, Step.LOST, id="a container that vanished is told"),
+        pytest.param(S.RUNNING, S.RUNNING, None, Step.LOST, id="a container that vanished is reported"),
         pytest.param(S.SHUTDOWN, S.RUNNING, RUNS, Step.STOP, id="it is stopped when it shall not run"),
         pytest.param(S.SHUTDOWN, S.RUNNING, ENDED, Step.WATCH_END, id="unless it ended by itself first"),
         pytest.param(S.REMOVE, S.ACCEPTED, None, Step.CANCEL, id="one that never ran just ends"),
@@ -34,7 +34,7 @@ ENDED = pb.Container(id="t", state=pb.STOPPED, exit_code=1)
         pytest.param(S.SHUTDOWN, S.SHUTDOWN, ENDED, Step.RELEASE, id="what it held is given back"),
     ],
 )
-def test_the_table(desired, state, container, step):
+def test_desired_state_task_state_and_container_decide_the_step(desired, state, container, step):
     assert next_step(desired, state, container, must_release=True) is step
 
 

@@ -85,7 +85,7 @@ async def test_a_task_waits_for_one_that_the_managers_have_forgotten(tmp_path: P
         await node.until("new", TaskState.RUNNING)
 
 
-async def test_a_restarted_agent_still_knows_who_writes(tmp_path: Path):
+async def test_a_restarted_agent_still_knows_the_volumes_writer(tmp_path: Path):
     async with running_agent(tmp_path) as node:
         node.agent.assign(assigned("t1", mounts=(exclusive(LOCAL),)))
         await node.until("t1", TaskState.RUNNING)

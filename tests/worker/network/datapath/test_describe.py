@@ -40,7 +40,7 @@ def node(paths: NodePaths) -> Iterator[Node]:
         pytest.param("", "[fd09::2]:2377", "fd09::1", 1400, id="the same over IPv6"),
         pytest.param("fd09:0::1", "10.9.0.2:2377", "fd09::1", 1400, id="the one that was named"),
         pytest.param("10.9.0.1:2377", "", "10.9.0.1", 1400, id="without its port"),
-        pytest.param("127.0.0.1", "", "127.0.0.1", 1500, id="the loopback says nothing of links"),
+        pytest.param("127.0.0.1", "", "127.0.0.1", 1500, id="the loopback's MTU is ignored"),
         pytest.param("", "10.10.0.1:2377", "", 1500, id="none without a route"),
         pytest.param("", "", "", 1500, id="none without a manager"),
     ],
@@ -63,7 +63,7 @@ def test_of_too_many_routes_the_widest_are_reported():
 
 
 @pytest.mark.kernel
-def test_trying_the_kernel_leaves_nothing(node: Node, tmp_path: Path):
+def test_probing_the_kernel_leaves_nothing_behind(node: Node, tmp_path: Path):
     before = node.ip("link"), node.nft("list ruleset")
     described = node.run(lambda: data_path_of(NodePaths(tmp_path), address="", towards=""))
     assert (described.has_overlay, described.lacks) == (True, "")

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.kernel
 DOCKERS_VNI = 4097
 
 
-class Guarded:
+class GuardHarness:
     """Node 1's guard, and its views."""
 
     def __init__(self, node: Node) -> None:
@@ -48,8 +48,8 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 
 
 @pytest.fixture
-def guarded(nodes: list[Node]) -> Iterator[Guarded]:
-    made = Guarded(nodes[1])
+def guarded(nodes: list[Node]) -> Iterator[GuardHarness]:
+    made = GuardHarness(nodes[1])
     made.set_peers(peer(1), peer(2))
     yield made
     made.node.do(made.guard.remove_everything())
@@ -109,11 +109,11 @@ def _send(family: int, to: tuple[str, int], packet: bytes, *, uid: int = 0, sour
 
 @pytest.mark.usefixtures("guarded")
 @pytest.mark.parametrize("vni", [OVERLAY_VNI, MESH_VNI])
-def test_the_data_path_port_hears_only_the_clusters_nodes(nodes: list[Node], vni: int):
+def test_the_data_path_port_accepts_only_the_clusters_nodes(nodes: list[Node], vni: int):
     assert [hears(nodes[1], sender, vni=vni) for sender in nodes[1:]] == [False, True, False]
 
 
-def test_peers_over_ipv6_are_heard_and_strangers_are_not(nodes: list[Node], guarded: Guarded):
+def test_ipv6_peers_are_accepted_and_other_hosts_are_not(nodes: list[Node], guarded: GuardHarness):
     guarded.set_peers(peer(2, address="fd09::2"))
     assert [hears(nodes[1], sender, "fd09::1") for sender in nodes[2:]] == [True, False]
     assert not hears(nodes[1], nodes[2])
@@ -124,7 +124,7 @@ def test_dockers_packets_on_the_same_port_are_not_filtered(nodes: list[Node]):
     assert hears(nodes[1], nodes[3], vni=DOCKERS_VNI)
 
 
-def test_packets_between_peers_do_not_fill_the_table_of_connections(nodes: list[Node], guarded: Guarded):
+def test_packets_between_peers_do_not_fill_the_conntrack_table(nodes: list[Node], guarded: GuardHarness):
     for hook in ("input", "output"):
         chain = f"type filter hook {hook} priority 0; udp dport {PORT} ct state != untracked drop;"
         guarded.node.nft(f"add table ip strict; add chain ip strict {hook} {{ {chain} }}")
@@ -136,12 +136,14 @@ def test_packets_between_peers_do_not_fill_the_table_of_connections(nodes: list[
         guarded.node.nft("delete table ip strict")
 
 
-def test_a_node_with_another_address_is_heard_there_and_no_longer_at_the_old_one(nodes: list[Node], guarded: Guarded):
+def test_a_node_with_a_new_address_is_accepted_there_and_no_longer_at_the_old_one(
+    nodes: list[Node], guarded: GuardHarness
+):
     guarded.set_peers(peer(2, address="10.9.0.3"))
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [False, True]
 
 
-def test_an_address_that_two_peers_have_stays_until_both_have_gone(nodes: list[Node], guarded: Guarded):
+def test_an_address_that_two_peers_have_stays_until_both_have_gone(nodes: list[Node], guarded: GuardHarness):
     guarded.set_peers(peer(2), peer(7, address="10.9.0.2"), peer(3))
     guarded.set_peers(peer(7, address="10.9.0.2"), peer(3))
     assert hears(nodes[1], nodes[2])
@@ -149,7 +151,7 @@ def test_an_address_that_two_peers_have_stays_until_both_have_gone(nodes: list[N
     assert not hears(nodes[1], nodes[2])
 
 
-def test_the_next_port_is_guarded_only_while_something_is_encrypted(nodes: list[Node], guarded: Guarded):
+def test_the_next_port_is_guarded_only_while_something_is_encrypted(nodes: list[Node], guarded: GuardHarness):
     assert hears(nodes[1], nodes[3], port=PORT + 1)
     guarded.set_peers(peer(2), is_encrypted=True)
     assert [hears(nodes[1], sender, port=PORT + 1) for sender in nodes[2:]] == [True, False]
@@ -162,7 +164,7 @@ def test_a_container_does_not_get_packets_in_with_its_machines_address(nodes: li
 
 
 @pytest.mark.usefixtures("guarded")
-def test_a_container_that_takes_a_peers_address_is_not_heard(nodes: list[Node], container: Node):
+def test_a_container_that_forges_a_peers_address_is_dropped(nodes: list[Node], container: Node):
     nodes[1].batch("link set engine0 down", "link set engine0 name pyswarm0", "link set pyswarm0 up")
     container.batch("addr add 10.9.0.2/32 dev eth0")
     assert hears(nodes[1], container, vni=DOCKERS_VNI, source="10.9.0.2")
@@ -184,19 +186,19 @@ def test_a_user_without_privileges_sends_nothing_into_a_network(nodes: list[Node
         "add table inet pyswarm_guard { flags dormant; }",
     ],
 )
-def test_what_others_change_is_restored_at_the_next_resync(nodes: list[Node], guarded: Guarded, damage: str):
+def test_what_others_change_is_restored_at_the_next_resync(nodes: list[Node], guarded: GuardHarness, damage: str):
     guarded.node.nft(damage)
     guarded.node.do(guarded.guard.resync())
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [True, False]
 
 
-def test_an_update_that_finds_the_table_gone_sets_it_up_again(nodes: list[Node], guarded: Guarded):
+def test_an_update_that_finds_the_table_gone_sets_it_up_again(nodes: list[Node], guarded: GuardHarness):
     guarded.node.nft("flush ruleset")
     guarded.set_peers(peer(2), peer(8))
     assert [hears(nodes[1], sender) for sender in nodes[2:]] == [True, False]
 
 
-def test_a_second_worker_changes_nothing(guarded: Guarded):
+def test_a_second_worker_changes_nothing(guarded: GuardHarness):
     many = [peer(n, address=f"10.8.{n // 250}.{n % 250}") for n in range(2, 700)]
     guarded.set_peers(*many, peer(700, address="fd09::2"), peer(701, address="} ; flush ruleset"), is_encrypted=True)
     before, second = guarded.generation(), Guard(DataPath("10.9.0.1"))
@@ -205,7 +207,7 @@ def test_a_second_worker_changes_nothing(guarded: Guarded):
     assert guarded.generation() == before
 
 
-def test_without_peers_nothing_is_accepted_and_then_the_table_goes(nodes: list[Node], guarded: Guarded):
+def test_without_peers_nothing_is_accepted_and_then_the_table_goes(nodes: list[Node], guarded: GuardHarness):
     guarded.set_peers(peer(1))
     assert not hears(nodes[1], nodes[2])
     guarded.node.do(guarded.guard.resync())

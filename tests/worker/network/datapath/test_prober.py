@@ -61,7 +61,7 @@ class Pair:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
-    with nodes_on_a_switch(tmp_path_factory.mktemp("lookout"), 2) as made:
+    with nodes_on_a_switch(tmp_path_factory.mktemp("prober"), 2) as made:
         yield made[1:]
 
 
@@ -95,7 +95,7 @@ def test_an_open_path_is_no_problem_and_takes_no_port(pair: Pair):
     assert pair.nodes[0].run(Path("/proc/thread-self/net/udp").read_text).count("\n") == 2, "a heading, the tunnels"
 
 
-def test_a_blocked_port_is_named_with_who_does_not_hear_whom(pair: Pair):
+def test_a_blocked_port_is_reported_with_the_nodes_and_the_direction(pair: Pair):
     pair.lose("")
     assert pair.problems_after(15) == [[], []]
     assert pair.problems_after(15) == [["n2 does not hear n1 on udp 4789"]] * 2

@@ -52,7 +52,7 @@ def test_a_peer_is_probed_at_once_and_then_every_five_seconds():
     assert [now for now, _ in play(rounds_of(2), range(12), lambda _: set(Kind))] == [0, 5, 10]
 
 
-def test_a_peer_that_is_down_has_left_the_views_before_it_is_accused():
+def test_a_peer_that_is_down_leaves_the_views_before_a_fault_is_reported():
     rounds = rounds_of(2)
     play(rounds, range(int(grace_seconds(1.0) + LATENESS_SECONDS_MAX) + 5), lambda _: ())
     assert rounds.faults == {}
@@ -70,19 +70,19 @@ def test_a_peer_in_the_mesh_counts_as_reached_from_its_answers_until_a_fault_is_
     assert reached == [[], [2], [2], []]
 
 
-def test_a_node_that_was_frozen_blames_no_peer():
+def test_a_node_that_was_frozen_reports_no_peer_fault():
     rounds = rounds_of(2)
     play(rounds, range(0, 5000, 1000), lambda _: ())
     assert rounds.faults == {}
 
 
-def test_a_path_that_loses_most_packets_has_neither_its_checksums_nor_its_size_blamed():
+def test_heavy_packet_loss_is_not_reported_as_a_checksum_or_mtu_fault():
     rounds = rounds_of(2)
     play(rounds, range(300), lambda now: {Kind.SMALL} if now % 6 == 0 else ())
     assert rounds.faults == {}
 
 
-def test_a_peer_with_another_address_begins_without_blame():
+def test_a_peer_with_a_new_address_starts_without_faults():
     rounds = rounds_of(2)
     play(rounds, range(30), lambda _: ())
     assert rounds.faults == {WAY: Verdict.UNHEARD}
@@ -101,7 +101,7 @@ def test_thousands_of_peers_are_all_probed_and_no_second_has_more_than_its_share
     [
         pytest.param({}, 9000, WAY, 1450, id="what this node's link takes"),
         pytest.param({}, 1400, WAY, 1350, id="what the peer's link takes"),
-        pytest.param({"mtu": 1200}, 1500, WAY, 1200, id="what the network's option says"),
+        pytest.param({"mtu": 1200}, 1500, WAY, 1200, id="the network's MTU option"),
         pytest.param({"is_encrypted": True}, 1500, PeerPath(Tunnel.ENCRYPTED, 2), 1390, id="less what encryption adds"),
     ],
 )
@@ -119,7 +119,7 @@ def test_a_peer_that_joins_a_further_network_is_a_further_path():
     assert set(paths_of(views, OWN)) == {WAY, PeerPath(Tunnel.ENCRYPTED, 2)}
 
 
-def test_peers_with_one_fault_share_a_sentence_whatever_the_tunnel():
+def test_peers_with_the_same_fault_share_one_message_across_tunnels():
     faults = [Fault(tunnel, Verdict.DEAF, Target(peer(n), 1450)) for tunnel in Tunnel for n in range(2, 9)]
     faults.append(Fault(Tunnel.MESH, Verdict.UNHEARD, Target(peer(9, address="fd09::9"), 1450)))
     assert [problem.what for problem in problems_of(faults, own=peer(1), port=4789)] == [

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.kernel
 LOST_SECONDS = 1.0
 
 
-class End:
+class WireGuardNode:
     """A node with its overlay namespace, its key and its device."""
 
     def __init__(self, node: Node, number: int, root: Path) -> None:
@@ -44,7 +44,7 @@ class End:
         place = OwnPlace(self.number, port)
         self.node.run(lambda: self.device.converge(namespace=self.namespace, place=place, peers=peers, mtu=1420))
 
-    def reaches(self, other: "End", *, source: str = "", seconds: float = 20.0) -> bool:
+    def reaches(self, other: "WireGuardNode", *, source: str = "", seconds: float = 20.0) -> bool:
         with (
             namespaces.within(other.namespace, lambda: socket.socket(type=socket.SOCK_DGRAM)) as listening,
             namespaces.within(self.namespace, lambda: socket.socket(type=socket.SOCK_DGRAM)) as sending,
@@ -73,8 +73,8 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 
 
 @pytest.fixture
-def ends(nodes: list[Node], tmp_path: Path) -> Iterator[list[End]]:
-    made = [End(nodes[number], number, tmp_path / str(number)) for number in (1, 2)]
+def ends(nodes: list[Node], tmp_path: Path) -> Iterator[list[WireGuardNode]]:
+    made = [WireGuardNode(nodes[number], number, tmp_path / str(number)) for number in (1, 2)]
     yield made
     for end in made:
         end.device.remove(end.namespace)
@@ -82,7 +82,7 @@ def ends(nodes: list[Node], tmp_path: Path) -> Iterator[list[End]]:
 
 
 @pytest.mark.parametrize("prefix", ["10.9.0.", "fd09::"])
-def test_nodes_reach_each_other_at_their_tunnel_addresses(ends: list[End], prefix: str):
+def test_nodes_reach_each_other_at_their_tunnel_addresses(ends: list[WireGuardNode], prefix: str):
     one, other = ends
     for end in ends:
         end.converge(*(each.peer(address=f"{prefix}{each.number}") for each in ends))
@@ -92,7 +92,7 @@ def test_nodes_reach_each_other_at_their_tunnel_addresses(ends: list[End], prefi
     assert one.shown("listen-port") == [str(PORT + 1)]
 
 
-def test_a_node_cannot_send_as_another_one(ends: list[End]):
+def test_a_node_cannot_send_as_another_one(ends: list[WireGuardNode]):
     one, other = ends
     for end in ends:
         end.converge(one.peer(), other.peer())
@@ -101,7 +101,7 @@ def test_a_node_cannot_send_as_another_one(ends: list[End]):
     assert not one.reaches(other, source=tunnel_address(7), seconds=LOST_SECONDS)
 
 
-def test_a_second_worker_keeps_the_sessions_and_repairs_what_differs(ends: list[End]):
+def test_a_second_worker_keeps_the_sessions_and_repairs_what_differs(ends: list[WireGuardNode]):
     one, other = ends
     many = [peer(n, address="10.9.0.9", public_key=base64.b64encode(os.urandom(32)).decode()) for n in range(3, 700)]
     one.converge(other.peer(), *many)
@@ -113,7 +113,7 @@ def test_a_second_worker_keeps_the_sessions_and_repairs_what_differs(ends: list[
     assert sorted(one.shown("latest-handshakes")) == sorted([*session, f"{many[-1].public_key}\t0"])
 
 
-def test_peers_come_change_their_key_and_go(ends: list[End]):
+def test_peers_come_change_their_key_and_go(ends: list[WireGuardNode]):
     one, other = ends
     one.converge()
     other.converge(one.peer())
@@ -129,7 +129,7 @@ def test_peers_come_change_their_key_and_go(ends: list[End]):
     assert one.shown("peers") == []
 
 
-def test_encrypted_packets_leave_with_the_data_address_whichever_the_kernel_would_choose(ends: list[End]):
+def test_encrypted_packets_leave_with_the_data_address_whichever_the_kernel_would_choose(ends: list[WireGuardNode]):
     one, other = ends
     one.node.ip("address", "add", "10.9.0.101/24", "dev", "uplink")
     peers = one.peer(address="10.9.0.101"), other.peer()
@@ -146,7 +146,7 @@ def test_encrypted_packets_leave_with_the_data_address_whichever_the_kernel_woul
             end.node.do(guard.close())
 
 
-def test_a_port_that_another_program_has_is_named_and_a_removed_device_frees_its_own(ends: list[End]):
+def test_a_port_that_another_program_has_is_named_and_a_removed_device_frees_its_own(ends: list[WireGuardNode]):
     one, _ = ends
     one.converge()
     one.device.remove(one.namespace)

@@ -79,7 +79,7 @@ def only_on(mesh: Machines, node: Node, port: int) -> None:
 
 
 @pytest.mark.parametrize("kind", [TCP, UDP])
-def test_tasks_see_who_calls_through_any_node(mesh: Machines, kind: int):
+def test_tasks_see_the_clients_address_through_any_node(mesh: Machines, kind: int):
     only_on(mesh, mesh.nodes[1], 8001)
     for node in mesh.nodes:
         assert ask(mesh.client, node.address, 8001, kind) == ("only", CLIENT)
@@ -422,6 +422,6 @@ def test_a_kernel_that_refuses_the_egress_hook_is_named_as_too_old_for_the_mesh(
     assert "takes Linux 5.16" in machine.run(lacks.__wrapped__)
 
 
-def test_this_kernel_lacks_nothing_and_asking_leaves_nothing(machine):
+def test_this_kernel_supports_the_mesh_and_the_check_leaves_nothing_behind(machine):
     assert machine.run(lacks.__wrapped__) == ""
     assert machine.nft("list", "ruleset") == ""

@@ -18,7 +18,7 @@ from pyswarm.worker.network.views import Delta, NetworkUpdate, Views, apply_upda
 OWN = 1
 
 
-class Entry:
+class EntryNode:
     """A mesh state, and IPv4 tables that reject what the kernel's would."""
 
     def __init__(self) -> None:
@@ -26,8 +26,8 @@ class Entry:
         self.views = Views()
         self.tables = Tables()
 
-    def apply(self, news: MeshNews) -> str:
-        self.views, changes = apply_updates(self.views, [NetworkUpdate(mesh=(news,))])
+    def apply(self, update: MeshNews) -> str:
+        self.views, changes = apply_updates(self.views, [NetworkUpdate(mesh=(update,))])
         self.state.take(changes.shares, changes.mesh_peers)
         return self.state.slots.script()
 
@@ -51,7 +51,7 @@ class Tables:
                     self.maps[name][key] = value
         return self
 
-    def dealt(self, port: int) -> Counter[int]:
+    def targets(self, port: int) -> Counter[int]:
         size = int(self.maps["ports"].get(f"tcp . {port}", "_0").rpartition("_")[2])
         ways = (self.maps["holders"].get(f"tcp . {port} . {slot}") for slot in range(size))
         return Counter(ends_of(address)[1] if address else OWN for address in ways)
@@ -62,24 +62,24 @@ def peer(number: int, mtu: int = 1500) -> Peer:
 
 
 def test_a_port_that_is_served_here_is_forwarded_only_to_peers_that_are_reached():
-    entry, port = Entry(), Port(IPV4, "tcp", 80)
+    entry, port = EntryNode(), Port(IPV4, "tcp", 80)
 
-    def dealt() -> list[int]:
-        return sorted(entry.tables.run(entry.state.slots.script()).dealt(80))
+    def targets() -> list[int]:
+        return sorted(entry.tables.run(entry.state.slots.script()).targets(80))
 
     entry.state.count_reached(frozenset())
     shares = tuple(Share("tcp", 80, node, 1) for node in (2, 3))
     entry.tables.run(entry.apply(MeshNews(is_whole=True, shares=shares, peers=(peer(2), peer(3)))))
-    assert dealt() == [2, 3], "without a task of its own there is nothing to lose"
+    assert targets() == [2, 3], "without a task of its own there is nothing to lose"
     entry.state.count_own(port, 1)
-    assert dealt() == [], "its own rules alone"
+    assert targets() == [], "its own rules alone"
     assert not entry.state.is_stale(port, 2, is_connected=False), "what goes there already stays"
     entry.state.count_reached(frozenset({2}))
-    assert dealt() == [OWN, 2]
+    assert targets() == [OWN, 2]
     entry.state.count_reached(frozenset({3}))
-    assert dealt() == [OWN, 3]
+    assert targets() == [OWN, 3]
     entry.state.count_own(port, 0)
-    assert dealt() == [2, 3]
+    assert targets() == [2, 3]
     entry.state.count_own(port, 1)
     assert entry.state.take([Delta(shares[0], None)], []).given_up == {port}
     assert entry.state.is_stale(port, 2, is_connected=False)
@@ -102,7 +102,7 @@ _STEPS = st.tuples(
 @settings(max_examples=100)
 @given(st.lists(st.tuples(_STEPS, st.frozensets(st.integers(2, 4))), max_size=6))
 def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node_serves(steps):
-    entry, own = Entry(), {}
+    entry, own = EntryNode(), {}
     for (update, opened, _), unreachable in steps:
         entry.state.set_unreachable(unreachable)
         own |= opened
@@ -114,11 +114,11 @@ def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node
             shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
             holders = {share.node_number for share in shares} - {OWN} | ({OWN} if own.get(port) else set())
             expected = holders - unreachable or holders
-            assert set(entry.tables.dealt(port)) == (set() if expected == {OWN} else expected)
+            assert set(entry.tables.targets(port)) == (set() if expected == {OWN} else expected)
 
 
 def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
-    entry, port = Entry(), Port(IPV4, "udp", 53)
+    entry, port = EntryNode(), Port(IPV4, "udp", 53)
     entry.apply(MeshNews(True, (Share("udp", 53, 2, 1), Share("udp", 53, 3, 1)), (peer(2), peer(3))))
     assert entry.state.set_unreachable(frozenset({2})) == {port}
     assert entry.state.is_stale(port, 2, is_connected=False)
@@ -129,7 +129,7 @@ def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
 @settings(max_examples=60)
 @given(st.lists(_STEPS, max_size=6))
 def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewritten(steps):
-    entry, own = Entry(), {}
+    entry, own = EntryNode(), {}
     for update, opened, taken in steps:
         own |= opened
         for port, tasks in opened.items():
@@ -142,14 +142,14 @@ def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewri
             shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
             others = Counter({share.node_number: share.tasks for share in shares if share.node_number != OWN})
             expected = others + Counter({OWN: own.get(port, 0)}) if others and port not in taken else Counter()
-            assert entry.tables.dealt(port) == expected
+            assert entry.tables.targets(port) == expected
         rewritten = Tables().run(entry.state.slots.whole(table_of(IPV4), IPV4, ""))
         assert (rewritten.maps, rewritten.chains) == (entry.tables.maps, entry.tables.chains)
 
 
 def test_one_task_fewer_costs_the_same_lines_among_thousands_of_ports_and_nodes():
     def lines(size: int) -> int:
-        entry, nodes = Entry(), range(2, size + 2)
+        entry, nodes = EntryNode(), range(2, size + 2)
         shares = [Share("tcp", port, node, 1) for node in nodes for port in (80, 1000 + node)]
         entry.apply(MeshNews(True, tuple(shares), tuple(map(peer, nodes))))
         return len(entry.apply(MeshNews(shares=(Share("tcp", 80, 2, 0),))).split())
@@ -164,12 +164,12 @@ def test_a_path_address_encodes_both_of_its_nodes(family, entry, node):
 
 
 def test_the_device_takes_what_the_smallest_uplink_takes():
-    entry = Entry()
+    entry = EntryNode()
     entry.apply(MeshNews(True, (), (peer(2, 9000), peer(3, 1400), peer(4, 0))))
     assert entry.state.mtu == 1350
     entry.apply(MeshNews(gone_peers=(3,)))
     assert entry.state.mtu == 1450
 
 
-def test_a_protocol_that_is_none_gets_into_no_script():
-    assert Entry().apply(MeshNews(True, (Share("tcp; flush ruleset", 80, 2, 1),), (peer(2),))) == ""
+def test_an_invalid_protocol_gets_into_no_script():
+    assert EntryNode().apply(MeshNews(True, (Share("tcp; flush ruleset", 80, 2, 1),), (peer(2),))) == ""

@@ -40,7 +40,7 @@ def has_port(node: Node) -> bool:
 def test_nothing_is_set_up_without_a_network_and_no_port_is_open_without_a_peer(nodes: Nodes) -> None:
     node = nodes[1]
     nodes.run(node.overlay.converge(node.views))
-    nodes.run(node.overlay.detach("nobody"))
+    nodes.run(node.overlay.detach("unknown"))
     assert (nodes.run(node.overlay.attached_networks()), node.router.path.exists()) == ({}, False)
     nodes.begin(CLIENT)
     assert not has_port(node)
@@ -208,7 +208,7 @@ def test_a_container_that_leaves_one_network_keeps_the_other_and_its_way_to_name
     assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", EMBEDDED_DNS_ADDRESS)
 
 
-def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:
+def test_an_impossible_link_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:
     client, _ = nodes.begin(CLIENT, endpoint("10.0.16.2", 2))
     before = nodes[1].router.run(socket.if_nameindex)
     for path, network, address, refusal, words in (
@@ -237,7 +237,7 @@ def test_no_container_is_attached_before_networks_are_isolated(nodes: Nodes, mon
         nodes.attach(CLIENT)
 
 
-def test_a_tunnel_that_cannot_be_made_keeps_local_containers_from_nothing(nodes: Nodes) -> None:
+def test_a_tunnel_that_cannot_be_created_does_not_affect_local_containers(nodes: Nodes) -> None:
     with nodes[1].machine.listen("0.0.0.0", PORT, UDP):
         with pytest.raises(FailedPrecondition, match="data path port"):
             nodes.begin(CLIENT, NEAR, replace(FAR, service_id=""), vips={"web": VIP})

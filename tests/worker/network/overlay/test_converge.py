@@ -146,11 +146,11 @@ def test_updates_are_applied_although_the_rules_were_just_flushed(nodes: Nodes) 
     assert observed_source(client, far, FAR.address, at=VIP) == CLIENT.address
 
 
-class Death(BaseException):
+class SimulatedCrash(BaseException):
     """No handler catches it, so nothing is cleaned up."""
 
 
-def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_a_crash_at_any_step_the_next_worker_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
     node, ask, run, steps_left = nodes[1], RtnetlinkSocket.ask, PacketFilter.run, -1
     whole = state_of(node)
@@ -159,7 +159,7 @@ def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypat
         nonlocal steps_left
         steps_left -= 1
         if steps_left == 0:
-            raise Death
+            raise SimulatedCrash
 
     def dying_ask(rtnl: RtnetlinkSocket, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
         ask(rtnl, requests, accept=accept)
@@ -181,7 +181,7 @@ def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypat
     for steps in count(1):
         nodes.run(node.overlay.remove_everything())
         steps_left = steps
-        with suppress(Death):
+        with suppress(SimulatedCrash):
             set_up()
             break
         nodes.restart(1)

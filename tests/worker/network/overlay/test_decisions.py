@@ -25,7 +25,7 @@ VIP = "10.0.15.1"
 
 
 @st.composite
-def news(draw: st.DrawFn) -> NetworkUpdate:
+def network_updates(draw: st.DrawFn) -> NetworkUpdate:
     id, third = draw(st.sampled_from([("front", 0), ("secret", 32)]))
     if draw(st.integers(0, 9)) == 0:
         return NetworkUpdate(gone_networks=(id,))
@@ -64,8 +64,8 @@ def service_of(backends: int, *, services: int = 1) -> tuple[Views, list[Endpoin
 
 
 @settings(max_examples=40, deadline=None)
-@given(st.lists(st.lists(news(), min_size=1, max_size=2), max_size=6))
-def test_what_changes_lead_to_is_what_a_successor_would_leave_as_it_is(batches: list[list[NetworkUpdate]]) -> None:
+@given(st.lists(st.lists(network_updates(), min_size=1, max_size=2), max_size=6))
+def test_incremental_changes_leave_nothing_for_a_restarted_worker_to_change(batches: list[list[NetworkUpdate]]) -> None:
     views, balancing = NOTHING, Balancing(NOTHING, {})
     remotes = {kind: Remotes(views, OWN, is_encrypted=kind) for kind in (False, True)}
     kernel: Elements = {}
@@ -100,7 +100,7 @@ def test_every_backend_has_one_slot_and_most_draws_hit_one() -> None:
     assert f"chain {rules.drawing_chain(1_000_000)} " in rules.table("ip")
 
 
-def test_a_successor_takes_ghosts_and_doubles_out_and_leaves_the_others_in_their_slots() -> None:
+def test_a_restarted_worker_removes_stale_and_duplicate_backends_and_keeps_other_slots() -> None:
     views, _ = service_of(4)
     seats = ["10.0.0.5", "10.0.0.77", "10.0.0.2", "10.0.0.2", "10.0.0.3"]
     found = Balancing(views, {("backends", f"{VIP} . {n:#010x}"): a for n, a in enumerate(seats)}).elements(views)
@@ -144,5 +144,7 @@ def test_large_sets_are_loaded_in_parts_and_no_virtual_ip_before_its_backends() 
         ({}, 0, 1450),
     ],
 )
-def test_links_take_what_the_uplink_does_less_the_tunnel(changed: dict[str, object], uplink: int, mtu: int) -> None:
+def test_the_link_mtu_is_the_uplinks_less_the_tunnel_overhead(
+    changed: dict[str, object], uplink: int, mtu: int
+) -> None:
     assert link_mtu(replace(NETWORKS["back"], **changed), "10.9.0.1", uplink) == mtu

@@ -62,7 +62,7 @@ def test_packets_of_an_encrypted_network_that_come_in_plain_text_are_dropped(nod
     assert hearing.recv(16) == b"encrypted"
 
 
-def test_plain_text_in_the_name_of_an_encrypted_network_is_neither_heard_nor_answered(nodes: Nodes) -> None:
+def test_plain_text_that_claims_an_encrypted_network_is_neither_accepted_nor_answered(nodes: Nodes) -> None:
     *_, client, server = nodes.begin(CLIENT, SERVER, *PLAIN)
     hearing = server.listen(PLAIN[1].address, kind=UDP)
     nodes[2].router.nft(

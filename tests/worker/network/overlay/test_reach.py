@@ -22,7 +22,7 @@ UDP = socket.SOCK_DGRAM
 IP_MTU, IPV6_MTU = 14, 24
 
 
-class Scene(NamedTuple):
+class Topology(NamedTuple):
     nodes: Nodes
     client: Box
     near: Box
@@ -33,7 +33,7 @@ class Scene(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Topology]:
     with closing(Nodes(tmp_path_factory.mktemp("reach"), (1500, 1400))) as nodes:
         boxes = nodes.begin(
             endpoint("10.0.0.2", 1),
@@ -44,28 +44,28 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             vips={"near": "10.0.15.1", "far": "10.0.15.2", "starting": "10.0.15.3", "db": "10.0.31.1"},
         )
         nodes.attach(endpoint("10.0.16.5", 1), boxes[-1], link="eth1")
-        yield Scene(nodes, *boxes)
+        yield Topology(nodes, *boxes)
 
 
-def test_containers_reach_each_other_on_one_node_and_on_two(scene: Scene) -> None:
+def test_containers_reach_each_other_on_one_node_and_on_two(scene: Topology) -> None:
     for server, last in ((scene.near, 3), (scene.far, 4)):
         assert observed_source(scene.client, server, f"10.0.0.{last}") == "10.0.0.2"
         assert observed_source(scene.client, server, f"fd00:a::{last}") == "fd00:a::2"
 
 
-def test_a_containers_link_looks_as_with_docker(scene: Scene) -> None:
+def test_a_containers_link_looks_as_with_docker(scene: Topology) -> None:
     assert "inet 10.0.0.2/20" in (shown := scene.client.ip("address", "show", "eth0"))
     assert "mtu 1450" in shown
 
 
-def test_a_container_has_one_neighbour_for_good_and_a_node_one_entry_for_each_peer(scene: Scene) -> None:
+def test_a_container_has_one_neighbour_for_good_and_a_node_one_entry_for_each_peer(scene: Topology) -> None:
     observed_source(scene.client, scene.far, "10.0.0.4")
     assert scene.client.ip("-4", "neigh").strip() == "10.0.0.1 dev eth0 lladdr 02:42:0a:00:00:01 PERMANENT"
     with scene.nodes[2].router.run(RtnetlinkSocket) as rtnl:
         assert [entry.remote for entry in rtnl.fdb_entries(rtnl.existing_link("pswplain").ifindex)] == ["10.9.0.1"]
 
 
-def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_limit(scene: Scene) -> None:
+def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_limit(scene: Topology) -> None:
     router = scene.nodes[1].router
     assert "master" not in router.ip("link")
     assert all("PERMANENT" in line for line in router.ip("neigh").splitlines())
@@ -75,7 +75,7 @@ def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_
     ("vip", "address", "own"), [("10.0.15.2", "10.0.0.4", "10.0.0.2"), ("fd00:a::f02", "fd00:a::4", "fd00:a::2")]
 )
 def test_a_virtual_ip_takes_every_protocol_and_keeps_the_callers_address(
-    scene: Scene, vip: str, address: str, own: str
+    scene: Topology, vip: str, address: str, own: str
 ) -> None:
     assert observed_source(scene.client, scene.far, address, at=vip) == own
     scene.client.ping(vip)
@@ -86,13 +86,13 @@ def test_a_virtual_ip_takes_every_protocol_and_keeps_the_callers_address(
     assert asking.recv(16) == b"answer"
 
 
-def test_a_service_can_call_itself(scene: Scene) -> None:
+def test_a_service_can_call_itself(scene: Topology) -> None:
     assert observed_source(scene.near, scene.near, "10.0.0.3", at="10.0.15.1") == "10.0.0.1"
     assert observed_source(scene.near, scene.near, "fd00:a::3", at="fd00:a::f01") == "fd00:a::1"
 
 
 @pytest.mark.parametrize("address", ["10.0.0.99", "fd00:a::99", "10.0.15.3", "fd00:a::f03"])
-def test_an_unassigned_address_and_a_service_without_backends_refuse_at_once(scene: Scene, address: str) -> None:
+def test_an_unassigned_address_and_a_service_without_backends_refuse_at_once(scene: Topology, address: str) -> None:
     with pytest.raises(ConnectionRefusedError):
         scene.client.call(address, 80)
     for _ in range(10):  # more than the kernel answers in a second by default
@@ -100,7 +100,7 @@ def test_an_unassigned_address_and_a_service_without_backends_refuse_at_once(sce
             scene.client.ask(address)
 
 
-def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) -> None:
+def test_networks_are_isolated_also_for_a_container_that_is_on_two(scene: Topology) -> None:
     port = port_of(scene.db.listen("10.0.16.2"))
     scene.both.call("10.0.16.2", port)
     scene.both.call("10.0.31.1", port)
@@ -122,7 +122,7 @@ def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) ->
         ("fd00:a::3", "fd00:a::2", "fd00:a::4"),
     ],
 )
-def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str, own: str, to: str) -> None:
+def test_a_container_cannot_send_from_anothers_address(scene: Topology, other: str, own: str, to: str) -> None:
     server = scene.far.listen(to, kind=UDP)
     for source in (other, own):
         sending = scene.client.open(to, UDP)
@@ -132,7 +132,7 @@ def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str,
     assert server.recv(64) == own.encode()
 
 
-def test_queries_reach_the_dns_server_untracked(scene: Scene) -> None:
+def test_queries_reach_the_dns_server_untracked(scene: Topology) -> None:
     router = scene.nodes[1].router
     with router.listen(EMBEDDED_DNS_ADDRESS, 53, UDP) as server, router.listen(EMBEDDED_DNS_ADDRESS, 53):
         scene.both.call(EMBEDDED_DNS_ADDRESS, 53)
@@ -146,7 +146,7 @@ def test_queries_reach_the_dns_server_untracked(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.2"])
-def test_no_loopback_is_reached_over_a_link_except_at_the_dns_servers_port(scene: Scene, address: str) -> None:
+def test_no_loopback_is_reached_over_a_link_except_at_the_dns_servers_port(scene: Topology, address: str) -> None:
     ports = [port_of(each.listen(address)) for each in (scene.both, scene.nodes[1].router)]
     way = (f"{address}/32", "via", "10.0.0.1", "dev", "eth0", "onlink", "src", "10.0.0.2", "table", "local")
     scene.client.ip("route", "prepend", *way)
@@ -158,7 +158,7 @@ def test_no_loopback_is_reached_over_a_link_except_at_the_dns_servers_port(scene
         scene.client.ip("route", "delete", *way)
 
 
-def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(scene: Scene) -> None:
+def test_the_overlay_namespace_otherwise_answers_only_pings_to_the_containers_gateway(scene: Topology) -> None:
     scene.client.ping("10.0.0.1")
     scene.client.ping("fd00:a::1")
     scene.client.ping(EMBEDDED_DNS_ADDRESS)
@@ -172,7 +172,7 @@ def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(sc
 
 
 @pytest.mark.parametrize("address", ["10.0.0.4", "fd00:a::4"])
-def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Scene, address: str) -> None:
+def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Topology, address: str) -> None:
     listening = scene.far.listen(address)
     # The far container's own link is small: it is widened, so that only the route to its node knows better.
     scene.nodes[2].router.ip("link", "set", "to0a000004", "mtu", "1450")
@@ -194,7 +194,7 @@ def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Scene, addr
         pytest.param("be_liberal", 1, id="a packet outside of the window resets none"),
     ],
 )
-def test_connections_through_a_virtual_ip_are_not_cut_short(scene: Scene, setting: str, value: int) -> None:
+def test_connections_through_a_virtual_ip_are_not_cut_short(scene: Topology, setting: str, value: int) -> None:
     assert (
         int(scene.nodes[1].router.run(Path(f"/proc/sys/net/netfilter/nf_conntrack_tcp_{setting}").read_text)) == value
     )
@@ -209,7 +209,7 @@ def seconds_left(sock: socket.socket, port: int) -> int:
     return int.from_bytes(entries[ports.index(port.to_bytes(2))][timeout])
 
 
-def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_most_of_an_hour(scene: Scene) -> None:
+def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_most_of_an_hour(scene: Topology) -> None:
     listening = scene.far.listen("10.0.0.4", 999)  # no other test's, so the connection is known by it
     calling = scene.client.call("10.0.15.2", 999)
     with listening.accept()[0] as accepted, closing(scene.nodes[1].router.run(netfilter.new_socket)) as sock:
@@ -220,7 +220,7 @@ def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_mos
         until(lambda: 3000 < seconds_left(sock, 999) <= 3600)  # once the end is acknowledged
 
 
-def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_name(scene: Scene) -> None:
+def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_name(scene: Topology) -> None:
     machine = scene.nodes[1].machine
     machine.ip("address", "add", "10.9.0.77/32", "dev", "uplink")
     machine.ip("route", "add", "10.9.0.2", "dev", "uplink", "src", "10.9.0.77")

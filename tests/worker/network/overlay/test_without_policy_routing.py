@@ -14,7 +14,7 @@ from pyswarm.worker.network.rtnetlink import RtnetlinkSocket, Rule
 def test_containers_connect_although_routing_rules_cannot_be_listed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(_door: RtnetlinkSocket, _family: int) -> list[Rule]:
+    def refuse(_socket: RtnetlinkSocket, _family: int) -> list[Rule]:
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
 
     monkeypatch.setattr(RtnetlinkSocket, "rules", refuse)

@@ -90,7 +90,7 @@ def test_ports_are_open_for_ipv6_where_the_container_has_it() -> None:
         ({"endpoints": (OwnEndpoint("container:a"),), "publish_all": True}, "conflicting options"),
     ],
 )
-def test_what_cannot_be_is_refused_at_create(asked: dict[str, Any], words: str) -> None:
+def test_invalid_options_are_refused_at_create(asked: dict[str, Any], words: str) -> None:
     spec = OwnSpec(**asked)
     with pytest.raises(InvalidArgument, match=words):
         _ = validation.endpoints_of(spec), ports.requested_ports(spec, ())

@@ -25,7 +25,7 @@ WEB = container_id("web")
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RoutedNode]:
     monkeypatch.setattr(
-        ServerActivation, "make", lambda _: asyncio.sleep(0)
+        ServerActivation, "ensure_started", lambda _: asyncio.sleep(0)
     )  # there is no pyswarmd to start a name server
     with routed_node(tmp_path) as made:
         yield made

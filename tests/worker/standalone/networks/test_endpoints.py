@@ -62,7 +62,7 @@ class Node:
         async def note(action: str, _: str, attributes: dict[str, str]) -> None:
             self.events.append(f"{action} {attributes['name']}")
 
-        self.nets = StandaloneNetworks(self.paths, DEFAULT_SETTINGS, tell=note, is_in_cluster=False)
+        self.nets = StandaloneNetworks(self.paths, DEFAULT_SETTINGS, emit=note, is_in_cluster=False)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(self.nets.run())
             try:
@@ -126,14 +126,14 @@ def misses(inside: Path, address: str, port: int = 80) -> bool:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(
-        ServerActivation, "make", lambda _: asyncio.sleep(0)
+        ServerActivation, "ensure_started", lambda _: asyncio.sleep(0)
     )  # there is no pyswarmd to start a name server
     made = Node(tmp_path)
     yield made
     made.remove()
 
 
-def test_containers_of_a_network_meet_each_other_and_the_machine_and_no_others(node: Node) -> None:
+def test_containers_of_a_network_reach_each_other_and_the_host_and_no_others(node: Node) -> None:
     async def story() -> None:
         async with node.worker() as nets:
             await node.network("front", ipv6=True)
@@ -335,6 +335,6 @@ def test_a_container_may_share_a_namespace_or_have_no_link(node: Node) -> None:
             linked = OwnSpec("linked", endpoints=(OwnEndpoint("bridge", links=("first:one",)),))
             assert f"one:{node.address('first')}" in (await nets.join(id_of("linked"), linked)).hosts
             with pytest.raises(FailedPrecondition, match="non running container"):
-                await node.start("late", "container:nobody")
+                await node.start("late", "container:unknown")
 
     node.run_scenario(story)
