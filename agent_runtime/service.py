@@ -135,7 +135,7 @@ class RuntimeService(rpc.RuntimeServicer):
             self._emit_image_event("load", image_id, image_id)
         return pb.LoadImageResponse(
             images=[image for image in await self._images.images() if image.id in ids],
-            lone_tags={image.id: image.lone_tag for image in loaded if image.lone_tag},
+            lone_tags={image.id: image.bare_tag for image in loaded if image.bare_tag},
             names=[name for image in loaded for name in image.loaded_as],
         )
 

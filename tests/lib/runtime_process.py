@@ -61,7 +61,7 @@ class DirectoryImages:
     async def detailed(self, wanted: str, *, with_sizes: bool) -> list[pb.Image]:
         return await self.images()
 
-    def spare(self, _in_use: Callable[[], Iterable[str]], /) -> None:
+    def protect_layers(self, _in_use: Callable[[], Iterable[str]], /) -> None:
         """There is nothing to delete."""
 
     async def remove(

@@ -586,7 +586,7 @@ def test_the_commit_index_is_sent_with_the_next_entry_or_shortly_after(member: M
     a.hear("b", AppendReply(1, entry.sequence, index + 2, is_success=True))
     a.tick()
     a.propose(b"z")
-    a.guard.tell_news(a.now)
+    a.guard.send_commit_update(a.now)
     last_append = a.appends("b")[-1]
     assert (last_append.commit, len(last_append.entries)) == (index + 1, 1)
     assert len(a.appends("b")) == 2, "an entry carried the commit index: it needs no separate message"
