@@ -70,6 +70,7 @@ def test_a_clone_is_refused_also_by_the_next_leader_and_can_join_as_a_new_node(f
     )
 
     clone.run("pyswarm", "leave", "--force")
+    faulty.until(lambda: all(faulty.nodes(on=name) for name in MANAGERS), "the former leader to be back")
     token = faulty.pyswarm("join-token", "-q", "worker", on="m1").strip()
     clone.run("pyswarm", "join", "--token", token, "--advertise-addr", clone.address, f"{lab.host('m1').address}:2377")
     assert [(node["Status"], node["Availability"]) for node in faulty.nodes()] == [("Ready", "Active")] * 5

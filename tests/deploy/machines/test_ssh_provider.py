@@ -32,7 +32,7 @@ def test_all_problems_with_the_machines_are_reported_at_once_and_nothing_is_touc
         "a": f"the package is for Python 3.99, and a has {PYTHON}",
         "guest1@b": "the user of guest1@b does not get root",
         "nobody1@b": "must work without a password",
-        f"ssh://{machines.address('b')}:23": "Connection refused\nCheck the address",
+        f"ssh://{machines.address('b')}:23": "Connection refused\n  Check the address",
         "10.77.3.9": "Log in once with",
     }
     machines["b"].check("ip", "address", "add", "10.77.3.9/16", "dev", "eth0")
