@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.common.log import get_logger
-from pyswarm.common.specs.cdi import CdiDevice, nvidia_devices, parse_cdi_spec
+from pyswarm.common.specs.cdi import CdiDevice, cdi_devices_in, nvidia_devices
 
 log = get_logger(__name__)
 
@@ -24,7 +24,7 @@ def offered_devices(root: Path) -> list[CdiDevice]:
     for file in (file for folder in _FOLDERS for file in sorted((root / folder).glob("*"))):
         if file.suffix in (".json", ".yaml"):
             try:
-                devices |= {device.full_name: device for device in parse_cdi_spec(_document(file))}
+                devices |= {device.full_name: device for device in cdi_devices_in(_document(file))}
             except (OSError, ValueError, RecursionError) as error:
                 log.warning("skipping an unreadable CDI specification", file=str(file), error=error)
     dev = root / "dev"

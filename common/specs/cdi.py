@@ -83,7 +83,7 @@ class CdiDevice(Struct, frozen=True):
         return f"{self.kind}={self.name}"
 
 
-def parse_cdi_spec(document: Any) -> list[CdiDevice]:
+def cdi_devices_in(document: Any) -> list[CdiDevice]:
     """Return the devices of a specification that was read as JSON or YAML. Raises ValueError."""
     spec = msgspec.convert(document, _Specification)
     return [CdiDevice(spec.kind, str(each.name), each.container_edits, spec.container_edits) for each in spec.devices]

@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 def created(pyswarm: Any, control: Any, *flags: str) -> ContainerSpec:
     pyswarm.ok("service", "create", "-d", "--name", "web", *flags, "web:1")
-    return from_message(control.asked(pb.CreateServiceRequest).spec, ServiceSpec).task_template.container_spec
+    return from_message(control.last_request(pb.CreateServiceRequest).spec, ServiceSpec).task_template.container_spec
 
 
 def updated(pyswarm: Any, control: Any, check: HealthConfig, *flags: str) -> ContainerSpec:
@@ -23,7 +23,7 @@ def updated(pyswarm: Any, control: Any, check: HealthConfig, *flags: str) -> Con
     spec = replace(service.spec, task_template=replace(template, container_spec=container))
     control.add(replace(service, spec=spec))
     pyswarm.ok("service", "update", "-d", *flags, "web")
-    return from_message(control.asked(pb.UpdateServiceRequest).spec, ServiceSpec).task_template.container_spec
+    return from_message(control.last_request(pb.UpdateServiceRequest).spec, ServiceSpec).task_template.container_spec
 
 
 def test_a_health_check_has_dockers_flags(pyswarm: Any, control: Any):

@@ -13,7 +13,7 @@ CREATE = ("service", "create", "-d", "--name", "web")
 
 
 def container(control: Any, request: Any) -> ContainerSpec:
-    return from_message(control.asked(request).spec, ServiceSpec).task_template.container_spec
+    return from_message(control.last_request(request).spec, ServiceSpec).task_template.container_spec
 
 
 def test_host_settings_are_set_and_updated(pyswarm: Any, control: Any):
@@ -64,7 +64,7 @@ def test_new_privileges_are_allowed_and_revoked(pyswarm: Any, control: Any):
 
 def test_an_unlimited_pids_limit_differs_from_an_unset_one(pyswarm: Any, control: Any):
     def limit(request: Any) -> int:
-        spec = from_message(control.asked(request).spec, ServiceSpec)
+        spec = from_message(control.last_request(request).spec, ServiceSpec)
         return spec.task_template.resources.limits.pids
 
     pyswarm.ok(*CREATE, "web:1")

@@ -13,7 +13,7 @@ CREATE = ("service", "create", "-d", "--name", "web")
 
 
 def wanted(control: Any, request: Any) -> LogDriver:
-    return from_message(control.asked(request).spec, ServiceSpec).task_template.log_driver
+    return from_message(control.last_request(request).spec, ServiceSpec).task_template.log_driver
 
 
 def test_a_driver_is_set_updated_and_shown(pyswarm: Any, control: Any):

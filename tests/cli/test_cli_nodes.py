@@ -162,7 +162,7 @@ def test_the_manager_that_answers_is_demoted_last(pyswarm: Any, nodes: Any) -> N
 
 def test_promote_and_demote_print_what_they_did(pyswarm: Any, nodes: Any) -> None:
     assert pyswarm.ok("node", "promote", "w1") == "Node w1 promoted to a manager in the swarm.\n"
-    assert nodes.asked(pb.UpdateNodeRequest).spec.role == types_pb2.MANAGER
+    assert nodes.last_request(pb.UpdateNodeRequest).spec.role == types_pb2.MANAGER
     assert pyswarm.ok("node", "promote", "w1") == "Node w1 is already a manager.\n"
     assert pyswarm.ok("node", "demote", "w1") == "Manager w1 demoted in the swarm.\n"
 

@@ -16,7 +16,7 @@ def test_placement_flags_are_set_and_updated(pyswarm: Any, control: Any):
         *("service", "create", "-d", "--name", "web", "--affinity", "service!=db", "--generic-resource", "gpu=2"),
         *("--strategy", "binpack", "--priority", "-3", "--reserve-pids", "50", "web:1"),
     )
-    spec = from_message(control.asked(pb.CreateServiceRequest).spec, ServiceSpec)
+    spec = from_message(control.last_request(pb.CreateServiceRequest).spec, ServiceSpec)
     reserved, placement = spec.task_template.resources.reservations, spec.task_template.placement
     assert (reserved.pids, reserved.generic) == (50, (GenericResource("gpu", 2),))
     assert placement.affinities == ("service!=db",)
@@ -25,7 +25,7 @@ def test_placement_flags_are_set_and_updated(pyswarm: Any, control: Any):
         *("service", "update", "-d", "--affinity-add", "service==c", "--affinity-rm", "service!=db", "web"),
         *("--generic-resource-add", "tpu=1", "--generic-resource-rm", "gpu", "--strategy", "spread"),
     )
-    spec = from_message(control.asked(pb.UpdateServiceRequest).spec, ServiceSpec)
+    spec = from_message(control.last_request(pb.UpdateServiceRequest).spec, ServiceSpec)
     assert spec.task_template.resources.reservations.generic == (GenericResource("tpu", 1),)
     assert spec.task_template.placement.affinities == ("service==c",)
     assert spec.task_template.placement.strategy is PlacementStrategy.SPREAD

@@ -11,7 +11,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 
 def task(control: Any, request: Any) -> TaskSpec:
-    return from_message(control.asked(request).spec, ServiceSpec).task_template
+    return from_message(control.last_request(request).spec, ServiceSpec).task_template
 
 
 def test_privileges_are_granted_shown_and_revoked(pyswarm: Any, control: Any, tmp_path: Path):

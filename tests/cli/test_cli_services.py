@@ -191,7 +191,7 @@ def test_inspect_pretty(pyswarm: Any, web: Any) -> None:
 
 
 def created(control: Any) -> ServiceSpec:
-    return from_message(control.asked(pb.CreateServiceRequest).spec, ServiceSpec)
+    return from_message(control.last_request(pb.CreateServiceRequest).spec, ServiceSpec)
 
 
 def test_create_with_every_kind_of_flag(pyswarm: Any, control: Any, tmp_path: Path) -> None:
@@ -382,7 +382,7 @@ def test_a_duplicate_name_is_rejected(pyswarm: Any, web: Any) -> None:
 
 def updated(pyswarm: Any, control: Any, *words: str, **environment: str) -> ServiceSpec:
     assert pyswarm.ok("service", "update", "-d", *words, "web", **environment) == "web\n"
-    return from_message(control.asked(pb.UpdateServiceRequest).spec, ServiceSpec)
+    return from_message(control.last_request(pb.UpdateServiceRequest).spec, ServiceSpec)
 
 
 def test_update_changes_only_what_is_named(pyswarm: Any, web: Any) -> None:
@@ -390,7 +390,7 @@ def test_update_changes_only_what_is_named(pyswarm: Any, web: Any) -> None:
     after = updated(pyswarm, web, "--image", "r:5000/web:3")
     container = replace(before.task_template.container_spec, image="r:5000/web:3")
     assert after == replace(before, task_template=replace(before.task_template, container_spec=container))
-    assert web.asked(pb.UpdateServiceRequest).version == 7
+    assert web.last_request(pb.UpdateServiceRequest).version == 7
 
 
 def test_update_adds_replaces_and_removes(pyswarm: Any, control: Any) -> None:
@@ -500,7 +500,7 @@ def test_rollback_needs_a_previous_spec(pyswarm: Any, web: Any) -> None:
     assert "service web has no previous specification" in pyswarm.fails("service", "rollback", "web")
     updated(pyswarm, web, "--image", "r:5000/web:3")
     assert pyswarm.ok("service", "update", "-d", "--rollback", "web") == "web\n"
-    assert web.asked(pb.UpdateServiceRequest).rollback
+    assert web.last_request(pb.UpdateServiceRequest).rollback
 
 
 def test_rm_goes_on_after_a_refusal_and_fails_in_the_end(pyswarm: Any, web: Any) -> None:
@@ -527,7 +527,7 @@ def test_logs_name_the_task_and_node_of_each_line(pyswarm: Any, web: Any) -> Non
     assert pyswarm.ok("service", "logs", "-t", "--raw", "web").startswith("1970-01-01T00:00:01.500000Z hello")
     assert pyswarm.run("service", "logs", "--details", "web").err == "web.2.task2aaaaaaa@w1    | a=b oh\n"
     assert pyswarm.ok("service", "logs", "task1").startswith("web.1.task1aaaaaaa@m1")
-    assert list(web.asked(logs_pb2.SubscribeLogsRequest).task_ids) == ["task1aaaaaaaaaaaaaaa"]
+    assert list(web.last_request(logs_pb2.SubscribeLogsRequest).task_ids) == ["task1aaaaaaaaaaaaaaa"]
 
 
 def test_logs_explain_why_rejected_tasks_have_none(pyswarm: Any, web: Any) -> None:
@@ -549,6 +549,6 @@ def test_an_env_file_may_begin_with_a_bom_and_must_be_text(pyswarm: Any, control
     file = tmp_path / "env"
     file.write_bytes(b"\xef\xbb\xbfA=1\r\nB=2\r\n")
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", "--env-file", str(file), "web")
-    assert list(control.asked(pb.CreateServiceRequest).spec.task_template.container_spec.env) == ["A=1", "B=2"]
+    assert list(control.last_request(pb.CreateServiceRequest).spec.task_template.container_spec.env) == ["A=1", "B=2"]
     file.write_bytes(b"A=\xff")
     assert f"{file}:1: the file is not UTF-8 text" in pyswarm.fails("service", "create", "--env-file", str(file), "web")

@@ -54,7 +54,7 @@ def test_deploy_follows_every_service(pyswarm: Any, control: Any, file: Path) ->
         "s_db: 1/1 running\n"
         "verify: Service s_db converged\n"
     )
-    request = control.asked(pb.ApplyStackRequest)
+    request = control.last_request(pb.ApplyStackRequest)
     assert [s.task_template.container_spec.image for s in request.services] == ["r:5/web:1", "db"]
     assert not request.prune
 
@@ -63,13 +63,13 @@ def test_a_second_deploy_reports_what_is_unchanged(pyswarm: Any, control: Any, f
     words = ["stack", "deploy", "-d", "--prune", "-c", str(file), "s"]
     pyswarm.ok(*words)
     assert pyswarm.ok(*words) == "Service s_web is unchanged\nService s_db is unchanged\n"
-    assert control.asked(pb.ApplyStackRequest).prune
+    assert control.last_request(pb.ApplyStackRequest).prune
 
 
 def test_directories_beside_the_file_are_mounted_by_their_whole_path(pyswarm: Any, control: Any, file: Path) -> None:
     file.write_text("services: {web: {image: a, volumes: ['./html:/html']}}")
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", str(file), "s")
-    (mount,) = control.asked(pb.ApplyStackRequest).services[0].task_template.container_spec.mounts
+    (mount,) = control.last_request(pb.ApplyStackRequest).services[0].task_template.container_spec.mounts
     assert mount.source == str(file.parent / "html")
 
 

@@ -18,7 +18,7 @@ def test_a_stack_is_deployed_detached(pyswarm: Any, control: Any, tmp_path: Path
     file.write_text("services: {web: {image: web}}")
     words = ["--resolve-image", "never", "--prune=false", "-c", str(file), "s"]
     assert pyswarm.ok("stack", "deploy", word, *words) == "Creating service s_web\n"
-    assert not control.asked(pb.ApplyStackRequest).prune
+    assert not control.last_request(pb.ApplyStackRequest).prune
 
 
 @pytest.mark.parametrize(
@@ -26,13 +26,13 @@ def test_a_stack_is_deployed_detached(pyswarm: Any, control: Any, tmp_path: Path
 )
 def test_the_last_value_wins(pyswarm: Any, control: Any, words: list[str], is_read_only: bool) -> None:
     pyswarm.ok("service", "create", "-d", "--no-resolve-image", *words, "web")
-    assert control.asked(pb.CreateServiceRequest).spec.task_template.container_spec.read_only is is_read_only
+    assert control.last_request(pb.CreateServiceRequest).spec.task_template.container_spec.read_only is is_read_only
 
 
 def test_option_values_and_container_arguments_are_left_unchanged(pyswarm: Any, control: Any) -> None:
     words = ["-de", "--init=true", "--env", "--tty=true", "--no-resolve-image", "web", "run", "--init=true"]
     pyswarm.ok("service", "create", *words, INIT="x")
-    spec = control.asked(pb.CreateServiceRequest).spec.task_template.container_spec
+    spec = control.last_request(pb.CreateServiceRequest).spec.task_template.container_spec
     assert (list(spec.env), list(spec.args)) == (["--init=true", "--tty=true"], ["run", "--init=true"])
 
 
@@ -44,7 +44,7 @@ def test_a_short_flag_accepts_a_value_after_an_equals_sign(
     file.write_text("services: {web: {image: web}}")
     pyswarm.ok("stack", "deploy", "--resolve-image=never", *words.replace("FILE", str(file)).split())
     pyswarm.ok("service", "create", "-dp=80:81", "-e=A=1", "-u=5", "--no-resolve-image", "web", "-e=B=2")
-    spec = control.asked(pb.CreateServiceRequest).spec.task_template.container_spec
+    spec = control.last_request(pb.CreateServiceRequest).spec.task_template.container_spec
     assert (list(spec.env), spec.user, list(spec.args)) == (["A=1"], "5", ["-e=B=2"])
 
 

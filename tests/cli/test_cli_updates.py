@@ -18,12 +18,12 @@ def test_canary_deadline_and_backoff_flags_are_applied(pyswarm: Any, control: An
         *("service", "create", "-d", "--name", "web", "--update-canary", "1,25%", "--update-progress-deadline", "2m"),
         *("--rollback-progress-deadline", "0", "--restart-max-delay", "5m", "web:1"),
     )
-    spec = from_message(control.asked(pb.CreateServiceRequest).spec, ServiceSpec)
+    spec = from_message(control.last_request(pb.CreateServiceRequest).spec, ServiceSpec)
     assert (spec.update_config.canary, spec.update_config.progress_deadline_seconds) == (("1", "25%"), 120.0)
     assert spec.rollback_config.progress_deadline_seconds == 0.0
     assert spec.task_template.restart_policy.max_delay_seconds == 300.0
     pyswarm.ok("service", "update", "-d", "--update-canary", "", "web")
-    assert from_message(control.asked(pb.UpdateServiceRequest).spec, ServiceSpec).update_config.canary == ()
+    assert from_message(control.last_request(pb.UpdateServiceRequest).spec, ServiceSpec).update_config.canary == ()
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_invalid_canary_steps_are_rejected(pyswarm: Any, control: Any, steps: st
 def test_an_update_is_paused_and_resumed_by_request(pyswarm: Any, control: Any, flag: str, hold: Any):
     control.add(replace(a_service("web"), update_status=UpdateStatus(UpdateState.UPDATING, 1.0)))
     assert pyswarm.ok("service", "update", "-d", flag, "web").strip() == "web"
-    asked = control.asked(pb.UpdateServiceRequest)
+    asked = control.last_request(pb.UpdateServiceRequest)
     assert (asked.hold, asked.version) == (hold, 1)
 
 

@@ -20,7 +20,7 @@ from pyswarm.cli.doctor.facts import (
     StoredNodeStatus,
 )
 from pyswarm.cli.doctor.machine_findings import FEATURES, machine_findings
-from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.codec.errors import from_status
 
 DISK = Disk("/var/lib/pyswarm", "ext4", free_bytes=10 * 1024**3)
 MACHINE = Machine(
@@ -116,5 +116,5 @@ def test_a_slow_dns_server_and_a_small_path_mtu_are_warnings() -> None:
 
 def test_a_released_manager_that_lacks_a_call_has_not_refused_the_node() -> None:
     message = "/pyswarm.v1.Dispatcher/GetOwnNode is not for a worker: it is open to nobody"
-    assert is_unknown_call(PermissionDenied(message))
-    assert not is_unknown_call(PermissionDenied("node n1 was removed from the cluster"))
+    assert is_unknown_call(from_status(7, message, {}))
+    assert not is_unknown_call(from_status(7, "node n1 was removed from the cluster", {}))

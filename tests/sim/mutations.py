@@ -24,7 +24,7 @@ TESTS = tuple(
     f"tests/manager/raft/{name}.py"
     for name in (
         *("guard/test_guard_rules", "guard/test_snapshot_traffic"),
-        *("test_members", "test_roster", "test_outcomes"),
+        *("test_members", "test_conf_changes", "test_outcomes"),
     )
 )
 DESELECTED = ("without_its_rule", "without_the_rule", "compaction_and_restart", "stops_the_member")

@@ -22,7 +22,7 @@ DAY, GB = 86400, 10**9
 
 
 def planned(text: str, **options: Any) -> Plan:
-    wanted, bases = Options(**{"own": AMD, "platform": AMD} | options), {}
+    wanted, bases = Options(**{"native": AMD, "platform": AMD} | options), {}
     while not isinstance(found := plan(parse_dockerfile(text), wanted, bases), Plan):
         for image in found.images:
             config = {"Env": ["PATH=/bin", "OF=base"]}

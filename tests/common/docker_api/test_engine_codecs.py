@@ -60,7 +60,7 @@ def test_common_patterns_match() -> None:
 @given(VALUES)
 def test_any_json_is_read_or_refused(value: object) -> None:
     text = json.dumps(value)
-    for read in ("text", "flag", "whole", "texts", "wholes", "words", "text_map", "inner", "each", "by_key"):
+    for read in ("text", "flag", "integer", "texts", "integers", "words", "text_map", "inner", "each", "by_key"):
         with suppress(InvalidArgument):
             repr(getattr(JsonObject(parse_json(text)), read)("a")).encode()
     with suppress(InvalidArgument):

@@ -49,7 +49,7 @@ def test_the_package_chooses_the_image_and_the_size(name: str, image: str, size:
         ({"network": "10.128.0.0/16"}, "Containers have"),
         ({"system": "debian-13"}, "for Python 3.11, but debian-13 has 3.13"),
         ({"system": "plan9"}, "Take one of debian-12"),
-        ({"admin_from": [f"203.0.113.{n}" for n in range(5)]}, "room for 4"),
+        ({"admin_from": [f"203.0.113.{n}" for n in range(5)]}, "allows at most 4"),
         ({"publish": "1000-3000", "publish_from": "0.0.0.0/0"}, "would open 2377"),
         ({"publish": "4789/udp", "publish_from": "0.0.0.0/0"}, "would open 4789"),
     ],

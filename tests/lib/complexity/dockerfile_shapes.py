@@ -9,8 +9,8 @@ _PLACE = SourceLocation("Dockerfile", 1, ("RUN x",))
 _OWN = flags.Platform("amd64")
 
 _OF_THE_CODEC = {
-    "addresses.py:is_web_address": urls.is_web_address,
-    "addresses.py:repository_of": urls.repository_of,
+    "urls.py:is_web_address": urls.is_web_address,
+    "urls.py:repository_of": urls.repository_of,
     "flags.py:run_mount": lambda text: flags.run_mount(text, str, _PLACE),
     "flags.py:fields": flags.fields,
     "flags.py:changed_mode": lambda text: flags.changed_mode(text, 0, is_directory=False),

@@ -55,6 +55,7 @@ from pyswarm.common.values import (
 )
 from pyswarm.common.values import subnets as subnet_text
 from pyswarm.common.values.detach_keys import parse_keys
+from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.engine.http.target import read_target
 from pyswarm.proto.errors import SwarmError
@@ -184,6 +185,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/specs/affinity.py:parse_affinity": affinity.parse_affinity.__wrapped__,
     "common/specs/affinity.py:with_stack_name": lambda text: affinity.with_stack_name(text, stack="s", services=()),
     "common/specs/canary.py:parse_canary": lambda text: [*canary.canary_problems("update", canary.parse_canary(text))],
+    "common/values/resolv_conf.py:parse_nameservers": parse_nameservers,
     "common/values/shell_words.py:split_words": _words,
     "common/specs/constraint.py:parse_constraint": constraint.parse_constraint.__wrapped__,
     "common/specs/constraint.py:parse_preference": constraint.parse_preference,

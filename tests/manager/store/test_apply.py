@@ -227,10 +227,10 @@ def test_the_digest_does_not_depend_on_how_the_state_came_about() -> None:
 PROGRAM = """
 import sys
 sys.path[:0] = [{tests!r}, {here!r}]
-from test_apply import applied, busy_log, state_digest, write_pieces
+from test_apply import applied, busy_log, state_digest, encode_state_chunks
 import hashlib
 state = applied(*busy_log())
-print(state_digest(state), hashlib.sha256(b"".join(write_pieces(state))).hexdigest())
+print(state_digest(state), hashlib.sha256(b"".join(encode_state_chunks(state))).hexdigest())
 """
 
 

@@ -51,7 +51,7 @@ async def test_a_join_that_fails_after_its_certificate_names_the_node_that_the_m
         raise Unavailable("the agent's first session did not come up", remedy=remedy)
 
     membership = Membership(paths, enroll)
-    monkeypatch.setattr(membership.daemons, "take_part", in_vain)
+    monkeypatch.setattr(membership.daemons, "start_and_join", in_vain)
     with pytest.raises(Unavailable) as failed:
         await membership.join(read({"op": "join", "remote": "m:2377"}), ignore_progress)
     assert "pyswarm node rm --force n7" in failed.value.remedy

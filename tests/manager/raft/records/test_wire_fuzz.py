@@ -157,7 +157,7 @@ def directory(tmp_path: Path) -> Path:
 def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(
     directory: Path, frames: list[bytes], address: str
 ) -> None:
-    async def send_frames() -> None:
+    async def scenario() -> None:
         async with raft_lab(directory / str(len(list(directory.iterdir()))), 1) as lab:
             peer = lab.certificates.issue(directory / "peer", "node-9")
             await send_frames(lab, peer, frames, address=address)
@@ -166,7 +166,7 @@ def test_a_member_survives_arbitrary_frames_from_an_authenticated_peer(
                 while not await still_writes(lab):
                     pass
 
-    asyncio.run(send_frames())
+    asyncio.run(scenario())
 
 
 def test_a_membership_change_that_cannot_be_read_is_refused_as_part_of_an_append() -> None:
