@@ -110,6 +110,10 @@ class PendingTasks:
         self.table.roll_back(tasks)
         for task in tasks:
             self.fresh[task.id] = None
+            if task.state is TaskState.ASSIGNED:
+                # The task may be gone by now, and others may have been rejected because of its booking.
+                self._freed_nodes.add(task.node_id)
+                self._try_bound(task.node_id)
 
     def apply_commit(self, commit: Commit) -> None:
         self._apply(commit)

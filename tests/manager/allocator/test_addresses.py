@@ -157,6 +157,16 @@ def test_tasks_that_find_no_node_leave_the_last_address_to_the_next():
     assert [leader.task(id).addresses for id in ids] == [(), (), ("10.0.0.6",)]
 
 
+def test_capacity_booked_for_a_task_that_is_deleted_before_the_write_goes_to_a_waiting_one():
+    leader = Leader()
+    deleted, _, waiting = (leader.want("also-big") for _ in range(3))
+    leader.hear()
+    leader.decide()
+    leader.write(Delete("task", deleted))
+    leader.settle()
+    assert leader.task(waiting).state is TaskState.ASSIGNED
+
+
 def test_a_task_on_a_node_that_is_down_keeps_its_address_until_it_has_ended():
     leader = Leader()
     first, *_ = (leader.start() for _ in range(5))
