@@ -23,7 +23,7 @@ $(VENV)/.ready: pyproject.toml setup.py requirements.lock agent_runtime/kernel/_
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
 	@$(PY) proto/generate.py
-	@mkdir -p build/tree/pyswarm && for room in proto common cli engine manager worker agent_runtime deploy; do ln -sfn ../../../$$room build/tree/pyswarm/$$room; done
+	@mkdir -p build/tree/pyswarm && for package in proto common cli engine manager worker agent_runtime deploy; do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
@@ -106,6 +106,13 @@ walks: test-prerequisites
 .PHONY: test-upgrade
 test-upgrade: test-prerequisites
 	@$(PYTEST) -q tests/e2e/upgrade.py
+
+# Both simulators with new seeds, and both modes of the nemesis in full: about half an hour.
+.PHONY: test-thorough
+test-thorough:
+	@$(MAKE) sim sim-cluster SEED=$$(date +%s)
+	@$(MAKE) nemesis OPTIONS='--chunk 50 --minutes 10'
+	@$(MAKE) nemesis-gray
 
 # Faults against real managers, with the histories of their clients judged. `make test` holds a short run of it.
 ROUNDS ?= 1000

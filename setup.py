@@ -1,9 +1,7 @@
 """Build hooks: map folders to `pyswarm.*` packages and generate the protocol's code.
 
-`pyproject.toml` holds everything declarative. These need code: the version, the package list (every
-folder with an `__init__.py` under a room), protobuf generation, and what is written in C:
-the executor, work on files, the init of containers that ask for one, what writes the journal, what keeps the garbage
-collector from the store, and what gives managers huge pages.
+`pyproject.toml` holds everything declarative. These need code: the version, the package list (every folder with an
+`__init__.py`), protobuf generation, and the parts written in C.
 """
 
 from pathlib import Path
@@ -15,7 +13,7 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import CompileError, LinkError
 
 ROOT = Path(__file__).resolve().parent
-ROOMS = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+TOP_LEVEL_PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 GENERATOR = run_path(str(ROOT / "proto" / "generate.py"))
 # Examples, units, templates and scripts: all in `deploy` that is not Python.
 DEPLOY_FILES = [
@@ -26,10 +24,10 @@ DEPLOY_FILES = [
 
 
 def packages() -> dict[str, str]:
-    """Return {import path: folder} for every package of every room."""
+    """Return {import path: folder} for every package."""
     found = {}
-    for room in ROOMS:
-        for init in sorted((ROOT / room).rglob("__init__.py")):
+    for top in TOP_LEVEL_PACKAGES:
+        for init in sorted((ROOT / top).rglob("__init__.py")):
             folder = init.parent.relative_to(ROOT).as_posix()
             found["pyswarm." + folder.replace("/", ".")] = folder
     return found

@@ -1,7 +1,7 @@
 """The output layer: all text that a command prints has its control characters escaped.
 
 `escaped_streams` wraps standard output and standard error, so `click.echo` is safe by default. The wrapper cannot tell
-a command's newlines from those in a value: tables and `render_facts` escape them, and other views call `escape_line`.
+a command's newlines from those in a value: tables and `render_fields` escape them, and other views call `escape_line`.
 Raw output is explicit: bytes (logs, attach, archives) go to `sys.stdout.buffer`, cursor movement through `write_raw`.
 """
 
