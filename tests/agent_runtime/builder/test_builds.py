@@ -329,7 +329,7 @@ async def test_urls_are_fetched_again_only_when_they_have_changed(node: BuildHos
         assert ((await node.build(text)).done, statuses) == ([], [200, 304])
         assert list((await node.build("", address=f"{at}/r.git#:sub")).files) == [".dockerignore"]
         assert (await node.build("", address=f"{at}/c.tar")).files["i"].uid == 0
-        with pytest.raises(InvalidArgument, match=f"digest mismatch: sha256:{hashlib.sha256(b'web').hexdigest()}"):
+        with pytest.raises(InvalidArgument, match=f"digest mismatch: got sha256:{hashlib.sha256(b'web').hexdigest()}"):
             await node.build(f"FROM scratch\nADD --checksum=sha256:{'0' * 64} {at}/f.txt /")
         with pytest.raises(NotFound, match="has no other"):
             await node.build(f"FROM scratch\nADD {at}/r.git#other /")

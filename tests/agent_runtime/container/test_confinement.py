@@ -149,7 +149,7 @@ async def test_a_working_directory_cannot_be_a_descriptor_of_ours(host: RuntimeH
     try:
         code, lines = await host.run("cwd", "pwd", dir=f"/proc/self/fd/{number}")
     except SwarmError as refused:
-        assert "working directory" in refused.message  # noqa: PT017
+        assert f"cannot open the directory /proc/self/fd/{number}" in refused.message  # noqa: PT017
         await host.remove("cwd")
     else:
         assert code != 0, lines
