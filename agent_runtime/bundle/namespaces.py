@@ -1,4 +1,7 @@
-"""The first steps of a container's start program: join its cgroups and namespaces, and set its host name. Pure."""
+"""List the system calls with which a container joins its cgroups and namespaces and sets its host name (pure).
+
+They begin its start program: the list of calls that the executor later makes in the new process.
+"""
 
 import os
 import struct

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 _TYPES = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
 _ABSOLUTE = "Write SOURCE:/path/in/container."
-_SET_IT = "Set it, name a file that does (--env-file .env), or write what it is without: ${NAME:-/srv}."
+_SET_IT = "Set the variable, load it with --env-file .env, or give a default value: ${NAME:-/srv}."
 _ON_EVERY_NODE = "Write an absolute path that exists on every node."
 
 _WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
@@ -36,7 +36,7 @@ _TMPFS_MODE = 0o1777
 
 
 class MountSources(Struct, frozen=True):
-    """What mounts are made from: the file's volumes, and the folders from which `./` and `~` count ("": refused)."""
+    """The file's volumes, and the base directories for `./` and `~` in mounts ("": such paths are refused)."""
 
     volumes: Volumes
     folder: str = ""

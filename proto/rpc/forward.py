@@ -26,7 +26,7 @@ from pyswarm.proto.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
 
 log = get_logger(__name__)
 
-LOOK = "What it was to change may have been changed: look before you repeat it."
+MAY_BE_APPLIED = "The request may have been applied: check before you retry it."
 
 LAST_WORD_SECONDS = 1.0
 """How long a manager that is no longer the known leader may take to answer forwarded calls. A live, deposed one answers
@@ -274,7 +274,9 @@ def _leader_unreachable(method: str, error: Unreachable) -> Unavailable:
     It also states whether the leader may have executed the call: not if it was never sent, or is read-only.
     """
     if error.was_sent and not rule_of(method).only_looks:
-        return OutcomeUnknown(f"the leader did not answer: {error.message}", remedy=f"{NoLeader.remedy}\n{LOOK}")
+        return OutcomeUnknown(
+            f"the leader did not answer: {error.message}", remedy=f"{NoLeader.remedy}\n{MAY_BE_APPLIED}"
+        )
     # A leader that was not even sent the call may be dead, and its successor about to be elected.
     cls = Unavailable if error.was_sent else NoLeader
     return cls(f"this manager cannot reach the leader: {error.message}", remedy=NoLeader.remedy)

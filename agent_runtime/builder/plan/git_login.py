@@ -30,7 +30,7 @@ def secrets_for(remote: str) -> list[str]:
 
 
 def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
-    """Return the variables for one of `secrets_for`. Raises InvalidArgument."""
+    """Return git's environment to authenticate with a secret that `secrets_for` named. Raises InvalidArgument."""
     text = value.decode("utf-8", "surrogateescape").strip()
     if name.startswith(_TOKEN):
         return _with_password(remote, "x-access-token", text, f"secret {name}")

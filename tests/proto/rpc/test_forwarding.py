@@ -278,7 +278,7 @@ async def test_a_call_that_the_leader_may_have_served_has_an_unknown_outcome(wor
             way.cut()
             with pytest.raises(OutcomeUnknown, match="did not answer") as failed:
                 await under_way
-            assert "look before you repeat it" in failed.value.remedy
+            assert "check before you retry it" in failed.value.remedy
             assert "majority" in failed.value.remedy
             # Not so when the next call cannot connect to that address: nothing was sent.
             with pytest.raises(Unavailable, match="this manager cannot reach the leader") as refused:

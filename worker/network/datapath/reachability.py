@@ -1,7 +1,7 @@
 """Decide from probes and their answers which peers are unreachable, with hysteresis (pure).
 
-An answer needs both directions, so a loss in one direction is noticed at both ends. The verdicts of rounds.py blame a
-peer in front of the user and therefore wait much longer; this one only steers new connections.
+An answer needs both directions, so a loss in one direction is noticed at both ends. rounds.py reports failed peers
+to the user and therefore waits much longer; this module only steers new connections.
 """
 
 from collections.abc import Container
