@@ -131,7 +131,7 @@ def _happened(
     world: World, plan: Plan, forecasts: dict[str, ServicePreview]
 ) -> tuple[dict[str, Counter[tuple[int, str]]], dict[str, int]]:
     """Carry out the plan; for each forecast service return (slot, node) of the new tasks, and how many keep running."""
-    before = {t.id for t in world.snapshot.tasks() if t.is_live}
+    before = {t.id for t in world.snapshot.tasks() if t.is_live and t.node_id}  # a pending task has yet to start
     world.apply(plan.changes)
     world.settle()
     runs = {name: [t for t in world.tasks(name) if t.is_live and t.state is TaskState.RUNNING] for name in forecasts}
