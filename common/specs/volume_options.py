@@ -63,13 +63,17 @@ def binds(options: Mapping[str, str]) -> bool:
     return not _BINDS.isdisjoint(options.get("o", "").split(","))
 
 
+def is_named_volume(mount: Mount) -> bool:
+    return mount.type is MountType.VOLUME and bool(mount.source)
+
+
 def is_node_local_volume(mount: Mount) -> bool:
     """Whether this is a named volume whose data exists only on the task's node.
 
     Remote file systems and plugin volumes are the same on every node. A host directory is the administrator's to
     provide, as with a bind mount. A block device is local to its machine.
     """
-    if mount.type is not MountType.VOLUME or not mount.source:
+    if not is_named_volume(mount):
         return False
     if mount.volume is None:
         return True

@@ -201,7 +201,9 @@ class PendingTasks:
         if revision is None:
             return True
         affinity_filter, infos = affinity_filter_for(snapshot, revision, self.table), self.table.infos
-        return any(id in infos and not refusal(infos[id], revision, affinity_filter) for id in self._freed_nodes)
+        is_tied = keeps_data(revision.task_template)
+        freed = (infos[id] for id in self._freed_nodes if id in infos)
+        return any(not refusal(info, revision, affinity_filter, is_tied=is_tied) for info in freed)
 
     def _try_all(self) -> None:
         for queue in self._queues.values():

@@ -11,7 +11,9 @@ from msgspec.structs import replace
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import lowest_severity
 from pyswarm.manager.scheduler.node_info import NodeInfo
-from pyswarm.manager.scheduler.volume_placement import keeps_data, stays_with_its_data
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations
+from pyswarm.manager.scheduler.volume_placement import awaited_volume_nodes_of, keeps_data, stays_with_its_data
+from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import worst_condition
@@ -37,7 +39,7 @@ class ConditionPolicy:
 
     def withdrawn(self, task: Task) -> Task | None:
         """Return the task marked and shut down if it should start on another node instead, else None."""
-        if self._is_tied or not TaskState.ASSIGNED <= task.state <= TaskState.STARTING:
+        if self._service.spec.mode.is_per_node or not TaskState.ASSIGNED <= task.state <= TaskState.STARTING:
             return None
         node = self._snapshot.node(task.node_id)
         revision = self._snapshot.revision_of(task) if node is not None and node.status.conditions else None
@@ -45,6 +47,8 @@ class ConditionPolicy:
             return None
         condition = worst_condition(node, revision.task_template.networks)
         if condition is None or not self._is_reason_to_withdraw(condition, task, revision):
+            return None
+        if self._is_tied and self._may_have_data_on_its_node(task):
             return None
         if condition.severity <= self.tolerated(revision):
             self.recheck_at = self._now + RECHECK_SECONDS
@@ -68,6 +72,14 @@ class ConditionPolicy:
         """Return the highest severity at which the scheduler would give a node a task of this revision."""
         lowest = self._lowest_severity(revision)
         return max(lowest, Severity.DEGRADED) if self._is_tied else lowest
+
+    def _may_have_data_on_its_node(self, task: Task) -> bool:
+        if task.state is TaskState.STARTING:
+            return True
+        # The task itself counts as evidence of data, so ask as if it had no node yet.
+        unplaced = replace(task, node_id="", status=replace(task.status, state=TaskState.PENDING))
+        snapshot = self._snapshot.with_changes([Update(unplaced)], version=self._snapshot.version + 1)
+        return bool(awaited_volume_nodes_of(snapshot, unplaced, VolumeLocations(snapshot)))
 
     def _is_reason_to_withdraw(self, condition: NodeCondition, task: Task, revision: Revision) -> bool:
         if task.state is TaskState.STARTING:

@@ -40,8 +40,10 @@ def _is_left_by_its_service(snapshot: Snapshot, location: VolumeHome, being_remo
 def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
     """Return the changes that bring the recorded volume location of each slot up to date."""
     template = service.spec.task_template
-    if service.spec.mode.is_per_node or not keeps_data(template):
+    if not keeps_data(template):
         return ()
+    if service.spec.mode.is_per_node and len({task.node_id for task in snapshot.tasks_of_service(service.id)}) > 1:
+        return ()  # all its tasks have slot 0, and a record names one node
     if snapshot.cluster is not None and snapshot.cluster.format < SINCE[VolumeHome.__name__]:
         return ()  # managers of an older version are still there, and could not read it
     volumes = volumes_of(template)

@@ -4,16 +4,16 @@ The evidence is the `VolumeHome` records and the tasks that mount the volume, bo
 Whether a task then goes to such a node, or waits for it, is decided in `volume_placement.py`.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
 from pyswarm.common.rules.mount_claims import slot_values
-from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
+from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
-from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.spec import Mount, TaskSpec
 from pyswarm.proto.model.states import TaskState
 
 
@@ -83,7 +83,7 @@ class VolumeLocations:
             for task in self._last_tasks(service_id).get(volume, ()):
                 revision = snapshot.revision_of(task)
                 assert revision is not None, "its volumes were read from it"
-                is_written = local_volumes(revision.task_template, revision.service_name, task.slot)[volume]
+                is_written = _named_volumes(revision, task.slot)[volume]
                 owner = service if task.desired_state < TaskState.REMOVE else None
                 # The task is at least as recent as the record of its slot.
                 record = records.pop(f"{revision.service_name}.{task.slot}", None)
@@ -106,7 +106,7 @@ class VolumeLocations:
             for task in self.snapshot.tasks_of_service(service_id):
                 is_starting = task.is_live and task.state >= TaskState.ASSIGNED
                 if (has_run(task) or is_starting) and (revision := self.snapshot.revision_of(task)) is not None:
-                    for volume in local_volumes(revision.task_template, revision.service_name, task.slot):
+                    for volume in _named_volumes(revision, task.slot):
                         newest[volume, task.slot or task.node_id] = task
             by_volume: dict[str, list[Task]] = {}
             for (volume, _), task in newest.items():
@@ -120,12 +120,21 @@ def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str,
 
     A volume that is named after one task, or after the service's id, cannot be shared and is left out.
     """
+    return _writability(filter(is_node_local_volume, template.container_spec.mounts), service_name, slot)
+
+
+def _named_volumes(revision: Revision, slot: int) -> dict[str, bool]:
+    """Like `local_volumes`, for any driver: a mount that gives only the name is empty on a node that never had it."""
+    mounts = revision.task_template.container_spec.mounts
+    return _writability(filter(is_named_volume, mounts), revision.service_name, slot)
+
+
+def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[str, bool]:
     volumes: dict[str, bool] = {}
-    for mount in template.container_spec.mounts:
-        if is_node_local_volume(mount):
-            name = expand_placeholders(mount.source, slot_values(service_name, slot))
-            if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
-                volumes[name] = volumes.get(name, False) or not mount.read_only
+    for mount in mounts:
+        name = expand_placeholders(mount.source, slot_values(service_name, slot))
+        if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
+            volumes[name] = volumes.get(name, False) or not mount.read_only
     return volumes
 
 

@@ -137,7 +137,8 @@ class WriterTable:
 
     def filter_for(self, revision: Revision) -> "ExclusiveFilter | None":
         """Return the filter for tasks of a revision, or None if no exclusive mount concerns them."""
-        claims = claims_of(revision.task_template.container_spec.mounts, slot_values(revision.service_name))
+        values = slot_values(revision.service_name) | {".Service.ID": revision.service_id}
+        claims = claims_of(revision.task_template.container_spec.mounts, values)
         if any(claim.is_exclusive or self._index.get(("exclusive", claim.key)) for claim in claims):
             return ExclusiveFilter(self, claims)
         return None

@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from pyswarm.common.rules.mount_claims import claims_of, slot_values
-from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_node_local_volume
+from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.interning import intern_spec, intern_template
 from pyswarm.proto.model.objects import (
@@ -172,7 +172,7 @@ def _volumes_mounted(revision: Revision) -> frozenset[str]:
     if not mounts:
         return _NO_KEYS
     values = slot_values(revision.service_name)
-    return frozenset([expand_placeholders(mount.source, values) for mount in mounts if is_node_local_volume(mount)])
+    return frozenset([expand_placeholders(mount.source, values) for mount in mounts if is_named_volume(mount)])
 
 
 def _storage_written(service: Service) -> frozenset[str]:
