@@ -35,12 +35,12 @@ T = TypeVar("T")
 TIMEOUT_SECONDS = 30.0
 _INTERVAL_SECONDS = 0.05
 _INTERVALS = (
-    (host_network, "LOOK_SECONDS"),
-    (overlay, "LOOK_SECONDS"),
+    (host_network, "RESYNC_SECONDS"),
+    (overlay, "REPAIR_SECONDS"),
     (overlay, "DETAILS_SECONDS"),
     (router, "COMPARE_SECONDS"),
-    (guard, "LOOK_SECONDS"),
-    (prober, "LOOK_SECONDS"),
+    (guard, "RESYNC_SECONDS"),
+    (prober, "TICK_SECONDS"),
     (controller, "REPAIR_SECONDS"),
 )
 
