@@ -214,7 +214,8 @@ async def test_without_a_majority_nothing_is_written_and_the_leader_steps_down(t
         leader = await lab.leader()
         for follower in await lab.followers():
             await follower.kill()
-        with pytest.raises((OutcomeUnknown, Unavailable)):
+        # On a busy machine the leader may have stepped down already.
+        with pytest.raises((Unavailable, NotLeader)):
             await leader.engine.propose(b"no quorum", timeout_seconds=3)
         await eventually(lambda: not leader.engine.leadership.is_leader)
         with pytest.raises(NotLeader):
