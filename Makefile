@@ -121,13 +121,14 @@ JOBS ?= 4
 nemesis: test-prerequisites
 	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) --jobs $(JOBS) $(OPTIONS)
 
-# Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind.
+# Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form, for CI, has one fault of each
+# kind but clocks, which `make test-long` covers.
 .PHONY: nemesis-gray nemesis-gray-short
 nemesis-gray: test-prerequisites
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
 
 nemesis-gray-short:
-	@$(MAKE) nemesis-gray OPTIONS='--rounds 7 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clock-leader,clone'
+	@$(MAKE) nemesis-gray OPTIONS='--rounds 6 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clone'
 
 # The consensus code on a virtual clock, network and disk: SEEDS runs from SEED on. `make test` holds a hundred.
 SEEDS ?= 2000

@@ -85,13 +85,14 @@ class GrayCluster(Cluster):
 
 
 @contextmanager
-def gray_cluster(directory: Path) -> Iterator[GrayCluster]:
+def gray_cluster(directory: Path, *, has_clock_offsets: bool) -> Iterator[GrayCluster]:
     """Three managers and two workers. The disks are mounted in a private namespace."""
     lab = Lab.create(f"g{os.getpid():x}", managers=3, workers=2, labs=directory / "labs")
     with private_mounts(), ExitStack() as cleanup:
         cleanup.callback(lab.down)
         for host in lab.hosts.values():
-            host_faults.enable_clock_offset(host)
+            if has_clock_offsets:
+                host_faults.enable_clock_offset(host)
             if not host.plan.is_manager:
                 cleanup.enter_context(_small_disk(host, directory / f"{host.name}.img"))
         lab.start_network()

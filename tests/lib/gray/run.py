@@ -1,4 +1,4 @@
-"""Run rounds of gray failures on one lab, and print a line for each and the totals as JSON."""
+"""Run rounds of gray failures on a lab, and print a line for each and the totals as JSON."""
 
 import json
 import shutil
@@ -9,9 +9,11 @@ from pathlib import Path
 from random import Random
 
 from lib.gray.cluster import GrayCluster, gray_cluster
-from lib.gray.faults import FAULTS
+from lib.gray.faults import FAULTS, Fault
 from lib.gray.promise import Observation, violations
 from lib.gray.rounds import Round, choose_target
+
+from pyswarm.proto.model.conditions import CLOCK_SKEW
 
 
 def run_gray_nemesis(*, seed: int, rounds: int, kinds: Sequence[str], save: Path) -> int:
@@ -25,16 +27,15 @@ def run_gray_nemesis(*, seed: int, rounds: int, kinds: Sequence[str], save: Path
         raise SystemExit(f"no fault is called so; choose from {', '.join(fault.name for fault in FAULTS)}")
     random.shuffle(faults)
     observations: list[Observation] = []
-    with tempfile.TemporaryDirectory(prefix="pyswarm-gray-") as directory, gray_cluster(Path(directory)) as cluster:
-        for fault in islice(cycle(faults), rounds):
-            host = choose_target(cluster, fault, random)
-            observations.append(Round(cluster, fault, host).run())
-            print(f"{fault.name} on {host.name}: {_summary(observations[-1])}", flush=True)
-            if broken := list(violations(observations[-1])):
-                _save_logs(cluster, save)
-                again = f"--gray --seed {seed} --rounds {len(observations)} --kinds '{','.join(kinds)}'"
-                print(f"FAILED: {'; '.join(broken)}\nlogs in {save}; again: python tests/e2e/nemesis.py {again}")
-                return 1
+    plan = list(islice(cycle(faults), rounds))
+    # libfaketime multiplies the daemons' CPU time, so only the clock faults run in a lab that has it.
+    for has_clock_offsets in (False, True):
+        group = [fault for fault in plan if (fault.condition == CLOCK_SKEW) == has_clock_offsets]
+        observations += _run_rounds(group, random, has_clock_offsets=has_clock_offsets, save=save) if group else []
+        if observations and (broken := list(violations(observations[-1]))):
+            again = f"--gray --seed {seed} --rounds {rounds} --kinds '{','.join(kinds)}'"
+            print(f"FAILED: {'; '.join(broken)}\nlogs in {save}; again: python tests/e2e/nemesis.py {again}")
+            return 1
     totals = {
         "rounds": len(observations),
         "slowest_repair_s": max((each.repaired_seconds or 0.0 for each in observations), default=0.0),
@@ -42,6 +43,23 @@ def run_gray_nemesis(*, seed: int, rounds: int, kinds: Sequence[str], save: Path
     }
     print(json.dumps(totals))
     return 0
+
+
+def _run_rounds(faults: Sequence[Fault], random: Random, *, has_clock_offsets: bool, save: Path) -> list[Observation]:
+    """Run the faults on one new lab, up to the first violation."""
+    observations: list[Observation] = []
+    with (
+        tempfile.TemporaryDirectory(prefix="pyswarm-gray-") as directory,
+        gray_cluster(Path(directory), has_clock_offsets=has_clock_offsets) as cluster,
+    ):
+        for fault in faults:
+            host = choose_target(cluster, fault, random)
+            observations.append(Round(cluster, fault, host).run())
+            print(f"{fault.name} on {host.name}: {_summary(observations[-1])}", flush=True)
+            if any(violations(observations[-1])):
+                _save_logs(cluster, save)
+                break
+    return observations
 
 
 def _summary(observation: Observation) -> str:
