@@ -28,6 +28,7 @@ lab=(
 # Every outside program that `make test` and `make test-long` use. Tests see no other: tests/lib/declared_programs.py.
 tests=(
   apt                 # tests of this script and of the Debian package
+  chromium            # the dashboard's browser
   crun                # peers of the runtime
   curl                # a client of Docker's API
   dbus-daemon         # for firewalld
@@ -46,6 +47,7 @@ tests=(
   openssl             # TLS clients that are not ours
   podman              # a peer for images and a driver of `pyswarm-oci`
   postgresql-15       # a real database, copied into an image
+  prometheus          # scrapes the metrics; promtool checks them and the alert rules
   runc                # peers of the runtime
   skopeo              # a peer for images
   strace              # the test that watches a member sync before it answers
