@@ -1,0 +1,62 @@
+"""Client for the Usage service. `channel` is a `ControlClient`'s."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.rpc.reconnect import ReconnectPolicy
+from pyswarm.proto.v1 import usage_pb2 as pb
+
+_POLLS_PER_PERIOD: Final = 2
+_MIN_POLL_SECONDS: Final = 0.1
+
+
+async def get_usage(channel: Any, request: pb.GetUsageRequest) -> pb.GetUsageResponse:
+    """Return the latest figures. Raises FailedPrecondition if a manager is too old, NotFound for an unknown name."""
+    with _requiring_usage_support():
+        stub = service_stub(channel, pb, "Usage")
+        response: pb.GetUsageResponse = await stub.GetUsage(request, timeout=CALL_TIMEOUT_SECONDS)
+    return response
+
+
+async def watch_usage(channel: Any, request: pb.GetUsageRequest) -> AsyncIterator[pb.GetUsageResponse]:
+    """Yield the latest figures at once and then periodically, also across a change of leader."""
+    response, retry = await get_usage(channel, request), ReconnectPolicy()
+    while True:
+        yield response
+        retry.reset()
+        await asyncio.sleep(max(response.period_seconds / _POLLS_PER_PERIOD, _MIN_POLL_SECONDS))
+        while True:
+            try:
+                response = await get_usage(channel, request)
+                break
+            except Unavailable as failure:
+                await retry.wait_or_raise(failure)
+
+
+async def get_usage_history(
+    channel: Any, *, services: Sequence[str] = (), nodes: Sequence[str] = (), max_points: int = 0
+) -> pb.GetUsageHistoryResponse:
+    """Return up to an hour of figures for at most 200 services and nodes. Missing values are NaN."""
+    request = pb.GetUsageHistoryRequest(services=services, nodes=nodes, max_points=max_points)
+    with _requiring_usage_support():
+        stub = service_stub(channel, pb, "Usage")
+        response: pb.GetUsageHistoryResponse = await stub.GetUsageHistory(request, timeout=CALL_TIMEOUT_SECONDS)
+    return response
+
+
+@contextmanager
+def _requiring_usage_support() -> Iterator[None]:
+    try:
+        yield
+    except PermissionDenied as error:
+        if error.reason != Reason.UNKNOWN_METHOD:
+            raise
+        raise FailedPrecondition(
+            "a manager runs an older version, which collects no usage statistics",
+            remedy="Upgrade all managers (`pyswarm node ls` shows versions).",
+        ) from error
