@@ -1,0 +1,156 @@
+"""What pages are rendered from (pure).
+
+A `ClusterView` always has all nodes and services, with task counts. There may be 150,000 tasks, so those and everything
+else are fetched only while an open page lists a `Query` for them.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final, Generic, TypeVar
+
+from msgspec import Struct
+
+from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.common.audit_record import Record
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1 import control_pb2
+
+T = TypeVar("T")
+
+PAGE_ROWS: Final = 200
+LIST_ENTRIES_MAX: Final = 1000
+"""How many events or audit records a query keeps."""
+
+
+class Viewer(Struct, frozen=True):
+    """The user who runs the dashboard. Without `stacks`, the role applies to the whole cluster."""
+
+    name: str = "root"
+    role: UserRole = UserRole.ADMIN
+    stacks: tuple[str, ...] = ()
+    is_read_only: bool = False
+
+
+class TaskCounts(Struct, frozen=True):
+    """The tasks of a node or a service. Tasks that have ended count only in `failed`.
+
+    `pending` tasks wait for a node, `starting` ones have a node, and `stopping` ones are no longer wanted. `failed`
+    counts the failures of the last five minutes. `problem` is the error of the task `problem_task_id`: a pending task,
+    or else the newest failure. The reservations are those of a node's tasks that the viewer may see.
+    """
+
+    running: int = 0
+    pending: int = 0
+    starting: int = 0
+    stopping: int = 0
+    failed: int = 0
+    problem: str = ""
+    problem_task_id: str = ""
+    reserved_nano_cpus: int = 0
+    reserved_memory_bytes: int = 0
+
+
+class Result(Struct, Generic[T], frozen=True):
+    """Without a value or an error, the query is loading. With both, the value is the last one that could be fetched."""
+
+    value: T | None = None
+    error: str = ""
+
+
+class Query(Struct, Generic[T], frozen=True):
+    """Something that a page needs, with a result of type T. It is kept up to date while any open page needs it."""
+
+
+class TaskPage(Struct, frozen=True):
+    """Part of a list of `total` tasks."""
+
+    listed: TaskList
+    total: int
+
+
+class TasksQuery(Query[TaskPage], frozen=True):
+    """Tasks by service name and slot, a slot's newest first. Without `with_history`, only each slot's newest task and
+    those that have not ended.
+
+    `task_id` (a full id) selects all tasks of that task's slot, and none if there is no such task.
+    """
+
+    service_id: str = ""
+    node_id: str = ""
+    stack: str = ""
+    task_id: str = ""
+    with_history: bool = False
+    offset: int = 0
+    limit: int = PAGE_ROWS
+
+
+class WhyQuery(Query[control_pb2.Explanation], frozen=True):
+    """`pyswarm why` for the task, service or node with this id."""
+
+    id: str
+
+
+class RestrictionQuery(Query[str], frozen=True):
+    """Why the viewer may only scale and restart a service, or "". A page with a service's actions needs it."""
+
+    service_id: str
+
+
+class EventsQuery(Query[tuple[control_pb2.ClusterEvent, ...]], frozen=True):
+    """The newest events first. `service` and `node` are names, and also select the events of their tasks."""
+
+    kind: str = ""
+    service: str = ""
+    node: str = ""
+
+
+class AuditLog(Struct, frozen=True):
+    """The newest records first. `warnings` explain why records may be missing."""
+
+    records: tuple[Record, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+class AuditQuery(Query[AuditLog], frozen=True):
+    """The audit records of the last seven days. Needs an admin."""
+
+    user: str = ""
+
+
+class RaftQuery(Query[Mapping[str, Any]], frozen=True):
+    """The Raft status, as `raft_json` in cli/view/raft.py returns it."""
+
+
+class ClusterView(Struct, frozen=True, kw_only=True):
+    """The cluster at one time. `nodes` are in the natural order of their hostnames and `services` of their names.
+
+    All mappings are by id. If `outage` is set, it explains why the managers cannot be read, and the data is as it was
+    at `outage_since`. `warnings` are those of `pyswarm info`.
+    """
+
+    name: str
+    viewer: Viewer
+    now: float
+    nodes: Mapping[str, Node] = {}
+    services: Mapping[str, ServiceRow] = {}
+    node_tasks: Mapping[str, TaskCounts] = {}
+    service_tasks: Mapping[str, TaskCounts] = {}
+    warnings: tuple[str, ...] = ()
+    outage: str = ""
+    outage_since: float = 0.0
+    command: str = "pyswarm"
+    """The start of a command for this cluster, such as `pyswarm --context prod`."""
+    has_terminal: bool = False
+    results: Mapping[Query[Any], Result[Any]] = {}
+
+    def result(self, query: Query[T]) -> Result[T]:
+        return self.results.get(query) or Result()
+
+    def tasks_of_node(self, node_id: str) -> TaskCounts:
+        return self.node_tasks.get(node_id, _NO_TASKS)
+
+    def tasks_of_service(self, service_id: str) -> TaskCounts:
+        return self.service_tasks.get(service_id, _NO_TASKS)
+
+
+_NO_TASKS: Final = TaskCounts()
