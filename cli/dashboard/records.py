@@ -13,7 +13,7 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.audit_record import Record
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.v1 import control_pb2
+from pyswarm.proto.v1 import control_pb2, usage_pb2
 
 T = TypeVar("T")
 
@@ -119,6 +119,34 @@ class AuditQuery(Query[AuditLog], frozen=True):
 
 class RaftQuery(Query[Mapping[str, Any]], frozen=True):
     """The Raft status, as `raft_json` in cli/view/raft.py returns it."""
+
+
+class Usage(Struct, frozen=True):
+    """The latest figures by id; see usage.proto for how a missing sample is shown."""
+
+    services: Mapping[str, usage_pb2.ServiceUsage] = {}
+    nodes: Mapping[str, usage_pb2.NodeUsage] = {}
+    tasks: Mapping[str, usage_pb2.TaskUsage] = {}
+
+
+class UsageQuery(Query[Usage], frozen=True):
+    """The fields are those of `GetUsageRequest`."""
+
+    with_services: bool = False
+    with_nodes: bool = False
+    with_tasks: bool = False
+    services: tuple[str, ...] = ()
+    stack: str = ""
+    nodes: tuple[str, ...] = ()
+    task_ids: tuple[str, ...] = ()
+
+
+class HistoryQuery(Query[usage_pb2.GetUsageHistoryResponse], frozen=True):
+    """The fields are those of `GetUsageHistoryRequest`: at most 200 ids."""
+
+    services: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    max_points: int = 0
 
 
 class ClusterView(Struct, frozen=True, kw_only=True):
