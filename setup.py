@@ -18,12 +18,15 @@ TOP_LEVEL_PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "
 GENERATOR = run_path(str(ROOT / "proto" / "generate.py"))
 # Only the daemons use the parts in C, and they run only on Linux.
 IS_PURE = sys.platform != "linux"
-# Examples, units, templates and scripts: all in `deploy` that is not Python.
-DEPLOY_FILES = [
-    file.relative_to(ROOT / "deploy").as_posix()
-    for file in sorted((ROOT / "deploy").rglob("*"))
-    if file.is_file() and file.suffix not in (".py", ".pyc")
-]
+
+
+def data_files(top: str) -> list[str]:
+    """Return every file below a top-level package that is not Python."""
+    return [
+        file.relative_to(ROOT / top).as_posix()
+        for file in sorted((ROOT / top).rglob("*"))
+        if file.is_file() and file.suffix not in (".py", ".pyc") and "node_modules" not in file.relative_to(ROOT).parts
+    ]
 
 
 def packages() -> dict[str, str]:
@@ -119,6 +122,10 @@ setup(
     packages=list(packages()),
     package_dir=packages(),
     include_package_data=False,
-    package_data={"": ["*.pyi", "py.typed", "*.json", "*.proto", "*.c"], "pyswarm.deploy": DEPLOY_FILES},
+    package_data={
+        "": ["*.pyi", "py.typed", "*.json", "*.proto", "*.c"],
+        "pyswarm.cli": data_files("cli"),  # the dashboard's static files, alert rules
+        "pyswarm.deploy": data_files("deploy"),  # examples, units, templates, scripts
+    },
     cmdclass={"build_py": BuildWithProtocol, "build_ext": build_ext if IS_PURE else BuildWithInit},
 )

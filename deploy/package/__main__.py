@@ -15,7 +15,7 @@ import tempfile
 from pathlib import Path
 from zipfile import ZipFile
 
-from pyswarm.deploy.package import archives, tree
+from pyswarm.deploy.package import archives, tree, xterm
 from pyswarm.deploy.package.programs import BuildFailed, Interpreter, run
 from pyswarm.deploy.package.pure_wheel import is_compiled, write_pure_wheel
 
@@ -31,6 +31,7 @@ def build(pythons: list[str], out: Path) -> list[Path]:
             "packages are built from sources, and this is an installation. Run `make package` in a clone."
         )
     interpreters = {each.version: each for each in map(Interpreter.named, pythons)}
+    xterm.fetch()
     with tempfile.TemporaryDirectory(prefix="pyswarm-package-") as folder:
         made = Path(folder, "made")
         made.mkdir()
