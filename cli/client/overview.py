@@ -1,0 +1,47 @@
+"""Client for the Overview service. `channel` is a `ControlClient`'s."""
+
+from typing import Any
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.v1 import overview_pb2 as pb
+
+
+async def get_overview(channel: Any, *, after_version: int = 0, all_counts: bool = False) -> pb.GetOverviewResponse:
+    """Raises FailedPrecondition if a manager is too old."""
+    request = pb.GetOverviewRequest(after_version=after_version, all_counts=all_counts)
+    response: pb.GetOverviewResponse = await _call(channel, "GetOverview", request)
+    return response
+
+
+async def list_task_page(channel: Any, request: pb.ListTaskPageRequest) -> tuple[TaskList, int]:
+    """Return the page's tasks, and the length of the whole list."""
+    response: pb.ListTaskPageResponse = await _call(channel, "ListTaskPage", request)
+    listed = TaskList(
+        tuple(from_message(message, Task) for message in response.tasks),
+        {message.id: from_message(message, Revision) for message in response.revisions},
+        {message.id: from_message(message, Node) for message in response.nodes},
+        {message.id: from_message(message, Service) for message in response.services},
+    )
+    return listed, response.total
+
+
+async def get_restriction(channel: Any, service_id: str) -> str:
+    """Return why the calling operator may only scale and restart the service, or ""."""
+    return str((await _call(channel, "GetRestriction", pb.GetRestrictionRequest(service_id=service_id))).reason)
+
+
+async def _call(channel: Any, method: str, request: Any) -> Any:
+    try:
+        return await getattr(service_stub(channel, pb, "Overview"), method)(request, timeout=CALL_TIMEOUT_SECONDS)
+    except PermissionDenied as error:
+        if error.reason != Reason.UNKNOWN_METHOD:
+            raise
+        raise FailedPrecondition(
+            "a manager runs an older version, which cannot serve the dashboard",
+            remedy="Upgrade all managers (`pyswarm node ls` shows versions).",
+        ) from error

@@ -1,0 +1,101 @@
+"""The Overview service: the dashboard's reads. manager/overview decides what a response has."""
+
+import asyncio
+from typing import Any
+
+from pyswarm.common.clock import Clock
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.api.batched_encoding import encode_in_batches
+from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.listing import with_reachability
+from pyswarm.manager.api.selection import one_service
+from pyswarm.manager.operations.services import service_counts
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.v1 import control_pb2, overview_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import overview_pb2 as pb
+
+
+class OverviewServicer(overview_pb2_grpc.OverviewServicer):
+    """Most managers never serve a dashboard, so each method imports its rules when it is first called."""
+
+    def __init__(self, store: Store, consensus: Consensus, clock: Clock) -> None:
+        self._store = store
+        self._consensus = consensus
+        self._clock = clock
+
+    def add_to_server(self, server: Any) -> None:
+        overview_pb2_grpc.add_OverviewServicer_to_server(self, server)
+
+    async def GetOverview(self, request: pb.GetOverviewRequest, context: Any) -> Any:
+        from pyswarm.manager.overview.changes import Selection, select
+        from pyswarm.manager.overview.counts import TaskCounter
+
+        snapshot, rights = await self._read(), caller_rights()
+        history = [(commit.version, commit.events) for commit in self._store.history()]
+        counter = TaskCounter(snapshot, rights, now=self._clock.now())
+
+        def count() -> tuple[Selection, pb.GetOverviewResponse]:
+            selection = select(
+                snapshot, history, rights, after_version=request.after_version, all_counts=request.all_counts
+            )
+            return selection, pb.GetOverviewResponse(
+                version=snapshot.version,
+                is_complete=selection.is_complete,
+                removed_ids=selection.removed_ids,
+                statuses=[_status(snapshot, service) for service in selection.counted_services],
+                service_counts=[counter.of_service(service.id) for service in selection.counted_services],
+                node_counts=[counter.of_node(node.id) for node in selection.counted_nodes],
+            )
+
+        # This may scan all tasks, which is too slow for the event loop.
+        selection, counts = await asyncio.to_thread(count)
+        members = self._consensus.members()
+        nodes = (with_reachability(rights.redact(node), members, self._consensus) for node in selection.nodes)
+        return await encode_in_batches(
+            counts,
+            nodes=(to_message(node, types_pb2.Node) for node in nodes),
+            services=(to_message(rights.redact(service), types_pb2.Service) for service in selection.services),
+        )
+
+    async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
+        from pyswarm.manager.overview.task_pages import task_page
+
+        snapshot, rights = await self._read(), caller_rights()
+        tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
+        revisions = filter(None, map(snapshot.revision, sorted({task.revision_id for task in tasks})))
+        nodes = filter(None, map(snapshot.node, sorted({task.node_id for task in tasks})))
+        services = filter(None, map(snapshot.service, sorted({task.service_id for task in tasks})))
+        return await encode_in_batches(
+            pb.ListTaskPageResponse(total=total),
+            tasks=(to_message(rights.redact(task), types_pb2.Task) for task in tasks),
+            revisions=(to_message(rights.redact(revision), types_pb2.Revision) for revision in revisions),
+            nodes=(to_message(rights.redact(node), types_pb2.Node) for node in nodes),
+            services=(to_message(rights.redact(service), types_pb2.Service) for service in services),
+        )
+
+    async def GetRestriction(self, request: pb.GetRestrictionRequest, context: Any) -> pb.GetRestrictionResponse:
+        snapshot, rights = await self._read(), caller_rights()
+        service = one_service(snapshot, request.service_id, rights.shows)
+        return pb.GetRestrictionResponse(reason="" if rights.is_admin else _restriction(snapshot, rights, service))
+
+    async def _read(self) -> Snapshot:
+        await self._consensus.read_barrier()
+        return self._store.view
+
+
+def _status(snapshot: Snapshot, service: Service) -> control_pb2.ServiceStatus:
+    counts = service_counts(snapshot, service)
+    return control_pb2.ServiceStatus(
+        service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
+    )
+
+
+def _restriction(snapshot: Snapshot, rights: Rights, service: Service) -> str:
+    from pyswarm.manager.access.services import ServiceRules
+
+    refusal = next(ServiceRules(rights, snapshot).of_touching(service), None)
+    return "" if refusal is None else rights.mask(refusal.message)

@@ -1,0 +1,74 @@
+"""Select the nodes and services that a caller must read again after some commits (pure)."""
+
+from collections.abc import Iterable, Sequence
+
+from msgspec import Struct
+
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.explain.history import Commits
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.objects import Node, Service, Task
+
+
+class Selection(Struct, frozen=True):
+    """The objects to send, and those whose task counts to send."""
+
+    nodes: Sequence[Node]
+    services: Sequence[Service]
+    counted_nodes: Sequence[Node]
+    counted_services: Sequence[Service]
+    removed_ids: Sequence[str] = ()
+    is_complete: bool = False
+
+
+def select(
+    snapshot: Snapshot, history: Commits, rights: Rights, *, after_version: int, all_counts: bool = False
+) -> Selection:
+    """Return what has changed after a version, or everything if `history` does not reach back to it."""
+    events = _events_after(history, after_version, snapshot.version)
+    if events is None or any(map(_moves_to_another_stack, events)):
+        nodes, services = list(snapshot.nodes()), list(filter(rights.shows, snapshot.services()))
+        return Selection(nodes, services, nodes, services, is_complete=True)
+
+    subjects = [event.object for event in events]
+    node_ids = {each.id for each in subjects if isinstance(each, Node)}
+    service_ids = {each.id for each in subjects if isinstance(each, Service) and rights.shows(each)}
+    tasks = [each for each in subjects if isinstance(each, Task)]
+    counted_node_ids = node_ids | {task.node_id for task in tasks}
+    counted_service_ids = service_ids | {task.service_id for task in tasks}
+    if all_counts:
+        counted_node_ids = {node.id for node in snapshot.nodes()}
+        counted_service_ids = {service.id for service in snapshot.services()}
+    elif node_ids:  # the nodes determine how many tasks a global service should have
+        counted_service_ids |= {each.id for each in snapshot.services() if each.spec.mode.global_mode is not None}
+    return Selection(
+        _nodes(snapshot, node_ids | {manager.id for manager in snapshot.managers()}),
+        _services(snapshot, rights, service_ids),
+        _nodes(snapshot, counted_node_ids),
+        _services(snapshot, rights, counted_service_ids),
+        sorted(id for id in node_ids | service_ids if snapshot.node(id) is None and snapshot.service(id) is None),
+    )
+
+
+def _events_after(history: Commits, after_version: int, version: int) -> list[Event] | None:
+    """A version from the future is one from before the cluster was restored from a backup."""
+    if after_version == version:
+        return []
+    if not history or not history[0][0] <= after_version < version:
+        return None
+    return [event for at, events in history if after_version < at <= version for event in events]
+
+
+def _moves_to_another_stack(event: Event) -> bool:
+    """The service and all its tasks may then enter or leave the caller's scope."""
+    old, new = event.old, event.object
+    return isinstance(old, Service) and isinstance(new, Service) and old.stack != new.stack
+
+
+def _nodes(snapshot: Snapshot, ids: Iterable[str]) -> list[Node]:
+    return [node for id in sorted(ids) if (node := snapshot.node(id)) is not None]
+
+
+def _services(snapshot: Snapshot, rights: Rights, ids: Iterable[str]) -> list[Service]:
+    return [service for id in sorted(ids) if (service := snapshot.service(id)) and rights.shows(service)]
