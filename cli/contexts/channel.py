@@ -7,9 +7,9 @@ raises, because only its reader knows where to resume; the next call then goes t
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from pyswarm.cli.contexts.addresses import Address
 from pyswarm.cli.contexts.connector import Connector
@@ -18,6 +18,8 @@ from pyswarm.cli.contexts.store import Context, load_context
 from pyswarm.cli.settings import SelectedContext
 from pyswarm.proto.errors import NoLeader, OutcomeUnknown, PermissionDenied, Reason, Unavailable, Unreachable
 from pyswarm.proto.rpc.access import rule_of
+
+T = TypeVar("T")
 
 RECONNECTS_MAX: Final = 2
 """How often one call is repeated after its connection was lost."""
@@ -94,6 +96,36 @@ class FailoverChannel:
                     yield response
 
         return call
+
+    @asynccontextmanager
+    async def open_stream(
+        self, method: str, open_on: Callable[[Any], AbstractAsyncContextManager[T]]
+    ) -> AsyncIterator[T]:
+        """Enter `open_on(channel)` with one manager's channel. Unlike `stream_stream`, fail over until it works."""
+        attempts = _Attempts(method, self._context)
+        while True:
+            async with self._connection(attempts) as connection, AsyncExitStack() as stack:
+                self._keep_learning(connection)
+                try:
+                    with _reconnecting_after_rotation():
+                        stream = await stack.enter_async_context(open_on(connection.channel))
+                except (Unreachable, NoLeader) as error:
+                    self._abandon(connection)
+                    attempts.continue_or_raise(error, connection.address)
+                else:
+                    yield stream
+                    return
+
+    async def switch_manager(self) -> None:
+        """Send further calls to another manager, if one answers quickly."""
+        async with self._lock:
+            previous = self._current
+            if previous is None or (other := await self._connector.connect_to_other(previous.address)) is None:
+                return
+            self._current = other
+            if not self._calls[previous]:
+                del self._calls[previous]
+                await previous.close()
 
     @asynccontextmanager
     async def _connection(self, attempts: "_Attempts") -> AsyncIterator[Connection]:

@@ -1,5 +1,6 @@
 """Connect to a manager as a context's user: renew the certificate when needed, and learn the managers and roots."""
 
+import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
@@ -21,6 +22,8 @@ from pyswarm.proto.rpc.tls_reasons import tls_reason
 from pyswarm.proto.v1 import users_pb2
 
 EXPIRY_WARNING_SECONDS: Final = 14 * 86400.0
+SWITCH_SECONDS_MAX: Final = 0.5
+"""How long a client that has a connection waits for one to a manager that it would prefer."""
 _UNTRUSTED: Final = tls_reason("TLS handshake: CERTIFICATE_VERIFY_FAILED")
 
 
@@ -45,6 +48,15 @@ class Connector:
             return await self._first_to_accept(addresses)
         except NoManagerAnswered as error:
             raise explain_failure(self.context, error) from None
+
+    async def connect_to_other(self, address: Address) -> Connection | None:
+        """Return a connection to any other manager, or None. Not through ssh, where a second login may prompt."""
+        others = [other for other in self.context.addresses if other != address]
+        if others and self.context.via is None:
+            with suppress(NoManagerAnswered, TimeoutError):
+                async with asyncio.timeout(SWITCH_SECONDS_MAX):
+                    return await self._first_to_accept(others)
+        return None
 
     async def renew_if_due(self, *, early: bool = False) -> bool:
         """Return whether the certificate was renewed. Raises SwarmError only if the old one cannot be used."""

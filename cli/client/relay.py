@@ -1,0 +1,225 @@
+"""Client for the Relay service: streams to a task on any node, through a manager.
+
+    async with connect_relay(settings) as relay, relay.execute("web.1", ExecConfig(args=["sh"], stdin=True)) as stream:
+        await stream.write(b"ls\\n")
+        async for output in stream.process_outputs():
+            ...
+
+This module prints nothing and touches no terminal. task_files.py builds on it for `cp`.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any, Final
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason, SwarmError, Unavailable
+from pyswarm.proto.v1 import relay_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2
+
+MESSAGE_BYTES_MAX: Final = 256 * 1024
+OPEN_SECONDS_MAX: Final = 60.0
+"""The managers give up much earlier, with a better error. This only bounds a manager that hangs."""
+
+_QUEUED_INPUTS_MAX: Final = 4
+_OPEN_METHOD: Final = "/pyswarm.v1.Relay/Open"
+
+
+class StreamBroken(Unavailable):
+    """A stream ended before its operation did. `cause` is the reason alone, without the task's name."""
+
+    def __init__(self, task: pb.RelayedTask, cause: str, *, remedy: str = "") -> None:
+        remedy = remedy or "Check the task with `pyswarm service ps`, and its node with `pyswarm node ls`."
+        super().__init__(f"the stream to task {describe_task(task)} broke: {cause}", remedy=remedy)
+        self.cause = cause
+
+
+class RelayStream:
+    """One open stream. Sending blocks while the task does not read, so send in a task of its own: see `sending`."""
+
+    task: pb.RelayedTask
+    """The task that the managers chose."""
+
+    def __init__(self, channel: Any, request: pb.RelayRequest) -> None:
+        self._channel = channel
+        self._request = request
+        self._inputs: asyncio.Queue[runtime_pb2.ExecInput | None] = asyncio.Queue(_QUEUED_INPUTS_MAX)
+        self._call = service_stub(channel, pb, "Relay").Open(self._requests())
+        self._responses: AsyncIterator[pb.RelayOutput] = aiter(self._call)
+
+    @classmethod
+    @asynccontextmanager
+    async def open(cls, channel: Any, request: pb.RelayRequest) -> AsyncIterator["RelayStream"]:
+        """Yield a stream over a gRPC channel once the task's agent has answered. Leaving the block cancels it."""
+        stream = cls(channel, request)
+        try:
+            stream.task = await stream._first_response()
+            yield stream
+        finally:
+            stream._close()
+
+    async def send(self, message: runtime_pb2.ExecInput) -> None:
+        """Send any input. Data must not exceed `MESSAGE_BYTES_MAX`; `write` takes any amount."""
+        await self._inputs.put(message)
+
+    async def write(self, data: bytes) -> None:
+        for start in range(0, len(data), MESSAGE_BYTES_MAX):
+            await self.send(runtime_pb2.ExecInput(data=data[start : start + MESSAGE_BYTES_MAX]))
+
+    async def close_input(self) -> None:
+        """Send end of file. Output continues."""
+        await self.send(runtime_pb2.ExecInput(close=True))
+
+    async def resize(self, *, rows: int, columns: int) -> None:
+        await self.send(runtime_pb2.ExecInput(resize=runtime_pb2.TerminalSize(rows=rows, columns=columns)))
+
+    async def outputs(self) -> AsyncIterator[pb.RelayOutput]:
+        """Yield the responses until the operation is complete.
+
+        Raises StreamBroken, or the node's own error if it refuses the operation before any output.
+        """
+        has_output = False
+        try:
+            async for response in self._responses:
+                has_output = True
+                yield response
+        except SwarmError as error:
+            if has_output or isinstance(error, Unavailable):
+                raise StreamBroken(self.task, error.message, remedy=error.remedy) from error
+            raise
+
+    async def process_outputs(self) -> AsyncIterator[runtime_pb2.ExecOutput]:
+        """For exec and attach: yield `pid`, `stdout` and `stderr`, and last `end`. Raises as `outputs` does.
+
+        Only a detached exec has no `end`.
+        """
+        async for response in self.outputs():
+            yield response.output
+            if response.output.HasField("end"):
+                return
+        if not self._request.exec.detach:
+            raise StreamBroken(self.task, "it ended without an exit status")
+
+    def connect_to(self, port: int) -> AbstractAsyncContextManager["RelayStream"]:
+        """For a port forward's control stream: open one TCP connection, through the same manager."""
+        connection = pb.ForwardedConnection(forward_id=self.task.forward_id, port=port)
+        return RelayStream.open(self._channel, pb.RelayRequest(connect=connection))
+
+    async def _first_response(self) -> pb.RelayedTask:
+        try:
+            with _requiring_relay_support():
+                async with asyncio.timeout(OPEN_SECONDS_MAX):
+                    first = await anext(self._responses, None)
+        except TimeoutError:
+            first = None
+        if first is None:
+            raise Unavailable(
+                "the manager did not open a stream to the task", remedy="Check `pyswarm raft status`, and try again."
+            )
+        return first.task
+
+    async def _requests(self) -> AsyncIterator[pb.RelayInput]:
+        yield pb.RelayInput(request=self._request)
+        while (first := await self._inputs.get()) is not None:
+            waiting = [first]
+            while not self._inputs.empty() and (following := self._inputs.get_nowait()) is not None:
+                waiting.append(following)
+            for message in combine_data(waiting):
+                yield pb.RelayInput(input=message)
+
+    def _close(self) -> None:
+        self._call.cancel()
+        # If the call has ended by itself, gRPC's task for its requests still waits for the next one.
+        while not self._inputs.empty():
+            self._inputs.get_nowait()
+        self._inputs.put_nowait(None)
+
+
+class RelayClient:
+    """A `target` is a service, SERVICE.SLOT, or a task's name or id. Opening a stream raises the managers' errors."""
+
+    def __init__(self, channel: Any) -> None:
+        """`channel` is that of a `ControlClient`."""
+        self.channel = channel
+
+    def execute(self, target: str, config: runtime_pb2.ExecConfig) -> AbstractAsyncContextManager[RelayStream]:
+        return self.open(pb.RelayRequest(target=target, exec=config))
+
+    def attach(self, target: str, config: runtime_pb2.AttachConfig) -> AbstractAsyncContextManager[RelayStream]:
+        return self.open(pb.RelayRequest(target=target, attach=config))
+
+    def forward(self, target: str, ports: list[int]) -> AbstractAsyncContextManager[RelayStream]:
+        """Open a port forward's control stream, whose `outputs` fail when the task ends."""
+        return self.open(pb.RelayRequest(target=target, forward=pb.PortForward(ports=ports)))
+
+    def open(self, request: pb.RelayRequest) -> AbstractAsyncContextManager[RelayStream]:
+        open_on = partial(RelayStream.open, request=request)
+        # A context's channel chooses among several managers.
+        open_stream = getattr(self.channel, "open_stream", None)
+        return open_on(self.channel) if open_stream is None else open_stream(_OPEN_METHOD, open_on)
+
+    async def top(self, target: str) -> pb.TopTaskResponse:
+        stub = service_stub(self.channel, pb, "Relay")
+        with _requiring_relay_support():
+            response: pb.TopTaskResponse = await stub.ListProcesses(
+                pb.TopTaskRequest(target=target), timeout=CALL_TIMEOUT_SECONDS
+            )
+        return response
+
+
+@asynccontextmanager
+async def connect_relay(settings: Settings) -> AsyncIterator[RelayClient]:
+    """Yield a client. With a context it uses a follower if there is one, to keep the data away from the leader."""
+    async with connect(settings) as control:
+        if settings.context is not None and (await control.info()).is_leader:
+            await control.channel.switch_manager()
+        yield RelayClient(control.channel)
+
+
+@asynccontextmanager
+async def sending(sender: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+    """Run `sender` while the block reads a stream's output. Raises the first error of either, not a group."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            task = tasks.create_task(sender)
+            yield
+            task.cancel()
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from failures
+
+
+def describe_task(task: pb.RelayedTask) -> str:
+    return f"{task.name} on node {task.node_name}"
+
+
+def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.ExecInput]:
+    """Join adjacent data, up to `MESSAGE_BYTES_MAX`: a manager's cost is mostly per message."""
+    pending = b""
+    for message in inputs:
+        data = message.data
+        if pending and (not data or len(pending) + len(data) > MESSAGE_BYTES_MAX):
+            yield runtime_pb2.ExecInput(data=pending)
+            pending = b""
+        if data:
+            pending += data
+        else:
+            yield message
+    if pending:
+        yield runtime_pb2.ExecInput(data=pending)
+
+
+@contextmanager
+def _requiring_relay_support() -> Iterator[None]:
+    try:
+        yield
+    except PermissionDenied as error:
+        if error.reason != Reason.UNKNOWN_METHOD:
+            raise
+        raise FailedPrecondition(
+            "a manager runs an older version, which cannot reach tasks on other nodes",
+            remedy="Upgrade all managers (`pyswarm node ls` shows versions), or run the command on the task's node.",
+        ) from error
