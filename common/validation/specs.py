@@ -10,6 +10,7 @@ from enum import IntEnum
 from typing import Final
 
 from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.common.specs.autoscale import autoscale_problems
 from pyswarm.common.specs.canary import canary_problems
 from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.generic_resources import parse_reservation
@@ -88,6 +89,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from negative("force_update", template.force_update)
     yield from log_driver_problems(template.log_driver)
     yield from _mode_problems(spec.mode)
+    yield from autoscale_problems(spec, replicas_max=MAX_REPLICAS)
     yield from _job_problems(spec)
     yield from _update_problems("update", spec.update_config)
     yield from _update_problems("rollback", spec.rollback_config)

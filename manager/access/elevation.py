@@ -184,7 +184,7 @@ _NETWORK: Final = Rule(_network, "Publish ports instead of using the network hos
 FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
     spec.ServiceSpec: _fields(
         "name task_template mode update_config rollback_config endpoint_spec move_config schedule volume_policy "
-        "depends_on",
+        "depends_on autoscale",
         labels=_LABELS,
     ),
     spec.TaskSpec: _fields("container_spec resources restart_policy placement force_update log_driver networks"),
@@ -269,6 +269,10 @@ FIELDS: Final[Mapping[type, Mapping[str, Rule | None]]] = {
     spec.Placement: _fields("constraints preferences max_replicas platforms affinities strategy priority"),
     spec.ServiceMode: _fields("replicated global_mode replicated_job global_job"),
     spec.ReplicatedMode: _fields("replicas"),
+    spec.Autoscale: _fields(
+        "min_replicas max_replicas nano_cpus cpu_percent memory_bytes memory_percent cpu_pressure_percent "
+        "scale_down_after_seconds"
+    ),
     spec.GlobalMode: _fields(),
     spec.ReplicatedJob: _fields("max_concurrent total_completions"),
     spec.GlobalJob: _fields(),

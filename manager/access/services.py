@@ -250,9 +250,10 @@ def _only_scales_or_restarts(old: Service, new: Service) -> bool:
 
 
 def _at_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:
-    """Return `spec` with the replicas and the restart counter of `other`. A service's kind of mode never changes."""
+    """Return `spec` with the scaling and the restart counter of `other`. A service's kind of mode never changes."""
     template = replace(spec.task_template, force_update=other.task_template.force_update)
-    return replace(spec, mode=other.mode if spec.mode.name == other.mode.name else spec.mode, task_template=template)
+    mode = other.mode if spec.mode.name == other.mode.name else spec.mode
+    return replace(spec, mode=mode, autoscale=other.autoscale, task_template=template)
 
 
 def _port_findings(scope: Scope, ports: Collection[PortConfig]) -> Iterator[Finding]:

@@ -23,6 +23,7 @@ from pyswarm.proto.model.objects import (
     Node,
     Object,
     Revision,
+    Scale,
     Secret,
     Service,
     Stack,
@@ -50,6 +51,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     tasks = {task.id: task for id in service_ids for task in snapshot.tasks_of_service(id)}
     images = {service.spec.task_template.container_spec.image for service in services}
     yield from services
+    yield from (scale for scale in snapshot.all(Scale) if scale.id in service_ids)
     yield from revisions
     yield from tasks.values()
     yield from filter(scope.shows, snapshot.secrets())
@@ -100,6 +102,8 @@ class EventFilter:
                 return self._scope.has_stack(subject.id)
             case Revision():
                 return _shows_revision(snapshot, self._scope, subject)
+            case Scale():
+                return self._shows(snapshot.service(subject.id), snapshot)
             case Task():
                 return self._shows_task(subject, snapshot)
             case Attachment():

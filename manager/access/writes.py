@@ -29,6 +29,7 @@ from pyswarm.proto.model.objects import (
     Node,
     Object,
     Revision,
+    Scale,
     Secret,
     Service,
     Stack,
@@ -79,6 +80,10 @@ class PlanCheck:
             case Service() as before, None:
                 yield from self._services.of_touching(before)
             case None, Revision() as after if self._is_revision_of_written_service(after):
+                pass
+            case ((Scale() | None), Scale() as after) if self._is_scale_of_written_service(after):
+                pass
+            case Scale() as before, None if self._is_scale_of_written_service(before):
                 pass
             case Task() as before, Task() as after if replace(after, move=before.move) == before:
                 yield from self._of_moved_task(after)
@@ -170,6 +175,10 @@ class PlanCheck:
     def _is_revision_of_written_service(self, revision: Revision) -> bool:
         service = self._written_services.get(revision.service_id)
         return service is not None and replace(revision, created_at=0.0, updated_at=0.0) == revision_for(service)
+
+    def _is_scale_of_written_service(self, scale: Scale) -> bool:
+        """Whoever may write a service may scale it, and that write is checked by its own rule."""
+        return scale.id in self._written_services or ("service", scale.id) in self._deleted
 
     def _is_orphaned(self, location: VolumeHome) -> bool:
         """Removing any service also prunes the oldest volume locations of removed ones."""

@@ -19,7 +19,7 @@ from pyswarm.proto.model.objects import (
     UpdateStatus,
 )
 from pyswarm.proto.model.resources import Resources
-from pyswarm.proto.model.spec import ContainerSpec, NodeSpec, ServiceSpec, TaskSpec
+from pyswarm.proto.model.spec import Autoscale, ContainerSpec, NodeSpec, ServiceSpec, TaskSpec
 
 
 def public(subject: Service | Revision | Task | Node | Network) -> Service | Revision | Task | Node | Network:
@@ -49,7 +49,12 @@ def _service(service: Service) -> Service:
     return Service(
         *_metadata(service),
         spec=ServiceSpec(
-            spec.name, spec.labels, _template(spec.task_template), spec.mode, endpoint_spec=spec.endpoint_spec
+            spec.name,
+            spec.labels,
+            _template(spec.task_template),
+            spec.mode,
+            endpoint_spec=spec.endpoint_spec,
+            autoscale=spec.autoscale and Autoscale(spec.autoscale.min_replicas, spec.autoscale.max_replicas),
         ),
         spec_version=service.spec_version,
         update_status=UpdateStatus(update.state, update.started_at, update.completed_at),

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.manager.explain.conditions import condition_changes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -19,6 +20,7 @@ from pyswarm.proto.model.objects import (
     Node,
     Object,
     Revision,
+    Scale,
     Secret,
     Service,
     Stack,
@@ -69,6 +71,8 @@ def _user_event(event: Event, snapshot: Snapshot, gone: Mapping[str, str]) -> Us
         return _of_network(event, event.object)
     if isinstance(event.object, Attachment):
         return _of_attachment(event, event.object, snapshot)
+    if isinstance(event.object, Scale):
+        return _of_scale(event, event.object, snapshot)
     if event.kind not in KINDS:
         return None
     changed = dict(_changes(event.object, event.old))
@@ -104,6 +108,15 @@ def _of_attachment(event: Event, attachment: Attachment, snapshot: Snapshot) -> 
     attributes = {"name": name, "container": attachment.container_id, "address": attachment.address}
     action = "disconnect" if event.action == "delete" else "connect"
     return UserEvent("network", action, attachment.network_id, attributes)
+
+
+def _of_scale(event: Event, scale: Scale, snapshot: Snapshot) -> UserEvent | None:
+    """To users, a new count is an update of the service, like scaling it by hand."""
+    service = snapshot.service(scale.id)
+    if service is None or event.action == "delete" or not scale.reason:
+        return None
+    attributes = {"replicas.old": str(scale.previous_replicas), "replicas.new": str(scale.replicas)}
+    return UserEvent("service", "update", service.id, {"name": service.spec.name, **attributes, "why": scale.reason})
 
 
 def _identifying_attributes(subject: Object, snapshot: Snapshot, gone: Mapping[str, str]) -> Attributes:
@@ -148,10 +161,11 @@ def _watched(subject: Object | None) -> Attributes:
             "labels": ",".join(f"{key}={value}" for key, value in sorted(subject.spec.labels.items())),
         }
     if isinstance(subject, Service):
-        mode, template = subject.spec.mode, subject.spec.task_template
+        replicated, autoscale = subject.spec.mode.replicated, subject.spec.autoscale
         return {
-            "image": template.container_spec.image,
-            "replicas": str(mode.replicated.replicas) if mode.replicated is not None else "",
+            "image": subject.spec.task_template.container_spec.image,
+            **({"replicas": str(replicated.replicas)} if replicated is not None and autoscale is None else {}),
+            "autoscale": "" if autoscale is None else format_autoscale(autoscale),
             "version": str(subject.spec_version),
             "updatestate": _word(subject.update_status.state),
             "run": str(subject.job_status.iteration or ""),

@@ -9,8 +9,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.manager.explain.conditions import condition_changes
+from pyswarm.manager.orchestrator.replica_count import change_text
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Node, Object, Service, Task
+from pyswarm.proto.model.objects import Node, Object, Scale, Service, Task
 from pyswarm.proto.model.states import TaskState
 
 Commits = Sequence[tuple[int, tuple[Event, ...]]]
@@ -45,6 +46,8 @@ def histories_of(
                 if event.action == "create":
                     complete.add(subject.id)
                 steps[subject.id] += _steps(version, event, node_names)
+            elif subject and isinstance(scale := event.object, Scale) and scale.reason and event.action != "delete":
+                steps[subject.id].append(HistoryStep(version, scale.updated_at, f"autoscaled {change_text(scale)}"))
     for id in known.keys() - complete:
         steps[id] = [*_steps_from_object(known[id], steps[id]), *steps[id]]
     return {id: tuple(object_steps) for id, object_steps in steps.items()}

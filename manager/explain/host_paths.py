@@ -66,7 +66,7 @@ def path_checks(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[Pat
     checks = []
     for spec in specs:
         needs, placement = required_paths(spec), spec.task_template.placement
-        if not needs or (spec.mode.replicated is not None and not spec.mode.replicated.replicas):
+        if not needs or spec.replicas_max == 0:
             continue
         key = placement.constraints, placement.platforms, privileges_of(spec.task_template.container_spec)
         if key not in allowed:

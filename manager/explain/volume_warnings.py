@@ -267,8 +267,8 @@ def _claims(spec: ServiceSpec) -> tuple[Claim, ...]:
 
 def _concurrent_tasks(spec: ServiceSpec) -> int:
     """Return how many tasks may run at once; 2 stands for one on each node."""
-    if spec.mode.replicated is not None:
-        return spec.mode.replicated.replicas
+    if spec.replicas_max is not None:
+        return spec.replicas_max
     job = spec.mode.replicated_job
     return 2 if job is None else min(job.max_concurrent or job.total_completions, job.total_completions)
 

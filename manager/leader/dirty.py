@@ -11,7 +11,7 @@ from pyswarm.manager.orchestrator.steady_state import stays_steady
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
 from pyswarm.manager.tasks.conditions import blocking_types
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.objects import Node, Revision, Scale, Service, Task
 
 
 @dataclass
@@ -48,6 +48,8 @@ class DirtySet:
             elif isinstance(subject, Node) and not _is_same_for_placement(event.old, subject):
                 has_node_changed = True
                 self._mark_node(subject, event.old, commit.snapshot)
+            elif isinstance(subject, Scale):
+                self.services.add(subject.id)
             if self._held and isinstance(subject, Task):
                 # A task's progress may matter to dependent services even if it does not to its own.
                 self._mark_dependents(commit.snapshot.service(subject.service_id))

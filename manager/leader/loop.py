@@ -24,6 +24,7 @@ from pyswarm.manager.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.orchestrator.overcommit import evict_overcommitted
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
+from pyswarm.manager.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.orchestrator.revalidate import Revalidator, by_slot, first_part
 from pyswarm.manager.orchestrator.steady_state import is_steady
 from pyswarm.manager.raft.port import Consensus
@@ -94,7 +95,7 @@ class LeaderLoop:
 
     async def _follow(self) -> None:
         dirty, jumps = DirtySet(), JumpDetector(self._clock)
-        snapshot, commits = self._store.view_and_watch(("service", "task", "node", "revision"))
+        snapshot, commits = self._store.view_and_watch(("service", "task", "node", "revision", "scale"))
         with commits:
             await self._offload(partial(dirty.mark_all, snapshot), tasks=snapshot.count("task"))
             while True:
@@ -262,7 +263,7 @@ def _estimated_tasks(snapshot: Snapshot, service_id: str) -> int:
     if mode.is_per_node:
         wanted = snapshot.count("node")
     elif mode.replicated is not None:
-        wanted = mode.replicated.replicas
+        wanted = desired_replicas(snapshot, service)
     elif mode.replicated_job is not None:
         wanted = mode.replicated_job.max_concurrent or mode.replicated_job.total_completions
     return max(there, wanted)

@@ -9,11 +9,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import has_templates
+from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.manager.allocator.ports import allocate_ports
 from pyswarm.manager.allocator.virtual_ips import allocate_virtual_ips
 from pyswarm.manager.operations.network_references import restore_removed_networks, with_networks
 from pyswarm.manager.operations.secrets import with_preconditions, with_references
 from pyswarm.manager.orchestrator.jobs import completed_slots
+from pyswarm.manager.orchestrator.replica_count import desired_replicas, scale_changes, with_count_kept
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.update import revision_for
 from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
@@ -47,13 +49,13 @@ def create_service(snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, as_s
             reason=Reason.NAME_TAKEN,
         )
     service = replace(new_service(snapshot, spec, new_id), as_sent=_storable(snapshot, as_sent))
-    changes = with_preconditions(snapshot, (Create(service), Create(revision_for(service))))
+    changes = with_preconditions(snapshot, created_service(snapshot, service))
     return Plan(changes, why=f"service {spec.name} was created")
 
 
 def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
-    """Return a service of this spec, with its ports and addresses; its revision is the caller's to write."""
-    _check_templates(snapshot, spec)
+    """Return a service of this spec, with its ports and addresses; `created_service` writes it."""
+    _check_format(snapshot, spec)
     runs_at_once = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_at_once else JobStatus()
     return Service(
@@ -66,6 +68,10 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
         hold=Hold() if spec.depends_on else None,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
+
+
+def created_service(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
+    return (Create(service), Create(revision_for(service)), *scale_changes(snapshot, service))
 
 
 def update_service(
@@ -93,7 +99,9 @@ def update_service(
                 f"service {service.spec.name} has no previous spec to go back to",
                 remedy="Only the last update of a service can be rolled back, once.",
             )
-        spec = service.previous_spec
+        spec = with_count_kept(snapshot, service, service.previous_spec)
+    elif service.spec.autoscale and spec.autoscale and spec.mode.replicated and spec.mode != service.spec.mode:
+        raise manual_scaling_error(service.spec)
     ahead, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
     spec = with_networks(ahead, with_references(snapshot, spec), is_rollback=rollback)
     check_immutable_fields(service, spec)
@@ -112,8 +120,11 @@ def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
     return as_sent if can_store(snapshot, "Service.as_sent") else None
 
 
-def _check_templates(snapshot: Snapshot, spec: ServiceSpec) -> None:
-    """Without the nodes' features no node is eligible, and an older leader might choose an agent that is too old."""
+def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Raise NotUpgradedYet if the spec uses something that not all managers support."""
+    if spec.autoscale is not None and not can_store(snapshot, "ServiceSpec.autoscale"):
+        raise NotUpgradedYet(f"service {spec.name}: autoscaling is not available until all managers are upgraded")
+    # Without the nodes' features no node is eligible, and an older leader might choose an agent that is too old.
     if not can_store(snapshot, "NodeDescription.features") and has_templates(spec.task_template.container_spec):
         raise NotUpgradedYet(
             f"service {spec.name}: Go templates are not available until all managers are upgraded",
@@ -176,7 +187,7 @@ def changed_service(
     snapshot: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
 ) -> tuple[Change, ...]:
     """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
-    _check_templates(snapshot, spec)
+    _check_format(snapshot, spec)
     ports = allocate_ports(snapshot, spec, service)
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job
@@ -200,7 +211,8 @@ def changed_service(
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_runs_forced(service)),
     )
-    return (Update(changed), Create(revision_for(changed))) if affects_tasks else (Update(changed),)
+    revisions = (Create(revision_for(changed)),) if affects_tasks else ()
+    return (Update(changed), *revisions, *scale_changes(snapshot, changed))
 
 
 def _runs_forced(service: Service) -> int:
@@ -232,12 +244,13 @@ def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
     The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
     """
     service = _existing(snapshot, service_id)
-    changes = (removed_service(service), *prune_volume_locations(snapshot, (service,)))
+    changes = (*removed_service(service), *prune_volume_locations(snapshot, (service,)))
     return Plan(changes, why=f"service {service.spec.name} was removed")
 
 
-def removed_service(service: Service) -> Change:
-    return Delete("service", service.id, service.version)
+def removed_service(service: Service) -> tuple[Change, ...]:
+    scales = () if service.spec.autoscale is None else (Delete("scale", service.id),)
+    return (Delete("service", service.id, service.version), *scales)
 
 
 def _existing(snapshot: Snapshot, service_id: str) -> Service:
@@ -261,7 +274,7 @@ def service_counts(snapshot: Snapshot, service: Service) -> ReplicaCounts:
     running = snapshot.running_of_service(service.id)
     mode = service.spec.mode
     if mode.replicated is not None:
-        return ReplicaCounts(running, mode.replicated.replicas)
+        return ReplicaCounts(running, desired_replicas(snapshot, service))
     if mode.global_mode is not None:
         return ReplicaCounts(running, len(_nodes_to_run_on(snapshot, service)))
     tasks = snapshot.tasks_of_service(service.id)

@@ -20,15 +20,21 @@ from pyswarm.manager.operations.secrets import (
     with_preconditions,
     with_references,
 )
-from pyswarm.manager.operations.services import changed_service, check_immutable_fields, new_service, removed_service
+from pyswarm.manager.operations.services import (
+    changed_service,
+    check_immutable_fields,
+    created_service,
+    new_service,
+    removed_service,
+)
 from pyswarm.manager.operations.stack_networks import (
     apply_networks,
     check_keeps_networks,
     drop_networks,
     networks_of_stack,
 )
+from pyswarm.manager.orchestrator.replica_count import desired_replicas, with_count_kept
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.orchestrator.update import revision_for
 from pyswarm.manager.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -108,9 +114,11 @@ def rollback_stack(snapshot: Snapshot, name: str, *, new_id: NewId) -> StackDeci
     kept = {spec.name.casefold() for spec in stack.previous}
     new = {spec.name.casefold() for spec in stack.services} - kept
     gone = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in new]
-    changes, outcome, ahead = _applied(
-        snapshot, name, stack.previous, (), stack.previous_networks, gone=gone, new_id=new_id
-    )
+    specs = [
+        with_count_kept(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
+        for spec in stack.previous
+    ]
+    changes, outcome, ahead = _applied(snapshot, name, specs, (), stack.previous_networks, gone=gone, new_id=new_id)
     added = _names_of(stack.networks) - _names_of(stack.previous_networks)
     unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() in added]
     _add(drop_networks(ahead, unnamed), changes, outcome)
@@ -126,7 +134,8 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     stack = snapshot.stack(name)
     if not services and not payloads and not networks and stack is None:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
-    changes: list[Change] = [*map(removed_service, services), *prune_volume_locations(snapshot, services)]
+    changes = [change for service in services for change in removed_service(service)]
+    changes += prune_volume_locations(snapshot, services)
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
     left = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:
@@ -155,8 +164,8 @@ def _applied(
     ahead = snapshot
     for service in gone:
         removed = removed_service(service)
-        changes.append(removed)
-        ahead = ahead.with_changes((removed,), version=snapshot.version + 1)
+        changes += removed
+        ahead = ahead.with_changes(removed, version=snapshot.version + 1)
         outcome.append(StackChange(service.id, service.spec.name, "removed"))
     for change, action, payload in apply_payloads(ahead, payloads, new_id=new_id):
         changes.append(change)
@@ -192,7 +201,7 @@ def _service_step(
     existing = ahead.service_by_name(spec.name)
     if existing is None:
         created = new_service(ahead, spec, new_id)
-        return (Create(created), Create(revision_for(created))), StackChange(created.id, spec.name, "created")
+        return created_service(ahead, created), StackChange(created.id, spec.name, "created")
     if existing.stack != name:
         owner = f"stack {existing.stack}" if existing.stack else "no stack"
         raise AlreadyExists(
@@ -203,7 +212,21 @@ def _service_step(
     if existing.spec == spec:
         return (), StackChange(existing.id, spec.name, "unchanged")
     check_immutable_fields(existing, spec)
-    return changed_service(ahead, existing, spec, rollback=False), StackChange(existing.id, spec.name, "updated")
+    outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(ahead, existing, spec))
+    return changed_service(ahead, existing, spec, rollback=False), outcome
+
+
+def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:
+    """Warn if a stack file ends autoscaling with fewer replicas than there are. Without the key, it asks for one."""
+    if service.spec.autoscale is None or spec.autoscale is not None or spec.mode.replicated is None:
+        return ()
+    current, wanted = desired_replicas(snapshot, service), spec.mode.replicated.replicas
+    if wanted >= current:
+        return ()
+    return (
+        f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {wanted}. "
+        f"To keep them, set deploy.replicas to {current}.",
+    )
 
 
 def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:

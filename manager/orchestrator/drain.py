@@ -102,8 +102,7 @@ def starts_first(service: Service) -> bool:
         return order is UpdateOrder.START_FIRST and not has_exclusive_mount(template)
     if has_writable_mount(template):
         return False
-    mode = service.spec.mode.replicated
-    is_single = mode is not None and mode.replicas == 1
+    is_single = service.spec.replicas_max == 1
     return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST
 
 

@@ -19,6 +19,7 @@ from pyswarm.manager.orchestrator.jobs import reconcile_job
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.pending_revision import with_current_version
 from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, rebalance, should_rebalance
+from pyswarm.manager.orchestrator.replica_count import change_text, desired_replicas
 from pyswarm.manager.orchestrator.restart import (
     RestartDecision,
     restart_after_exit,
@@ -38,7 +39,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_eligible, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
-from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
+from pyswarm.proto.model.objects import Node, Scale, Service, Task, TaskStatus
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
@@ -205,11 +206,10 @@ class _Pass:
         return not isinstance(slot.key, str) or self._is_eligible(self.snapshot.node(slot.key))
 
     def _scale_to_replicas(self) -> None:
-        mode = self.service.spec.mode.replicated
-        wanted = mode.replicas if mode is not None else 0
+        wanted = desired_replicas(self.snapshot, self.service)
         slots = self._slots()
         if len(slots) > wanted:
-            why = f"scaled down to {wanted} replicas (index {self.service.version})"
+            why = f"scaled down to {wanted} replicas ({self._origin_of_count()})"
             for slot in slots_to_remove(slots, len(slots) - wanted):
                 for task in slot.tasks:
                     self._desire(task, TaskState.REMOVE, why)
@@ -217,9 +217,16 @@ class _Pass:
         elif len(slots) < wanted:
             numbers = (n for n in range(1, wanted + 1) if n not in slots)
             replicas = "1 replica is" if wanted == 1 else f"{wanted} replicas are"
+            origin = self._origin_of_count()
             for _, number in zip(range(wanted - len(slots)), numbers, strict=False):
-                self._create(number, "", self.now, f"{replicas} wanted (index {self.service.version})")
+                self._create(number, "", self.now, f"{replicas} wanted ({origin})")
             self.reasons.append(f"{len(slots)} of {wanted} slots filled")
+
+    def _origin_of_count(self) -> str:
+        scale = self.snapshot.find(Scale, self.service.id)
+        if scale is None or not scale.reason:
+            return f"index {self.service.version}"
+        return f"autoscaled {change_text(scale)}; index {scale.version}"
 
     def _one_slot_per_node(self) -> None:
         slots = self._slots()

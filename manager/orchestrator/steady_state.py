@@ -9,6 +9,7 @@ compares `is_steady` with the full decision in every round.
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.manager.orchestrator.replica_count import desired_replicas
 from pyswarm.manager.scheduler.volume_placement import keeps_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_eligible
@@ -21,13 +22,12 @@ _RUNNING: Final = TaskState.RUNNING
 
 def is_steady(snapshot: Snapshot, service: Service) -> bool:
     """Whether every slot has exactly one wanted task, which is current, has not ended and may stay where it is."""
-    replicated = service.spec.mode.replicated
-    if replicated is None or _has_other_decisions(service):
+    if service.spec.mode.replicated is None or _has_other_decisions(service):
         return False
     tasks = snapshot.tasks_of_service(service.id)
     wanted = [task for task in tasks if task.is_wanted]
     slots = {task.slot for task in wanted}
-    if not len(wanted) == len(slots) == replicated.replicas:
+    if not len(wanted) == len(slots) == desired_replicas(snapshot, service):
         return False
     if len(tasks) > len(wanted) and any(task.slot not in slots for task in tasks):
         return False

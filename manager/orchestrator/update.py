@@ -20,6 +20,7 @@ from pyswarm.manager.operations.network_references import restore_removed_networ
 from pyswarm.manager.operations.secrets import with_references
 from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement
 from pyswarm.manager.orchestrator.placement_violations import how_to_enforce, placement_violations
+from pyswarm.manager.orchestrator.replica_count import scale_changes, with_count_kept
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.update_progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
 from pyswarm.manager.store.changes import Change, Create, Expect
@@ -253,7 +254,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     spec = with_networks(ahead, with_references(snapshot, service.previous_spec), is_rollback=True)
     rolled = replace(
         service,
-        spec=spec,
+        spec=with_count_kept(snapshot, service, spec),
         previous_spec=None,
         ports=allocate_ports(snapshot, spec, service),
         virtual_addresses=allocate_virtual_ips(snapshot, spec, service),
@@ -261,7 +262,8 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
-    return UpdateStep(rolled, extra=(Create(revision_for(rolled)), *restored, *expected), why=f"rolling back: {why}")
+    extra = (Create(revision_for(rolled)), *scale_changes(snapshot, rolled), *restored, *expected)
+    return UpdateStep(rolled, extra=extra, why=f"rolling back: {why}")
 
 
 def revision_for(service: Service) -> Revision:

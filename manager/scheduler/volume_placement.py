@@ -214,8 +214,7 @@ def destination_of(
 
 def follows_other_services(spec: ServiceSpec) -> bool:
     """Whether tasks are placed with data that other services wrote."""
-    replicated = spec.mode.replicated
-    return spec.mode.replicated_job is not None or (replicated is not None and replicated.replicas == 1)
+    return spec.mode.replicated_job is not None or spec.replicas_max == 1
 
 
 def locations_text(split: Mapping[str, Mapping[str, str]]) -> str:

@@ -76,6 +76,7 @@ SINCE: Final[Mapping[str, int]] = {
     "RootCA.rotation": 3,
     "RootCA.ticket_key_pem": 3,
     "Service.logins": 3,
+    "ServiceSpec.autoscale": 3,
     "TaskStatus.host_ports": 3,
     "TaskStatus.node_condition": 3,
 }

@@ -23,6 +23,7 @@ from pyswarm.proto.model.objects import (
     Node,
     Object,
     Revision,
+    Scale,
     Secret,
     Service,
     Stack,
@@ -47,6 +48,7 @@ Kind = Literal[
     "attachment",
     "image",
     "user",
+    "scale",
 ]
 
 By = Literal[
@@ -302,6 +304,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         since=2,
     ),
     StoredKind("user", User, name_of=_spec_name, many_indexes=(ManyIndex("digest", _credential_digests),), since=3),
+    StoredKind("scale", Scale, since=3),
 )
 """In serialization order: an object comes after those that it refers to."""
 

@@ -120,6 +120,37 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
         return self.spec.labels.get(STACK_LABEL, "")
 
 
+class StepHistory(Struct, frozen=True, omit_defaults=True, gc=False):
+    """What the autoscaler's earlier steps have shown, stored so that a new leader does not repeat them.
+
+    `memory_bytes_per_replica` is the usage before the last step that memory caused, and `futile_memory_steps` counts
+    the steps before that one which did not lower it. `pressure_replicas` is the count that last had too much CPU
+    pressure, at a total usage of `pressure_nano_cpus`.
+    """
+
+    memory_bytes_per_replica: int = 0
+    futile_memory_steps: int = 0
+    pressure_replicas: int = 0
+    pressure_nano_cpus: int = 0
+
+
+class Scale(Struct, frozen=True, omit_defaults=True, gc=False, tag="scale"):
+    """The replica count of an autoscaled service. It has the service's id, and exists exactly while that is autoscaled.
+
+    It is stored apart from the service, so that scaling changes neither the service's version nor its previous spec.
+    `previous_replicas` (0 at first) and `reason` describe the last change.
+    """
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    replicas: int = 0
+    previous_replicas: int = 0
+    reason: str = ""
+    history: StepHistory = StepHistory()
+
+
 def revision_id(service_id: str, spec_version: int) -> str:
     return f"{service_id}.{spec_version}"
 
@@ -522,5 +553,6 @@ Object = (
     | Attachment
     | ClusterImage
     | User
+    | Scale
 )
 """Anything the store keeps."""

@@ -243,6 +243,26 @@ class ReplicatedMode(Struct, frozen=True, omit_defaults=True, gc=False):
     replicas: int = 1
 
 
+class Autoscale(Struct, frozen=True, omit_defaults=True, gc=False):
+    """Bounds and targets for the replica count, which the leader then stores as a `Scale`.
+
+    Targets are per replica, and 0 is none. CPU and memory are each either absolute or a percentage of the reservation,
+    else of the limit. `cpu_pressure_percent` is the share of time that tasks wait for a CPU.
+    """
+
+    min_replicas: int = 1
+    max_replicas: int = 0
+    nano_cpus: int = 0
+    cpu_percent: float = 0.0
+    memory_bytes: int = 0
+    memory_percent: float = 0.0
+    cpu_pressure_percent: float = 0.0
+    scale_down_after_seconds: float = 300.0
+
+    def clamp(self, replicas: int) -> int:
+        return max(self.min_replicas, min(replicas, self.max_replicas))
+
+
 class GlobalMode(Struct, frozen=True, omit_defaults=True, gc=False):
     pass
 
@@ -379,6 +399,15 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     schedule: CronSchedule | None = None
     volume_policy: VolumePolicy = VolumePolicy.UNSET
     depends_on: tuple[Dependency, ...] = ()
+    autoscale: Autoscale | None = None
+    """With it, the mode's `replicas` is only the initial count."""
+
+    @property
+    def replicas_max(self) -> int | None:
+        """The most replicas that the service may have without a change of spec; None unless it is replicated."""
+        if self.mode.replicated is None:
+            return None
+        return self.mode.replicated.replicas if self.autoscale is None else self.autoscale.max_replicas
 
 
 class SecretSpec(Struct, frozen=True, omit_defaults=True, gc=False):
