@@ -4,6 +4,7 @@ from msgspec import Struct
 
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 class ServiceRow(Struct, frozen=True):
@@ -13,6 +14,16 @@ class ServiceRow(Struct, frozen=True):
     running: int
     desired: int
     completed: int = 0
+
+    @property
+    def spec(self) -> ServiceSpec:
+        return self.service.spec
+
+    @property
+    def is_at_autoscale_max(self) -> bool:
+        """Whether the autoscaler can add no more replicas. `desired` is its current count."""
+        autoscale = self.service.spec.autoscale
+        return autoscale is not None and autoscale.min_replicas < autoscale.max_replicas <= self.desired
 
 
 class TaskList(Struct, frozen=True):

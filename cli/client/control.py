@@ -120,10 +120,14 @@ class ControlClient:
 
     async def service(self, name: str) -> Service:
         """Return the service with this id, name or unique id prefix."""
+        return (await self.service_row(name)).service
+
+    async def service_row(self, name: str) -> ServiceRow:
+        """Like `service`, with its task counts."""
         rows = await self.services([name])
         if not rows:
             raise NotFound(f"no such service: {name}", remedy="Run `pyswarm service ls` to list the services.")
-        return rows[0].service
+        return rows[0]
 
     async def create_service(self, spec: ServiceSpec, *, logins: Mapping[str, Login] | None = None) -> Service:
         """`logins` are by registry. The service stores the one for its image, and nodes pull with it."""

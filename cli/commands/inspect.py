@@ -48,8 +48,9 @@ async def _volume(settings: Settings, name: str) -> Json:
 
 async def _service(settings: Settings, name: str) -> Json:
     async with connect(settings) as client:
-        service = await client.service(name)
-        return service_json(service, await NetworksClient.beside(client).of_services([service]))
+        row = await client.service_row(name)
+        networks = await NetworksClient.beside(client).of_services([row.service])
+        return service_json(row.service, networks, replicas=row.desired)
 
 
 async def _task(settings: Settings, name: str) -> Json:

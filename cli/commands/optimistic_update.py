@@ -3,11 +3,12 @@
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.users import User
 
-Changed = TypeVar("Changed", Service, Node, User)
+Changed = TypeVar("Changed", Service, ServiceRow, Node, User)
 T = TypeVar("T")
 
 ATTEMPTS = 5

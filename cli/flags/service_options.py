@@ -59,6 +59,13 @@ registry_auth_option: Decorator = click.option(
 
 _SHARED: tuple[Decorator, ...] = (
     _single("--replicas", kind=COUNT, text="Number of tasks"),
+    click.option(
+        "--autoscale",
+        metavar="min=…,max=…,cpu=…",
+        help="Scale by usage per task: min, max, cpu (70% or 0.5), memory (80% or 512M), cpu_pressure (20%), "
+        "scale_down_after (default 5m)",
+    ),
+    click.option("--no-autoscale", is_flag=True, help="Turn autoscaling off and keep the current number of tasks"),
     _single("--entrypoint", text="Overwrite the image's default entrypoint"),
     _single("-w", "--workdir", text="Working directory inside the container"),
     _single("-u", "--user", text="Username or UID (format: <name|uid>[:<group|gid>])"),

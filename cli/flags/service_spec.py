@@ -24,6 +24,7 @@ from pyswarm.cli.flags.values import (
     parse_secret,
 )
 from pyswarm.cli.flags.words import words_of
+from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.generic_resources import parse_reservation
 from pyswarm.common.values.ports import parse_short_port
@@ -85,12 +86,25 @@ def new_spec(
         mode=_new_mode(flags),
         endpoint_spec=EndpointSpec(ports=ports),
     )
-    return _with_values(spec, flags)
+    return _with_autoscale(_with_values(spec, flags), flags)
 
 
-def changed_spec(spec: ServiceSpec, flags: Flags, environment: Mapping[str, str]) -> ServiceSpec:
-    """Apply the flags of `service update` to `spec`. Raises InvalidArgument, and NotFound for removals."""
+def changed_spec(
+    spec: ServiceSpec, flags: Flags, environment: Mapping[str, str], *, current_replicas: int | None = None
+) -> ServiceSpec:
+    """Apply the flags of `service update` to `spec`. Raises InvalidArgument, and NotFound for removals.
+
+    `current_replicas` is the count that `--no-autoscale` keeps.
+    """
     flags = resolve_removals(flags, spec)
+    if flags.get("autoscale") is not None and flags.get("replicas") is not None:
+        raise InvalidArgument(
+            "--autoscale cannot be combined with --replicas in an update: autoscaling starts from the current count",
+            remedy="Remove --replicas. For more replicas at once, raise min.",
+        )
+    was_autoscaled, spec = spec.autoscale is not None, _with_autoscale(spec, flags)
+    if was_autoscaled and spec.autoscale is None and current_replicas is not None:
+        spec = scaled(spec, current_replicas)
     template, container = spec.task_template, spec.task_template.container_spec
     image, args = flags.get("image"), flags.get("args")
     container = replace(
@@ -178,6 +192,16 @@ def _new_mode(flags: Flags) -> ServiceMode:
     return ServiceMode(replicated=ReplicatedMode())
 
 
+def _with_autoscale(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+    """Apply `--autoscale`, which changes only the settings that it names, or `--no-autoscale`."""
+    text = flags.get("autoscale")
+    if text is not None and flags.get("no_autoscale"):
+        raise InvalidArgument("--autoscale cannot be combined with --no-autoscale", remedy="Give one of them.")
+    if text is not None:
+        return replace(spec, autoscale=parse_autoscale(text, spec.autoscale))
+    return replace(spec, autoscale=None) if flags.get("no_autoscale") else spec
+
+
 def _default_mode(flags: Flags) -> str:
     """A service with a cron schedule is a job."""
     return "replicated-job" if flags.get("cron") else "replicated"
@@ -214,12 +238,17 @@ def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
 
 
 def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
-    """Return `spec` with that many replicas. Raises InvalidArgument for a global service or a job."""
+    """Return `spec` with that many replicas.
+
+    Raises InvalidArgument for a global service or a job, and FailedPrecondition for an autoscaled service.
+    """
     if spec.mode.replicated is None:
         raise InvalidArgument(
             f"{spec.name}: scale can only be used with replicated mode",
             remedy="Use constraints to limit a global service. To run a job again, update it.",
         )
+    if spec.autoscale is not None:
+        raise manual_scaling_error(spec)
     return replace(spec, mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)))
 
 

@@ -5,6 +5,7 @@ from msgspec.structs import asdict
 from pyswarm.cli.view.pretty import Field, render_fields, rfc3339
 from pyswarm.cli.view.services import job_total, mode_name, ports_of
 from pyswarm.common.docker_api.cluster.service_json import move_order
+from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.common.specs.device_text import device_text, request_text
 from pyswarm.common.specs.generic_resources import as_text
 from pyswarm.common.specs.security_options import security_texts
@@ -19,17 +20,25 @@ from pyswarm.proto.model.spec import ContainerSpec, Mount, UpdateConfig
 from pyswarm.proto.model.states import PlacementStrategy, UpdateState, VolumePolicy
 
 
-def service_pretty(service: Service, *, now: float) -> str:
+def service_pretty(service: Service, *, now: float, replicas: int | None = None) -> str:
     """Render one service as human-readable text."""
+    return render_fields(service_fields(service, now=now, replicas=replicas))
+
+
+def service_fields(service: Service, *, now: float, replicas: int | None = None) -> list[Field]:
+    """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
     spec, template = service.spec, service.spec.task_template
     container, placement = template.container_spec, template.placement
     addresses = {each.network_id: each.address for each in service.virtual_addresses}
-    fields: list[Field] = [
+    if replicas is None and spec.mode.replicated is not None:
+        replicas = spec.mode.replicated.replicas
+    return [
         ("ID", service.id),
         ("Name", spec.name),
         ("Labels", dict(sorted(spec.labels.items()))),
         ("Service Mode", mode_name(spec).title()),
-        ("Replicas", str(spec.mode.replicated.replicas) if spec.mode.replicated is not None else ""),
+        ("Replicas", str(replicas) if spec.mode.replicated is not None else ""),
+        ("Autoscale", format_autoscale(spec.autoscale) if spec.autoscale is not None else ""),
         ("Max Concurrent", str(spec.mode.replicated_job.max_concurrent) if spec.mode.replicated_job else ""),
         ("Total Completions", str(job_total(spec) or "")),
         ("JobStatus", _job_status(service, now)),
@@ -105,7 +114,6 @@ def service_pretty(service: Service, *, now: float) -> str:
             ],
         ),
     ]
-    return render_fields(fields)
 
 
 def _privilege_fields(container: ContainerSpec) -> dict[str, str]:

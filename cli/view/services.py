@@ -24,7 +24,11 @@ STACK_COLUMNS = (column("NAME", "Name"), column("SERVICES", "Services"))
 def service_row(row: ServiceRow, *, no_trunc: bool = False) -> Row:
     service = row.service
     limit = service.spec.task_template.placement.max_replicas
-    replicas = f"{row.running}/{row.desired}" + (f" (max {limit} per node)" if limit else "")
+    replicas = f"{row.running}/{row.desired}"
+    if (autoscale := service.spec.autoscale) is not None:
+        replicas += f" (auto {autoscale.min_replicas}-{autoscale.max_replicas})"
+    if limit:
+        replicas += f" (max {limit} per node)"
     if service.spec.mode.is_job:
         total = row.completed + row.desired if job_total(service.spec) is None else job_total(service.spec)
         replicas += f" ({row.completed}/{total} completed)"

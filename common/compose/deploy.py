@@ -2,10 +2,12 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from pyswarm.common.compose.document import Scalar, Table, failure
 from pyswarm.common.compose.known_keys import (
+    AUTOSCALE,
     DEPLOY,
     DISCRETE_RESOURCE,
     GENERIC_RESOURCE,
@@ -20,12 +22,14 @@ from pyswarm.common.compose.known_keys import (
     UPDATE_CONFIG,
 )
 from pyswarm.common.compose.reader import Section
+from pyswarm.common.specs.autoscale import with_setting
 from pyswarm.common.specs.constraint import label_preferences, preference_warnings
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.resources import PIDS_MAX, GenericResource, ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
     MODES,
     PRIORITY_MAX,
+    Autoscale,
     CronSchedule,
     GlobalJob,
     GlobalMode,
@@ -86,6 +90,7 @@ class Deployment:
     move_config: MoveConfig
     schedule: CronSchedule | None
     volume_policy: VolumePolicy
+    autoscale: Autoscale | None
 
 
 def deployment_of(service: Section, warnings: list[str]) -> Deployment:
@@ -103,6 +108,7 @@ def deployment_of(service: Section, warnings: list[str]) -> Deployment:
         move_config=_move_config(deploy, warnings),
         schedule=_schedule(deploy, warnings),
         volume_policy=deploy.choice("volume_policy", _VOLUME_POLICIES, VolumePolicy.UNSET),
+        autoscale=_autoscale(deploy, warnings),
     )
 
 
@@ -130,6 +136,18 @@ def _mode(deploy: Section) -> ServiceMode:
     if mode == "replicated-job":
         return ServiceMode(replicated_job=ReplicatedJob(max_concurrent=count, total_completions=count))
     return ServiceMode(replicated=ReplicatedMode(replicas=count))
+
+
+def _autoscale(deploy: Section, warnings: list[str]) -> Autoscale | None:
+    if deploy.get("autoscale") is None:
+        return None
+    section = deploy.section("autoscale")
+    section.check_keys(AUTOSCALE, warnings)
+    autoscale = Autoscale()
+    for key in section.table.entries:
+        if key in AUTOSCALE.all_keys:
+            autoscale = section.parsed(key, partial(with_setting, autoscale, key), autoscale)
+    return autoscale
 
 
 def _resources(deploy: Section, warnings: list[str]) -> ResourceRequirements:

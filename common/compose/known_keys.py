@@ -144,7 +144,7 @@ PAYLOAD_USE = KnownKeys(frozenset({"source", "target", "uid", "gid", "mode", "pr
 
 DEPLOY = KnownKeys(
     frozenset({"mode", "replicas", "labels", "resources", "restart_policy", "placement"})
-    | {"update_config", "rollback_config", "move_config", "schedule", "endpoint_mode", "volume_policy"}
+    | {"update_config", "rollback_config", "move_config", "schedule", "endpoint_mode", "volume_policy", "autoscale"}
 )
 RESOURCES = KnownKeys(frozenset({"limits", "reservations"}))
 LIMITS = KnownKeys(frozenset({"cpus", "memory", "pids"}))
@@ -171,6 +171,7 @@ UPDATE_CONFIG = KnownKeys(
 SCHEDULE = KnownKeys(
     frozenset({"cron", "time_zone", "concurrency", "missed_run_window", "keep_completed", "keep_failed", "suspend"})
 )
+AUTOSCALE = KnownKeys(frozenset({"min", "max", "cpu", "memory", "cpu_pressure", "scale_down_after"}))
 MOVE_CONFIG = KnownKeys(frozenset({"parallelism", "order", "rebalance"}))
 PORT = KnownKeys(
     frozenset({"name", "target", "published", "protocol", "mode", "host_ip"}),

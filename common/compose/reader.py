@@ -136,15 +136,16 @@ class Section:
         return value
 
     def duration(self, key: str, default: float = 0.0) -> float:
-        return self._measured(key, parse_duration, default)
+        return self.parsed(key, parse_duration, default)
 
     def size(self, key: str) -> int:
-        return self._measured(key, parse_bytes, 0)
+        return self.parsed(key, parse_bytes, 0)
 
     def cpus(self, key: str) -> int:
-        return self._measured(key, parse_nano_cpus, 0)
+        return self.parsed(key, parse_nano_cpus, 0)
 
-    def _measured(self, key: str, parse: Callable[[str], T], default: T) -> T:
+    def parsed(self, key: str, parse: Callable[[str], T], default: T) -> T:
+        """Return what `parse` makes of the text under `key`. Its InvalidArgument is given the position."""
         node = self.get(key)
         if node is None:
             return default

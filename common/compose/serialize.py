@@ -37,6 +37,7 @@ _NUMBERS_AND_FLAGS = frozenset(
         f"{_SERVICE}.deploy.{key}"
         for key in ("replicas", "restart_policy.max_attempts", "placement.max_replicas_per_node")
     }
+    | {f"{_SERVICE}.deploy.autoscale.{key}" for key in ("min", "max")}
     | {
         f"{_SERVICE}.deploy.resources.{key}"
         for key in ("limits.pids", "reservations.generic_resources.*.discrete_resource_spec.value")

@@ -109,6 +109,7 @@ def service_of(service: Section, name: str, context: StackContext) -> tuple[Serv
         move_config=deployment.move_config,
         schedule=deployment.schedule,
         volume_policy=deployment.volume_policy,
+        autoscale=deployment.autoscale,
         depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
         endpoint_spec=EndpointSpec(mode=deployment.endpoint_mode, ports=ports_of(service, warnings)),
     )

@@ -20,6 +20,7 @@ from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_preference, parse_scale
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
+from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
 from pyswarm.common.specs.constraint import preference_warnings
@@ -57,7 +58,7 @@ def update_service(
         return
     flags["security_opt"] = with_profiles_read(flags["security_opt"], read_text)
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref_add"])))
-    changes = {name: lambda spec: changed_spec(spec, flags, os.environ)}
+    changes = {name: lambda row: changed_spec(row.service.spec, flags, os.environ, current_replicas=row.desired)}
     run_and_follow(
         _update(settings, changes, _echo_name, when=when, with_logins=with_registry_auth, detach=detach, quiet=quiet),
         status_command=f"pyswarm service ps {name}",
@@ -79,8 +80,8 @@ def roll_back_service(settings: Settings, detach: bool, quiet: bool, name: str) 
     run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
 
 
-def _scaling(count: int) -> Callable[[ServiceSpec], ServiceSpec]:
-    return lambda spec: scaled(spec, count)
+def _scaling(count: int) -> Callable[[ServiceRow], ServiceSpec]:
+    return lambda row: scaled(row.service.spec, count)
 
 
 def _echo_name(name: str) -> None:
@@ -89,7 +90,7 @@ def _echo_name(name: str) -> None:
 
 async def _update(
     settings: Settings,
-    changes: dict[str, Callable[[ServiceSpec], ServiceSpec]],
+    changes: dict[str, Callable[[ServiceRow], ServiceSpec]],
     on_written: Callable[[str], None],
     *,
     when: str = NEVER,
@@ -101,7 +102,7 @@ async def _update(
 
         async def write(name: str) -> Goal:
             goal = await update_with_retry(
-                lambda: client.service(name),
+                lambda: client.service_row(name),
                 lambda current: _write(
                     settings, client, current, changes[name], when=when, with_logins=with_logins, detach=detach
                 ),
@@ -120,14 +121,14 @@ async def _update(
 async def _write(
     settings: Settings,
     client: ControlClient,
-    service: Service,
-    change: Callable[[ServiceSpec], ServiceSpec],
+    row: ServiceRow,
+    change: Callable[[ServiceRow], ServiceSpec],
     *,
     when: str,
     with_logins: bool,
     detach: bool,
 ) -> Goal:
-    spec = change(service.spec)
+    service, spec = row.service, change(row)
     validate_service_spec(spec)
     logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
     if when != NEVER:

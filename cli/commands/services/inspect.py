@@ -14,12 +14,13 @@ from pyswarm.cli.commands.shared import (
     object_format_option,
     run_for_each,
 )
+from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.service_pretty import service_pretty
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.service_json import service_json
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import Network, Service
+from pyswarm.proto.model.objects import Network
 
 
 @click.command(cls=Command, help="Display detailed information on one or more services.")
@@ -28,14 +29,15 @@ from pyswarm.proto.model.objects import Network, Service
 @click.argument("names", metavar="SERVICE...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    async def find() -> tuple[list[Service], Mapping[str, Network], list[SwarmError]]:
+    async def find() -> tuple[list[ServiceRow], Mapping[str, Network], list[SwarmError]]:
         async with connect(settings) as client:
-            services, failures = await run_for_each(names, client.service)
-            return services, await NetworksClient.beside(client).of_services(services), failures
+            rows, failures = await run_for_each(names, client.service_row)
+            return rows, await NetworksClient.beside(client).of_services([row.service for row in rows]), failures
 
     inspected, networks, failures = run_query(find())
     if pretty:
-        click.echo("\n\n".join(service_pretty(s, now=SYSTEM_CLOCK.now()) for s in inspected))
+        now = SYSTEM_CLOCK.now()
+        click.echo("\n\n".join(service_pretty(row.service, now=now, replicas=row.desired) for row in inspected))
     else:
-        echo_objects([service_json(s, networks) for s in inspected], format_)
+        echo_objects([service_json(row.service, networks, replicas=row.desired) for row in inspected], format_)
     echo_each_failure(failures)

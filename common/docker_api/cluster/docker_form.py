@@ -28,7 +28,7 @@ _PYSWARM_TEMPLATE_FIELDS: Final = (
     "RestartPolicy.MaxDelay",
 )
 PYSWARM_FIELDS: Final = (
-    *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn"),
+    *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn", "Autoscale"),
     *(f"{config}.{name}" for config in ("UpdateConfig", "RollbackConfig") for name in ("ProgressDeadline", "Canary")),
     *(f"TaskTemplate.{path}" for path in _PYSWARM_TEMPLATE_FIELDS),
 )

@@ -20,14 +20,19 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import UpdateOrder, UpdateState, VolumePolicy
 
 
-def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
-    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id."""
+def service_json(service: Service, networks: Mapping[str, Network], *, replicas: int | None = None) -> Json:
+    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id.
+
+    `replicas` is the current count, which differs from the spec's if the service is autoscaled.
+    """
     result: Json = {
         **meta_json(service),
         "Spec": spec_json(service.spec),
         "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
         "Endpoint": {"Spec": _endpoint(service.spec), "Ports": ports_json(service.ports)},
     }
+    if replicas is not None and service.spec.mode.replicated is not None:
+        result["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
     if service.virtual_addresses:
         result["Endpoint"]["VirtualIPs"] = [
             {"NetworkID": each.network_id, "Addr": with_prefix(each.address, networks.get(each.network_id))[0]}
@@ -106,6 +111,18 @@ def spec_json(spec: ServiceSpec) -> Json:
             each.service: {"Condition": each.condition.name.lower(), "Required": not each.is_optional}
             for each in spec.depends_on
         }
+    if (autoscale := spec.autoscale) is not None:
+        result["Autoscale"] = without_empty(
+            {
+                "MinReplicas": autoscale.min_replicas,
+                "MaxReplicas": autoscale.max_replicas,
+                "NanoCPUs": autoscale.nano_cpus,
+                "CPUPercent": autoscale.cpu_percent,
+                "MemoryBytes": autoscale.memory_bytes,
+                "MemoryPercent": autoscale.memory_percent,
+                "CPUPressurePercent": autoscale.cpu_pressure_percent,
+            }
+        ) | {"ScaleDownAfter": nanoseconds(autoscale.scale_down_after_seconds)}
     if spec.mode.is_job:
         del result["UpdateConfig"], result["RollbackConfig"]
     return result
