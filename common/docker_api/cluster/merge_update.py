@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.docker_api.cluster.docker_form import at, docker_spec, without
 from pyswarm.common.docker_api.cluster.read_service import read_service
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
+from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.gpu_reservations import task_problems, with_gpus_reserved
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.spec import ServiceSpec
@@ -75,6 +76,22 @@ def merge_service_update(stored: ServiceSpec, request: RecordingObject, *, versi
         container = replace(spec.task_template.container_spec, new_privileges=False)
         return replace(spec, task_template=replace(spec.task_template, container_spec=container))
     return spec
+
+
+def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current: int) -> tuple[ServiceSpec, list[str]]:
+    """Return an autoscaled service's merged spec with its stored replica count, and warnings for the client.
+
+    Every update carries a count: the `current` one, one that is outdated by now, or a stack file's initial one. Raises
+    FailedPrecondition only for `docker service scale`, which changes nothing else.
+    """
+    if stored.autoscale is None or (sent := merged.mode.replicated) is None:
+        return merged, []
+    spec = replace(merged, mode=stored.mode)
+    if sent.replicas == current:
+        return spec, []
+    if spec == stored and merged.mode != stored.mode:
+        raise manual_scaling_error(stored)
+    return spec, [f"the replica count {sent.replicas} is ignored: {stored.name} is autoscaled, and has {current} now"]
 
 
 def _merged(stored: S, shown: S, sent: S) -> S:

@@ -21,10 +21,18 @@ _NOT_PUBLIC: Final = ("UpdateConfig", "RollbackConfig", *(f"TaskTemplate.{path}"
 
 
 def service_response(
-    service: Service, networks: Mapping[str, Network], *, insert_defaults: bool = False, is_whole: bool = True
+    service: Service,
+    networks: Mapping[str, Network],
+    *,
+    replicas: int | None = None,
+    insert_defaults: bool = False,
+    is_whole: bool = True,
 ) -> Json:
+    """`replicas` is the current count, which differs from the spec's if the service is autoscaled."""
     result = service_json(service, networks)
     result["Spec"] = shown_spec(service.spec, service.as_sent, insert_defaults=insert_defaults)
+    if replicas is not None and service.spec.mode.replicated is not None:
+        result["Spec"]["Mode"]["Replicated"]["Replicas"] = replicas
     if not is_whole:
         without(result["Spec"], _NOT_PUBLIC)
     if service.previous_spec is not None:

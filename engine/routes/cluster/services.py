@@ -16,7 +16,7 @@ from pyswarm.common.docker_api.cluster.list_filters import (
     service_matches,
     stack_in,
 )
-from pyswarm.common.docker_api.cluster.merge_update import merge_service_update
+from pyswarm.common.docker_api.cluster.merge_update import merge_service_update, without_manual_scaling
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.read_service import read_service, spread_descriptors
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
@@ -68,7 +68,7 @@ async def services(request: Request) -> Response:
                 "DesiredTasks": status.desired,
                 "CompletedTasks": status.completed,
             }
-            result = service_response(service, networks, is_whole=is_whole)
+            result = service_response(service, networks, replicas=status.desired, is_whole=is_whole)
             results.append(result | ({"ServiceStatus": counts} if with_status else {}))
     return json_response(results)
 
@@ -78,7 +78,10 @@ async def inspect(request: Request) -> Response:
     listed = await list_services(request.node, request.name)
     service = from_message(listed.services[0], Service)
     defaults, is_whole = request.flag("insertDefaults"), has_full_view(request.node)
-    return json_response(service_response(service, _networks(listed), insert_defaults=defaults, is_whole=is_whole))
+    replicas = listed.statuses[0].desired
+    return json_response(
+        service_response(service, _networks(listed), replicas=replicas, insert_defaults=defaults, is_whole=is_whole)
+    )
 
 
 @routes.on("POST", "/services/create", precondition=400)
@@ -111,7 +114,8 @@ async def update(request: Request) -> Response:
         if rollback not in ("none", "previous"):
             raise InvalidArgument(f"unrecognized rollback option {rollback}", remedy="Write rollback=previous.")
         body = RecordingObject((await request.json()).sent)
-        service = from_message((await list_services(request.node, request.name)).services[0], Service)
+        listed = await list_services(request.node, request.name)
+        service = from_message(listed.services[0], Service)
         check_version(service.version, version)
         _check_registry_auth_from(request, service)
         rpc_request = pb.UpdateServiceRequest(id=service.id, version=version, rollback=rollback == "previous")
@@ -120,6 +124,8 @@ async def update(request: Request) -> Response:
             return json_response({"Warnings": None})
         spec = merge_service_update(service.spec, body, version=request.version)
         spec, notes = await _pin_image(request, spec, service.spec)
+        spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listed.statuses[0].desired)
+        notes += scaling_notes
         notes += await _add_login(request, rpc_request, spec)
         if spec != service.spec:
             notes += [*log_driver_warnings(spec), *await _volume_warnings(request, spec)]
