@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.specs.differences import differences
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.access.checks import authorize, check_request, check_stack_request
@@ -16,7 +17,6 @@ from pyswarm.manager.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.registry_logins import logins_in
 from pyswarm.manager.api.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
-from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.operations.registry_logins import with_service_logins
 from pyswarm.manager.operations.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack

@@ -6,10 +6,10 @@ from lib.builders import a_port, a_revision, a_service, a_service_spec
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
+from pyswarm.common.specs.differences import differences
 from pyswarm.manager.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.dispatcher.liveness import Liveness
 from pyswarm.manager.dispatcher.reports import Report, fold
-from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.events import user_events
 from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.explain.preview import changed_specs, forecast

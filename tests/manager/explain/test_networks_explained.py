@@ -4,8 +4,8 @@ from lib.builders import a_node, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.specs.differences import differences
 from pyswarm.manager.api.explain import explain
-from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.explanation import Explanation
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkTrouble, Subnet

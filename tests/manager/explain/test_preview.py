@@ -8,7 +8,7 @@ from lib.builders import GIB, a_service_spec
 from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.explain.differences import differences
+from pyswarm.common.specs.differences import differences
 from pyswarm.manager.explain.preview import ServicePreview, TaskPlacement, forecast
 from pyswarm.manager.operations.stacks import apply_stack
 from pyswarm.manager.store.changes import Plan

@@ -1,6 +1,6 @@
 """The differences that `stack plan` shows contain no secrets."""
 
-from pyswarm.manager.explain.differences import differences
+from pyswarm.common.specs.differences import differences
 from pyswarm.proto.model.spec import LogDriver, ServiceSpec, TaskSpec
 
 
