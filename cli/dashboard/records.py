@@ -48,6 +48,8 @@ class TaskCounts(Struct, frozen=True):
     problem_task_id: str = ""
     reserved_nano_cpus: int = 0
     reserved_memory_bytes: int = 0
+    up_to_date: int = 0
+    """The running tasks of a service that have its current spec version."""
 
 
 class Result(Struct, Generic[T], frozen=True):
@@ -85,7 +87,7 @@ class TasksQuery(Query[TaskPage], frozen=True):
 
 
 class WhyQuery(Query[control_pb2.Explanation], frozen=True):
-    """`pyswarm why` for the task, service or node with this id."""
+    """`pyswarm why` for the task, service or node with this id or name."""
 
     id: str
 

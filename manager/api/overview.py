@@ -13,7 +13,9 @@ from pyswarm.manager.operations.services import service_counts
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.transition import Event
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.v1 import control_pb2, overview_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import overview_pb2 as pb
@@ -35,19 +37,17 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
         from pyswarm.manager.overview.counts import TaskCounter
 
         snapshot, rights = await self._read(), caller_rights()
-        history = [(commit.version, commit.events) for commit in self._store.history()]
+        events = self._events_between(request.after_version, snapshot.version)
         counter = TaskCounter(snapshot, rights, now=self._clock.now())
 
         def count() -> tuple[Selection, pb.GetOverviewResponse]:
-            selection = select(
-                snapshot, history, rights, after_version=request.after_version, all_counts=request.all_counts
-            )
+            selection = select(snapshot, events, rights, all_counts=request.all_counts)
             return selection, pb.GetOverviewResponse(
                 version=snapshot.version,
                 is_complete=selection.is_complete,
                 removed_ids=selection.removed_ids,
                 statuses=[_status(snapshot, service) for service in selection.counted_services],
-                service_counts=[counter.of_service(service.id) for service in selection.counted_services],
+                service_counts=[counter.of_service(service) for service in selection.counted_services],
                 node_counts=[counter.of_node(node.id) for node in selection.counted_nodes],
             )
 
@@ -85,6 +85,16 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
     async def _read(self) -> Snapshot:
         await self._consensus.read_barrier()
         return self._store.view
+
+    def _events_between(self, after_version: int, version: int) -> list[Event] | None:
+        """A version from the future is one from before the cluster was restored from a backup."""
+        if not 0 < after_version <= version:
+            return None
+        try:
+            commits = self._store.history_after(after_version)
+        except VersionTooOld:
+            return None
+        return [event for commit in commits if commit.version <= version for event in commit.events]
 
 
 def _status(snapshot: Snapshot, service: Service) -> control_pb2.ServiceStatus:

@@ -5,10 +5,9 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from pyswarm.manager.access.rights import Rights
-from pyswarm.manager.explain.history import Commits
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.objects import Node, Scale, Service, Task
 
 
 class Selection(Struct, frozen=True):
@@ -22,11 +21,8 @@ class Selection(Struct, frozen=True):
     is_complete: bool = False
 
 
-def select(
-    snapshot: Snapshot, history: Commits, rights: Rights, *, after_version: int, all_counts: bool = False
-) -> Selection:
-    """Return what has changed after a version, or everything if `history` does not reach back to it."""
-    events = _events_after(history, after_version, snapshot.version)
+def select(snapshot: Snapshot, events: Sequence[Event] | None, rights: Rights, *, all_counts: bool) -> Selection:
+    """Return what the events have changed, or everything if they are not known."""
     if events is None or any(map(_moves_to_another_stack, events)):
         nodes, services = list(snapshot.nodes()), list(filter(rights.shows, snapshot.services()))
         return Selection(nodes, services, nodes, services, is_complete=True)
@@ -37,6 +33,7 @@ def select(
     tasks = [each for each in subjects if isinstance(each, Task)]
     counted_node_ids = node_ids | {task.node_id for task in tasks}
     counted_service_ids = service_ids | {task.service_id for task in tasks}
+    counted_service_ids |= {each.id for each in subjects if isinstance(each, Scale)}
     if all_counts:
         counted_node_ids = {node.id for node in snapshot.nodes()}
         counted_service_ids = {service.id for service in snapshot.services()}
@@ -49,15 +46,6 @@ def select(
         _services(snapshot, rights, counted_service_ids),
         sorted(id for id in node_ids | service_ids if snapshot.node(id) is None and snapshot.service(id) is None),
     )
-
-
-def _events_after(history: Commits, after_version: int, version: int) -> list[Event] | None:
-    """A version from the future is one from before the cluster was restored from a backup."""
-    if after_version == version:
-        return []
-    if not history or not history[0][0] <= after_version < version:
-        return None
-    return [event for at, events in history if after_version < at <= version for event in events]
 
 
 def _moves_to_another_stack(event: Event) -> bool:

@@ -8,7 +8,7 @@ from pyswarm.manager.access.rights import Rights
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_stopping
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import overview_pb2 as pb
@@ -28,8 +28,12 @@ class TaskCounter:
         self._failed_since = now - FAILURE_WINDOW_SECONDS
         self._reservations: dict[tuple[str, int], Resources] = {}
 
-    def of_service(self, service_id: str) -> pb.TaskCounts:
-        return self._count(service_id, self._snapshot.tasks_of_service(service_id))
+    def of_service(self, service: Service) -> pb.TaskCounts:
+        tasks = self._snapshot.tasks_of_service(service.id)
+        counts = self._count(service.id, tasks)
+        outdated = [task for task in tasks if task.spec_version != service.spec_version]
+        counts.up_to_date = counts.running - self._count(service.id, outdated).running
+        return counts
 
     def of_node(self, node_id: str) -> pb.TaskCounts:
         tasks = visible_tasks(self._snapshot, self._rights, self._snapshot.tasks_of_node(node_id))
