@@ -4,11 +4,13 @@ The managers enforce roles; these rules only predict their answer. perform.py ma
 """
 
 import shlex
-from typing import Final, Literal
+from collections.abc import Mapping
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
 from pyswarm.cli.dashboard.records import ClusterView, RestrictionQuery, Viewer
+from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.states import Availability, UpdateState
 from pyswarm.proto.model.users import UserRole
@@ -20,6 +22,28 @@ REPLICAS: Final = "{replicas}"
 
 _UNDER_WAY: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+
+
+class _Text(NamedTuple):
+    label: str
+    verb: str
+    words: str
+    effect: str
+
+
+_SERVICE_TEXTS: Final[Mapping[ActionName, _Text]] = {
+    "scale": _Text("Scale", "Scale", "scale", "Tasks are started or stopped until this many run."),
+    "restart": _Text(
+        "Restart", "Restart", "update --force --no-resolve-image", "All tasks are replaced, as in a rolling update."
+    ),
+    "rollback": _Text(
+        "Roll back", "Roll back", "rollback", "The previous spec is restored, and tasks that differ are replaced."
+    ),
+    "pause": _Text(
+        "Pause update", "Pause the update of", "update --pause", "No more tasks are replaced until it is resumed."
+    ),
+    "resume": _Text("Resume update", "Resume the update of", "update --resume", "The remaining tasks are replaced."),
+}
 
 
 class Action(Struct, frozen=True, kw_only=True):
@@ -52,43 +76,33 @@ class Action(Struct, frozen=True, kw_only=True):
 
 def service_actions(view: ClusterView, service: Service) -> list[Action]:
     """Return the actions that apply to the service in its present state. The page needs a `RestrictionQuery`."""
-    name, state = service.spec.name, service.update_status.state
-    refusal = write_refusal(view.viewer) or view.outage
-    restricted = refusal or view.result(RestrictionQuery(service.id)).value or ""
+    spec, state = service.spec, service.update_status.state
+    denied = write_refusal(view.viewer) or view.outage
+    restricted = denied or view.result(RestrictionQuery(service.id)).value or ""
 
-    def action(kind: ActionName, label: str, question: str, effect: str, *arguments: str, refusal: str) -> Action:
-        replicated = service.spec.mode.replicated
+    def action(name: ActionName, refusal: str, replicas: int | None = None) -> Action:
+        text = _SERVICE_TEXTS[name]
         return Action(
-            name=kind,
-            label=label,
-            question=f"{question} on {view.name}?",
-            effect=effect,
-            command=f"{view.command} service {shlex.join(arguments)}" + (f"={REPLICAS}" if kind == "scale" else ""),
+            name=name,
+            label=text.label,
+            question=f"{text.verb} {spec.name} on {view.name}?",
+            effect="The job runs again." if name == "restart" and spec.mode.is_job else text.effect,
+            command=f"{view.command} service {text.words} {shlex.quote(spec.name)}"
+            + ("" if replicas is None else f"={REPLICAS}"),
             target_id=service.id,
             version=service.version,
             refusal=refusal,
-            replicas=replicated.replicas if kind == "scale" and replicated is not None else None,
+            replicas=replicas,
         )
 
     actions = []
-    if service.spec.mode.replicated is not None:
-        effect = "Tasks are started or stopped until this many run."
-        actions.append(action("scale", "Scale", f"Scale {name}", effect, "scale", name, refusal=refusal))
-    effect = "The job runs again." if service.spec.mode.is_job else "All tasks are replaced, as in a rolling update."
-    actions.append(action("restart", "Restart", f"Restart {name}", effect, "update", "--force", name, refusal=refusal))
-    effect = "The service returns to its previous spec, and tasks that differ from it are replaced."
-    no_previous = "" if service.previous_spec is not None else "The service has no previous spec."
-    question = f"Roll back {name}"
-    actions.append(
-        action("rollback", "Roll back", question, effect, "rollback", name, refusal=restricted or no_previous)
-    )
-    if state in _UNDER_WAY:
-        question, effect = f"Pause the update of {name}", "No more tasks are replaced until the update is resumed."
-        actions.append(action("pause", "Pause update", question, effect, "update", "--pause", name, refusal=restricted))
-    if state in _PAUSED:
-        question, effect = f"Resume the update of {name}", "The remaining tasks are replaced."
-        arguments = ("update", "--resume", name)
-        actions.append(action("resume", "Resume update", question, effect, *arguments, refusal=restricted))
+    if spec.mode.replicated is not None:
+        autoscaled = f"The service is autoscaled. {manual_scaling_error(spec).remedy}" if spec.autoscale else ""
+        actions.append(action("scale", denied or autoscaled, spec.mode.replicated.replicas))
+    actions.append(action("restart", denied))
+    actions.append(action("rollback", restricted or ("" if service.previous_spec else "There is no previous spec.")))
+    if state in _UNDER_WAY or state in _PAUSED:
+        actions.append(action("resume" if state in _PAUSED else "pause", restricted))
     return actions
 
 

@@ -1,0 +1,112 @@
+"""What all of a dashboard's tabs share: the connection to the managers, the cluster's state and the credentials."""
+
+import asyncio
+import shlex
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+from msgspec import Struct
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
+from pyswarm.cli.dashboard.change_signal import ChangeSignal
+from pyswarm.cli.dashboard.credentials import Credentials
+from pyswarm.cli.dashboard.fetchers import follow
+from pyswarm.cli.dashboard.mirror import Mirror
+from pyswarm.cli.dashboard.records import ClusterView, Viewer
+from pyswarm.cli.dashboard.subscriptions import Subscriptions
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.users import UserSpec
+from pyswarm.proto.v1 import users_pb2
+
+
+class Options(Struct, frozen=True, kw_only=True):
+    """`name` and `command` replace the cluster's name and the start of its commands, which the settings imply."""
+
+    port: int = 0
+    is_read_only: bool = False
+    opens_browser: bool = True
+    name: str = ""
+    command: str = ""
+
+
+class Backend:
+    """`changed` is notified whenever a page may look different."""
+
+    def __init__(self, settings: Settings, client: ControlClient, options: Options, group: asyncio.TaskGroup) -> None:
+        self.settings = settings
+        self.client = client
+        self.name = options.name
+        self.command = options.command or _command_for(settings)
+        self.credentials = Credentials(SYSTEM_CLOCK)
+        self.has_terminal = False
+        self.changed = ChangeSignal()
+        self.mirror = Mirror(client, self._identify, self.changed.notify)
+        self.subscriptions = Subscriptions(
+            group, partial(follow, client=client, mirror=self.mirror), self.changed.notify
+        )
+        self._is_read_only = options.is_read_only
+
+    @property
+    def viewer(self) -> Viewer:
+        return self.mirror.viewer
+
+    def view(self) -> ClusterView:
+        """Return the present view. Its results are valid until the next `await`."""
+        mirror, state = self.mirror, self.mirror.state
+        return ClusterView(
+            name=self.name,
+            viewer=mirror.viewer,
+            now=SYSTEM_CLOCK.now(),
+            nodes=state.nodes,
+            services=state.services,
+            node_tasks=state.node_tasks,
+            service_tasks=state.service_tasks,
+            warnings=mirror.warnings,
+            outage=mirror.outage,
+            outage_since=mirror.read_at if mirror.outage else 0.0,
+            command=self.command,
+            has_terminal=self.has_terminal,
+            results=self.subscriptions.results,
+        )
+
+    async def _identify(self) -> Viewer:
+        if self.settings.context is None:
+            return Viewer(is_read_only=self._is_read_only)
+        stub = service_stub(self.client.channel, users_pb2, "Users")
+        response = await stub.WhoAmI(users_pb2.WhoAmIRequest(), timeout=CALL_TIMEOUT_SECONDS)
+        user = from_message(response.user.spec, UserSpec)
+        return Viewer(user.name, user.role, user.stacks, self._is_read_only)
+
+
+@asynccontextmanager
+async def open_backend(settings: Settings, options: Options) -> AsyncIterator[Backend]:
+    """Read the cluster, and yield a backend that follows it. Raises SwarmError if the first read fails."""
+    async with connect(settings) as client, asyncio.TaskGroup() as group:
+        backend = Backend(settings, client, options, group)
+        await backend.mirror.refresh()
+        backend.name = backend.name or await _cluster_name(settings, client)
+        mirroring = group.create_task(backend.mirror.run())
+        try:
+            yield backend
+        finally:
+            mirroring.cancel()
+
+
+async def _cluster_name(settings: Settings, client: ControlClient) -> str:
+    if settings.context is not None and settings.context.credentials is None:
+        return settings.context.name
+    return f"cluster {(await client.info()).cluster_id[:12]}"
+
+
+def _command_for(settings: Settings) -> str:
+    """Return the start of a command that acts on the same cluster, whichever context is current by then."""
+    root = str(settings.paths.root)
+    if settings.context is not None:
+        flags = ["--context", settings.context.name] if settings.context.credentials is None else []
+    else:
+        flags = [*(["--root", root] if root != "/" else []), *(["--host", settings.host] if settings.host else [])]
+    return " ".join(map(shlex.quote, ["pyswarm", *flags]))

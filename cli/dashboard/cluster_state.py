@@ -1,0 +1,69 @@
+"""Apply the responses of `GetOverview` to the dashboard's copy of the nodes and services (pure)."""
+
+from collections.abc import Iterable, Mapping
+from typing import TypeVar
+
+from msgspec import Struct
+
+from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.records import ServiceRow
+from pyswarm.cli.view.table import natural
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.v1 import overview_pb2 as pb
+
+T = TypeVar("T")
+
+
+class ClusterState(Struct, frozen=True):
+    """The fields are those of `ClusterView`, as they were at the managers' `version`."""
+
+    version: int = 0
+    nodes: Mapping[str, Node] = {}
+    services: Mapping[str, ServiceRow] = {}
+    node_tasks: Mapping[str, TaskCounts] = {}
+    service_tasks: Mapping[str, TaskCounts] = {}
+
+    @property
+    def has_failures(self) -> bool:
+        return any(counts.failed for counts in self.service_tasks.values())
+
+
+def updated(state: ClusterState, response: pb.GetOverviewResponse) -> ClusterState:
+    before, removed = ClusterState() if response.is_complete else state, response.removed_ids
+    new_nodes = {message.id: from_message(message, Node) for message in response.nodes}
+    new_services = {message.id: from_message(message, Service) for message in response.services}
+    rows = {}
+    for status in response.statuses:
+        # An unknown service has entered the viewer's scope, and the complete response that follows will have it.
+        row = before.services.get(status.service_id)
+        if service := new_services.get(status.service_id) or (row.service if row else None):
+            rows[service.id] = ServiceRow(service, status.running, status.desired, status.completed)
+    nodes, services = _merged(before.nodes, new_nodes, removed), _merged(before.services, rows, removed)
+    if any(_hostname(before.nodes.get(id)) != _hostname(node) for id, node in new_nodes.items()):
+        nodes = dict(sorted(nodes.items(), key=lambda item: (natural(item[1].description.hostname), item[0])))
+    if new_services.keys() - before.services.keys():  # a service is never renamed
+        services = dict(sorted(services.items(), key=lambda item: natural(item[1].service.spec.name)))
+    return ClusterState(
+        response.version,
+        nodes,
+        services,
+        _merged(before.node_tasks, _counts(response.node_counts), removed),
+        _merged(before.service_tasks, _counts(response.service_counts), removed),
+    )
+
+
+def _merged(old: Mapping[str, T], new: Mapping[str, T], removed_ids: Iterable[str]) -> dict[str, T]:
+    merged = {**old, **new}
+    for id in removed_ids:
+        merged.pop(id, None)
+    return merged
+
+
+def _hostname(node: Node | None) -> str | None:
+    return None if node is None else node.description.hostname
+
+
+def _counts(messages: Iterable[pb.TaskCounts]) -> dict[str, TaskCounts]:
+    fields = TaskCounts.__struct_fields__
+    return {message.id: TaskCounts(*[getattr(message, field) for field in fields]) for message in messages}

@@ -1,0 +1,130 @@
+"""Fetch the result of each kind of `Query`, again and again. subscriptions.py decides for how long."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import asdict
+
+from pyswarm.cli.client.audit import list_audit_records
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.event_following import follow_events
+from pyswarm.cli.client.overview import get_restriction, list_task_page
+from pyswarm.cli.client.usage import get_usage_history, watch_usage
+from pyswarm.cli.dashboard import records
+from pyswarm.cli.dashboard.mirror import Mirror, pause_after
+from pyswarm.cli.view.raft import raft_json
+from pyswarm.common.audit_record import Record, parse_line
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1 import audit_pb2, control_pb2, overview_pb2, usage_pb2
+
+AUDIT_SECONDS: Final = 7 * 86400.0
+_UNCHANGED_SECONDS: Final = 30.0
+"""How soon a result that follows the cluster's changes is fetched again without one."""
+_WHY_SECONDS: Final = 1.0
+_RAFT_SECONDS: Final = 2.0
+_HISTORY_SECONDS: Final = 10.0
+_AUDIT_WARNINGS_MAX: Final = 20
+_UINT32_MAX: Final = 2**32 - 1
+
+
+def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> AsyncIterator[Any]:
+    """Yield the query's result at once, and then whenever it may have changed. Raises SwarmError."""
+    match query:
+        case records.TasksQuery():
+            return _after_each_change(mirror, partial(_tasks, client, query))
+        case records.WhyQuery():
+            return _after_each_change(mirror, partial(client.explain, query.id), min_seconds=_WHY_SECONDS)
+        case records.RestrictionQuery():
+            fetch = partial(_restriction, client, mirror, query.service_id)
+            return _after_each_change(mirror, fetch, min_seconds=_WHY_SECONDS)
+        case records.RaftQuery():
+            return _periodically(_RAFT_SECONDS, partial(_raft, client))
+        case records.HistoryQuery():
+            return _periodically(_HISTORY_SECONDS, partial(get_usage_history, client.channel, **asdict(query)))
+        case records.UsageQuery():
+            return _usage(client, query)
+        case records.EventsQuery():
+            return _events(client, query)
+        case records.AuditQuery():
+            return _audit(client, query)
+    raise AssertionError(f"no fetcher for {query}")
+
+
+async def _after_each_change(
+    mirror: Mirror, fetch: Callable[[], Awaitable[Any]], *, min_seconds: float = 0.0
+) -> AsyncIterator[Any]:
+    while True:
+        changes, started = mirror.committed.count, SYSTEM_CLOCK.monotonic()
+        yield await fetch()
+        await asyncio.sleep(max(min_seconds, pause_after(SYSTEM_CLOCK.monotonic() - started)))
+        await mirror.committed.wait(changes, timeout_seconds=_UNCHANGED_SECONDS)
+
+
+async def _periodically(seconds: float, fetch: Callable[[], Awaitable[Any]]) -> AsyncIterator[Any]:
+    while True:
+        yield await fetch()
+        await asyncio.sleep(seconds)
+
+
+async def _tasks(client: ControlClient, query: records.TasksQuery) -> records.TaskPage:
+    # The offset comes from a page number in the URL.
+    request = overview_pb2.ListTaskPageRequest(**asdict(query) | {"offset": min(query.offset, _UINT32_MAX)})
+    return records.TaskPage(*await list_task_page(client.channel, request))
+
+
+async def _restriction(client: ControlClient, mirror: Mirror, service_id: str) -> str:
+    if mirror.viewer.role is not UserRole.OPERATOR:
+        return ""
+    reason = await get_restriction(client.channel, service_id)
+    return f"{reason[0].upper()}{reason[1:]}." if reason else ""
+
+
+async def _raft(client: ControlClient) -> Mapping[str, Any]:
+    return raft_json(await client.raft_status())
+
+
+async def _usage(client: ControlClient, query: records.UsageQuery) -> AsyncIterator[records.Usage]:
+    async for response in watch_usage(client.channel, usage_pb2.GetUsageRequest(**asdict(query))):
+        yield records.Usage(
+            {each.service_id: each for each in response.services},
+            {each.node_id: each for each in response.nodes},
+            {each.task_id: each for each in response.tasks},
+        )
+
+
+async def _events(
+    client: ControlClient, query: records.EventsQuery
+) -> AsyncIterator[tuple[control_pb2.ClusterEvent, ...]]:
+    events: deque[control_pb2.ClusterEvent] = deque(maxlen=records.LIST_ENTRIES_MAX)
+    kinds = [query.kind] if query.kind else []
+    async for event in follow_events(
+        lambda since: client.events(since=since, until=0.0, kinds=kinds),
+        since=1.0,  # as far back as the manager remembers
+        now=SYSTEM_CLOCK.now(),
+        is_event=lambda event: bool(event.type),
+    ):
+        if not event.type:
+            yield tuple(events)
+        elif _concerns(event, "service", query.service) and _concerns(event, "node", query.node):
+            events.appendleft(event)
+            yield tuple(events)
+
+
+def _concerns(event: control_pb2.ClusterEvent, kind: str, name: str) -> bool:
+    return not name or event.attributes.get("name" if event.type == kind else kind) == name
+
+
+async def _audit(client: ControlClient, query: records.AuditQuery) -> AsyncIterator[records.AuditLog]:
+    newest: deque[Record] = deque(maxlen=records.LIST_ENTRIES_MAX)
+    warnings: deque[str] = deque(maxlen=_AUDIT_WARNINGS_MAX)
+    wanted = audit_pb2.AuditFilter(since=SYSTEM_CLOCK.now() - AUDIT_SECONDS, user=query.user)
+    async for response in list_audit_records(client.channel, wanted, follow=True):
+        parsed = [parse_line(line) for line in response.records[-records.LIST_ENTRIES_MAX :]]
+        newest.extendleft(record for record in parsed if record is not None)
+        damaged = ["a damaged record is not shown; `pyswarm audit` prints it"] if None in parsed else []
+        warnings.extend([warning for warning in (*response.warnings, *damaged) if warning not in warnings])
+        yield records.AuditLog(tuple(newest), tuple(warnings))

@@ -1,0 +1,57 @@
+"""Keep each query's result up to date for exactly as long as some tab needs it. Tabs share equal queries."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable
+from typing import Any, Final
+
+from pyswarm.cli.dashboard.mirror import error_text
+from pyswarm.cli.dashboard.records import Query, Result
+from pyswarm.proto.errors import PermissionDenied, SwarmError, Unavailable
+
+RETRY_SECONDS: Final = 2.0
+REFUSED_RETRY_SECONDS: Final = 60.0
+"""Each refused call is recorded in the audit log."""
+
+
+class Subscriptions:
+    def __init__(
+        self,
+        group: asyncio.TaskGroup,
+        follow: Callable[[Query[Any]], AsyncIterator[Any]],
+        on_change: Callable[[], None],
+    ) -> None:
+        self.results: dict[Query[Any], Result[Any]] = {}
+        self._group = group
+        self._follow = follow
+        self._on_change = on_change
+        self._needs: dict[Hashable, frozenset[Query[Any]]] = {}
+        self._tasks: dict[Query[Any], asyncio.Task[None]] = {}
+
+    def need(self, tab: Hashable, queries: Iterable[Query[Any]]) -> None:
+        """Replace what a tab needs. A tab that closes needs nothing."""
+        self._needs[tab] = frozenset(queries)
+        if not self._needs[tab]:
+            del self._needs[tab]
+        needed = {query for queries in self._needs.values() for query in queries}
+        for query in self._tasks.keys() - needed:
+            self._tasks.pop(query).cancel()
+            self.results.pop(query, None)
+        for query in needed - self._tasks.keys():
+            self._tasks[query] = self._group.create_task(self._keep_up_to_date(query))
+
+    async def _keep_up_to_date(self, query: Query[Any]) -> None:
+        while True:
+            seconds = RETRY_SECONDS
+            try:
+                async for value in self._follow(query):
+                    self._publish(query, Result(value))
+            except SwarmError as error:
+                last = self.results.get(query) if isinstance(error, Unavailable) else None
+                self._publish(query, Result(last.value if last else None, error_text(error)))
+                seconds = REFUSED_RETRY_SECONDS if isinstance(error, PermissionDenied) else seconds
+            await asyncio.sleep(seconds)
+
+    def _publish(self, query: Query[Any], result: Result[Any]) -> None:
+        if self._tasks.get(query) is asyncio.current_task():
+            self.results[query] = result
+            self._on_change()
