@@ -1,0 +1,64 @@
+"""Make the change that a user has confirmed, with the same calls as the equivalent command."""
+
+from msgspec.structs import replace
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.requirements import unmet_needs
+from pyswarm.cli.dashboard.actions import write_refusal
+from pyswarm.cli.dashboard.messages import Act
+from pyswarm.cli.dashboard.records import Viewer
+from pyswarm.cli.flags.service_spec import scaled
+from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence, PermissionDenied
+from pyswarm.proto.model.states import Availability
+
+
+async def perform(client: ControlClient, viewer: Viewer, action: Act) -> str:
+    """Return what was done, with any warnings. Raises SwarmError, and OutOfSequence if the user saw another version."""
+    if viewer.is_read_only:  # roles are left to the managers, which also audit their refusals
+        raise PermissionDenied(write_refusal(viewer))
+    try:
+        if action.name in ("drain", "activate"):
+            return await _change_node(client, action)
+        return await _change_service(client, action)
+    except OutOfSequence as error:
+        raise OutOfSequence(
+            "Nothing was done, because it has changed since this dialog was opened",
+            remedy="Close the dialog, check the page, and try again.",
+        ) from error
+
+
+async def _change_node(client: ControlClient, action: Act) -> str:
+    node = replace(await client.node(action.target_id), version=action.version)
+    is_drain = action.name == "drain"
+    availability = Availability.DRAIN if is_drain else Availability.ACTIVE
+    await client.update_node(node, replace(node.spec, availability=availability))
+    return f"{'Draining' if is_drain else 'Activated'} {node.description.hostname or node.id}."
+
+
+async def _change_service(client: ControlClient, action: Act) -> str:
+    # Read again rather than taken from the mirror: this refuses a spec with fields that this version would drop.
+    service = replace(await client.service(action.target_id), version=action.version)
+    spec, name = service.spec, service.spec.name
+    if action.name == "scale":
+        if action.replicas is None:
+            raise InvalidArgument("the number of replicas is missing", remedy="Enter a whole number.")
+        spec = scaled(spec, action.replicas)
+        validate_service_spec(spec)
+        warnings = await unmet_needs(client, [spec], only_volumes=True)
+        await client.update_service(service, spec)
+        return " ".join([f"Scaling {name} to {action.replicas}.", *(f"Warning: {each}" for each in warnings)])
+    if action.name == "restart":
+        template = replace(spec.task_template, force_update=spec.task_template.force_update + 1)
+        await client.update_service(service, replace(spec, task_template=template))
+        return f"Restarting {name}."
+    if action.name == "rollback":
+        if service.previous_spec is None:
+            raise FailedPrecondition(
+                f"service {name} has no previous specification",
+                remedy="A service can be rolled back only once after each update.",
+            )
+        await client.update_service(service, service.previous_spec, rollback=True)
+        return f"Rolling back {name}."
+    await client.hold_update(service, resume=action.name == "resume")
+    return f"{'Resumed' if action.name == 'resume' else 'Paused'} the update of {name}."
