@@ -23,10 +23,10 @@ from pyswarm.manager.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.cluster import ClusterMethods, require_cluster
+from pyswarm.manager.api.encoding_cache import NodeMessageCache
 from pyswarm.manager.api.events import stream_events
 from pyswarm.manager.api.explain import explain, explanation_message
 from pyswarm.manager.api.listing import encode_service_list, with_reachability
-from pyswarm.manager.api.node_cache import NodeMessageCache
 from pyswarm.manager.api.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service

@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.encoding_cache import NodeMessageCache
 from pyswarm.manager.api.listing import networks_with
-from pyswarm.manager.api.node_cache import NodeMessageCache
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
 from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement
 from pyswarm.manager.raft.port import Consensus

@@ -4,8 +4,8 @@ import pytest
 from lib.builders import a_node
 from msgspec.structs import replace
 
-from pyswarm.manager.api import node_cache
-from pyswarm.manager.api.node_cache import NodeMessageCache
+from pyswarm.manager.api import encoding_cache
+from pyswarm.manager.api.encoding_cache import NodeMessageCache
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import types_pb2
@@ -20,7 +20,7 @@ def test_a_node_is_put_into_a_message_once_until_it_changes():
 
 
 def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(node_cache, "CACHED_NODES_MAX", 2)
+    monkeypatch.setattr(encoding_cache, "CACHED_NODES_MAX", 2)
     kept, nodes = NodeMessageCache(), [a_node(f"n{n}") for n in range(3)]
     first = kept.of(nodes[0])
     for node in nodes[1:]:
