@@ -23,10 +23,10 @@ from pyswarm.manager.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
 from pyswarm.manager.api.cluster import ClusterMethods, require_cluster
-from pyswarm.manager.api.encoding_cache import NodeMessageCache
+from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.events import stream_events
 from pyswarm.manager.api.explain import explain, explanation_message
-from pyswarm.manager.api.listing import encode_service_list, with_reachability
+from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.selection import find_nodes, find_services, one_node, one_service
@@ -90,7 +90,9 @@ class ControlServicer(
         self._writer = writer
         self._consensus = consensus
         self._clock = clock
-        self._encoded = NodeMessageCache()
+        self._service_list = ServiceListEncoder()
+        self._listed_nodes = EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
+        self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
         self._entropy = entropy
         self._runtime_socket = runtime_socket
 
@@ -131,12 +133,12 @@ class ControlServicer(
         members, rights = self._consensus.members(), caller_rights()
         return await encode_in_batches(
             pb.ListNodesResponse(version=snapshot.version),
-            nodes=(self._node_message(rights.redact(node), members) for node in nodes),
+            (self._listed_nodes.of(with_reachability(rights.redact(node), members, self._consensus)) for node in nodes),
         )
 
     def _node_message(self, node: Node, members: Sequence[Member]) -> types_pb2.Node:
         """Encode the node, with its manager status filled in from the current Raft state."""
-        return self._encoded.of(with_reachability(node, members, self._consensus))
+        return to_message(with_reachability(node, members, self._consensus), types_pb2.Node)
 
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
         spec = from_message(request.spec, NodeSpec)
@@ -203,7 +205,7 @@ class ControlServicer(
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
-        return await encode_service_list(await visible_part(snapshot, rights), request, rights.redact)
+        return await self._service_list.encode(await visible_part(snapshot, rights), request, rights.redact)
 
     async def RebalanceServices(
         self, request: pb.RebalanceServicesRequest, context: Any

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.cluster import require_cluster
-from pyswarm.manager.api.listing import encode_service_list, with_reachability
+from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.public import public
 from pyswarm.manager.api.selection import find_nodes
 from pyswarm.manager.api.tasks import list_tasks
@@ -35,10 +35,11 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
         self._consensus = consensus
         self._semaphore = asyncio.Semaphore(CONCURRENT_LISTS_MAX)
         self._calls: Counter[str] = Counter()
+        self._service_list = ServiceListEncoder()
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> Any:
         async with self._reading() as snapshot:
-            return await encode_service_list(snapshot, request, public)
+            return await self._service_list.encode(snapshot, request, public)
 
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:
         async with self._reading() as snapshot:

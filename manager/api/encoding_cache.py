@@ -1,25 +1,29 @@
-"""Cache of encoded node messages: there are thousands of nodes, and they seldom change."""
+"""Cache the wire encoding of listed objects: there are thousands of nodes and services, and they seldom change."""
+
+from google.protobuf.message import Message
 
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.model.objects import Node
-from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.model.objects import Object
 
-CACHED_NODES_MAX = 10_000
+CACHED_OBJECTS_MAX = 10_000
 
 
-class NodeMessageCache:
-    """Used on one event loop. Callers must not modify the returned messages."""
+class EncodingCache:
+    """Encodes objects as elements of one repeated field of a response. Used on one event loop."""
 
-    def __init__(self) -> None:
-        self._cache: dict[str, tuple[Node, types_pb2.Node]] = {}
+    def __init__(self, response: type[Message], field: str, element: type[Message]) -> None:
+        self._response = response
+        self._field = field
+        self._element = element
+        self._cache: dict[str, tuple[Object, bytes]] = {}
 
-    def of(self, node: Node) -> types_pb2.Node:
-        """Return the node's message, encoding it again unless `node` is the same object as last time."""
-        cached = self._cache.get(node.id)
-        if cached is not None and cached[0] is node:
+    def of(self, listed: Object) -> bytes:
+        """Return an encoded response with only this object. It is reused while `listed` is the same instance."""
+        cached = self._cache.get(listed.id)
+        if cached is not None and cached[0] is listed:
             return cached[1]
-        message = to_message(node, types_pb2.Node)
-        if len(self._cache) >= CACHED_NODES_MAX and node.id not in self._cache:
+        encoded = self._response(**{self._field: [to_message(listed, self._element)]}).SerializeToString()
+        if len(self._cache) >= CACHED_OBJECTS_MAX and listed.id not in self._cache:
             del self._cache[next(iter(self._cache))]
-        self._cache[node.id] = (node, message)
-        return message
+        self._cache[listed.id] = (listed, encoded)
+        return encoded

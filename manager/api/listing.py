@@ -7,11 +7,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
+from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.selection import find_services, in_stack
 from pyswarm.manager.operations.services import ReplicaCounts, service_counts
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import ManagerStatus, Network, Node, Service
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -21,32 +21,34 @@ Redactor = Callable[[Any], Any]
 """Returns the part of an object that the caller is allowed to see."""
 
 
-def unredacted(subject: Any) -> Any:
-    return subject
+class ServiceListEncoder:
+    """Lists services with their counts and networks."""
+
+    def __init__(self) -> None:
+        self._services = EncodingCache(pb.ListServicesResponse, "services", types_pb2.Service)
+        self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
+
+    async def encode(self, snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor) -> bytes:
+        def counted() -> list[tuple[Service, ReplicaCounts]]:
+            services = in_stack(find_services(snapshot, request.ids), request.stack)
+            return [(service, service_counts(snapshot, service)) for service in services]
+
+        # Counting a global service scans all nodes, which is too slow for the event loop.
+        services = await asyncio.to_thread(counted)
+        networks = networks_with(
+            snapshot, (each.network_id for service, _ in services for each in service.virtual_addresses)
+        )
+        return await encode_in_batches(
+            pb.ListServicesResponse(version=snapshot.version),
+            (self._services.of(redact(service)) for service, _ in services),
+            (self._networks.of(redact(network)) for network in networks),
+            statuses=(_status_message(service, counts) for service, counts in services),
+        )
 
 
-async def encode_service_list(
-    snapshot: Snapshot, request: pb.ListServicesRequest, redact: Redactor = unredacted
-) -> bytes:
-    def counted() -> list[tuple[Service, ReplicaCounts]]:
-        services = in_stack(find_services(snapshot, request.ids), request.stack)
-        return [(service, service_counts(snapshot, service)) for service in services]
-
-    # Counting a global service scans all nodes, which is too slow for the event loop.
-    services = await asyncio.to_thread(counted)
-    networks = networks_with(
-        snapshot, (each.network_id for service, _ in services for each in service.virtual_addresses)
-    )
-    return await encode_in_batches(
-        pb.ListServicesResponse(version=snapshot.version),
-        services=(to_message(redact(service), types_pb2.Service) for service, _ in services),
-        statuses=(
-            pb.ServiceStatus(
-                service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
-            )
-            for service, counts in services
-        ),
-        networks=(to_message(redact(network), types_pb2.Network) for network in networks),
+def _status_message(service: Service, counts: ReplicaCounts) -> pb.ServiceStatus:
+    return pb.ServiceStatus(
+        service_id=service.id, running=counts.running, desired=counts.desired, completed=counts.completed
     )
 
 

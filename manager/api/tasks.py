@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.caller import caller_rights, visible_part
-from pyswarm.manager.api.encoding_cache import NodeMessageCache
+from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import networks_with
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
 from pyswarm.manager.orchestrator.pending_revision import differs_only_in_placement
@@ -36,7 +36,7 @@ class TaskMethods:
 
     _store: Store
     _consensus: Consensus
-    _encoded: NodeMessageCache
+    _nodes_of_tasks: EncodingCache
 
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:
         await self._consensus.read_barrier()
@@ -46,9 +46,9 @@ class TaskMethods:
         listing = await asyncio.to_thread(list_tasks, snapshot, request)
         return await encode_in_batches(
             pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),
+            (self._nodes_of_tasks.of(redact(node)) for node in listing.nodes),
             tasks=(to_message(redact(task), types_pb2.Task) for task in listing.tasks),
             revisions=(to_message(redact(revision), types_pb2.Revision) for revision in listing.revisions),
-            nodes=(self._encoded.of(redact(node)) for node in listing.nodes),
             services=(to_message(redact(service), types_pb2.Service) for service in listing.services),
             networks=(to_message(redact(network), types_pb2.Network) for network in listing.networks),
         )

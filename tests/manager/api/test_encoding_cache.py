@@ -1,30 +1,47 @@
-"""The node message cache never returns a stale message."""
+"""The encoding cache never returns a stale encoding."""
 
 import pytest
 from lib.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.api import encoding_cache
-from pyswarm.manager.api.encoding_cache import NodeMessageCache
+from pyswarm.manager.api.batched_encoding import encode_in_batches
+from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 
-def test_a_node_is_put_into_a_message_once_until_it_changes():
-    kept, node = NodeMessageCache(), a_node("n1")
-    assert kept.of(node) is kept.of(node)
+@pytest.fixture
+def cache():
+    return EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
+
+
+def response_with(*nodes, version=0):
+    return pb.ListNodesResponse(version=version, nodes=[to_message(node, types_pb2.Node) for node in nodes])
+
+
+def test_an_object_is_encoded_once_until_it_changes(cache):
+    node = a_node("n1")
+    assert cache.of(node) is cache.of(node)
     down = replace(node, status=replace(node.status, state=NodeState.DOWN))
-    assert kept.of(down) == to_message(down, types_pb2.Node)
-    assert kept.of(node) == to_message(node, types_pb2.Node)
+    assert pb.ListNodesResponse.FromString(cache.of(down)) == response_with(down)
+    assert pb.ListNodesResponse.FromString(cache.of(node)) == response_with(node)
 
 
-def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(encoding_cache, "CACHED_NODES_MAX", 2)
-    kept, nodes = NodeMessageCache(), [a_node(f"n{n}") for n in range(3)]
-    first = kept.of(nodes[0])
+async def test_cached_elements_form_one_response(cache):
+    nodes = [a_node(f"n{n}") for n in range(250)]
+    encoded = await encode_in_batches(pb.ListNodesResponse(version=7), map(cache.of, nodes))
+    assert pb.ListNodesResponse.FromString(encoded) == response_with(*nodes, version=7)
+
+
+def test_the_cache_is_bounded(cache, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(encoding_cache, "CACHED_OBJECTS_MAX", 2)
+    nodes = [a_node(f"n{n}") for n in range(3)]
+    first = cache.of(nodes[0])
     for node in nodes[1:]:
-        kept.of(node)
-    assert kept.of(nodes[2]) is kept.of(nodes[2])
-    assert kept.of(nodes[0]) is not first
-    assert kept.of(nodes[0]) == first
+        cache.of(node)
+    assert cache.of(nodes[2]) is cache.of(nodes[2])
+    assert cache.of(nodes[0]) is not first
+    assert cache.of(nodes[0]) == first
