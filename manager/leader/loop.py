@@ -62,7 +62,13 @@ decided together, and decisions use at most half of the event loop.
 """
 
 SPENT_SECONDS_MAX = 0.1
-"""The most that one decision adds to the rest: a longer one ran in a thread."""
+"""The most that one decision adds to the rest. A longer one ran in a thread, and postpones only its own service."""
+
+POSTPONE_FACTOR = 2.0
+POSTPONE_SECONDS_MAX = 2.0
+"""After such a decision its service waits this many times as long, up to the limit. The thread competes with the event
+loop for the GIL, and during an update of 10,000 replicas the service is dirty again before each decision has ended.
+"""
 
 PAUSE_SECONDS_MIN = 0.01
 """No rest after a round that took less: small services are decided on as things happen."""
@@ -80,6 +86,8 @@ class LeaderLoop:
         self._spent_seconds = 0.0
         """What this round's decisions have taken so far."""
         self._tasks_since_yield = 0
+        self._postponed_until: dict[str, float] = {}
+        """By service, on the monotonic clock."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -119,6 +127,9 @@ class LeaderLoop:
         size = self._store.view.count_of_service
         services, dirty.services = sorted(dirty.services, key=lambda id: (size(id), id)), set()
         for service_id in services:
+            if (seconds_left := self._postponed_until.get(service_id, -math.inf) - self._clock.monotonic()) > 0:
+                dirty.recheck_at[service_id] = self._clock.now() + seconds_left
+                continue
             others = partial(self._decide_small, dirty, commits, service_id)
             await self._decide_service(service_id, dirty, others)
         nodes, dirty.nodes = sorted(dirty.nodes), set()
@@ -148,10 +159,19 @@ class LeaderLoop:
         self._tasks_since_yield += snapshot.count_of_service(service_id) + TASKS_PER_SERVICE
         decide = partial(self._plan_service, snapshot, service_id, dirty)
         plan = await self._offload(decide, tasks=_estimated_tasks(snapshot, service_id))
-        self._spent_seconds += min(self._clock.monotonic() - began, SPENT_SECONDS_MAX)
+        self._count_decision(service_id, began)
         if await self._write_revalidated(plan, service_id, snapshot, others) < len(plan.changes):
             # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
             dirty.services.add(service_id)
+
+    def _count_decision(self, service_id: str, began: float) -> None:
+        ended = self._clock.monotonic()
+        seconds = ended - began
+        self._spent_seconds += min(seconds, SPENT_SECONDS_MAX)
+        if seconds > SPENT_SECONDS_MAX:
+            self._postponed_until[service_id] = ended + min(POSTPONE_FACTOR * seconds, POSTPONE_SECONDS_MAX)
+        else:
+            self._postponed_until.pop(service_id, None)
 
     async def _write_revalidated(
         self, plan: Plan, service_id: str, snapshot: Snapshot, others: Callable[[], Awaitable[None]] | None

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.leader.loop import TASKS_PER_YIELD, LeaderLoop, lead
+from pyswarm.manager.leader.loop import POSTPONE_SECONDS_MAX, TASKS_PER_YIELD, LeaderLoop, lead
 from pyswarm.manager.leader.offload import INLINE_TASKS_MAX, Offload, run_inline
 from pyswarm.manager.operations.services import update_service
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.batch import CHANGES_PER_PART, ENTRY_BYTES_MAX
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -318,4 +318,34 @@ async def test_a_service_is_not_decided_on_again_while_its_tasks_only_make_progr
     assert len(decisions) <= 1
     await report(led.tasks()[0], TaskState.FAILED)
     await led.until(lambda snapshot: snapshot.count("task") == 8)
+    await _end(leading)
+
+
+async def test_a_long_decision_postpones_its_own_service_and_no_other(led: LeaderHarness):
+    class SkippingClock:
+        skipped = 0.0
+
+        def now(self) -> float:
+            return SYSTEM_CLOCK.now() + self.skipped
+
+        def monotonic(self) -> float:
+            return SYSTEM_CLOCK.monotonic() + self.skipped
+
+    clock, large = SkippingClock(), 7
+
+    async def offload(decide: Callable[[], T], *, tasks: int) -> T:
+        clock.skipped += 1.0 if tasks == large else 0.0
+        return decide()
+
+    loop = LeaderLoop(store=led.store, writer=led.writer, clock=clock, entropy=SYSTEM_ENTROPY, offload=offload)
+    leading = asyncio.create_task(loop.run())
+    await led.create(a_service("large", replicas=large, version=0))
+    await led.until(lambda snapshot: snapshot.count_of_service("large") == large)
+    await led.write(Delete("task", led.tasks()[0].id, led.tasks()[0].version))
+    for name in ("first", "second"):
+        await led.create(a_service(name, version=0))
+        await led.until(lambda snapshot, name=name: snapshot.count_of_service(name) == 1)
+    assert led.snapshot.count_of_service("large") == large - 1
+    clock.skipped += POSTPONE_SECONDS_MAX
+    await led.until(lambda snapshot: snapshot.count_of_service("large") == large)
     await _end(leading)
