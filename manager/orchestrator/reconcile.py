@@ -77,7 +77,7 @@ class _Pass:
         self.policy = service.spec.task_template.restart_policy
         self.stays = is_pinned_to_data(snapshot, service)
         self.conditions = ConditionPolicy(snapshot, service, now=now)
-        self.stored = {task.id: task for task in snapshot.tasks_of_service(service.id)}
+        self.stored = snapshot.tasks_by_id(service.id)
         self.tasks = dict(self.stored)
         self.table = SlotTable(service, self.stored.values())
         self.created: dict[str, Task] = {}

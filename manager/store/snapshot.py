@@ -190,6 +190,11 @@ class Snapshot:
         """Return the service's tasks, dead ones included, by slot, then age, then id."""
         return self._in_slot_order(self.tables[_TASKS_BY_SERVICE].get(service_id))
 
+    def tasks_by_id(self, service_id: str) -> dict[str, Task]:
+        """Return the same tasks in no particular order: sorting 10,000 takes a fifth of a decision about them."""
+        tasks = self.tables[_TASKS]
+        return {id: tasks[id] for id in self.tables[_TASKS_BY_SERVICE].get(service_id, ())}
+
     def services_with_tasks(self) -> frozenset[str]:
         """Return the ids of services that have tasks, dead ones included: also of those that were removed."""
         return frozenset(self.tables[_TASKS_BY_SERVICE])
