@@ -27,29 +27,37 @@ $(VENV)/.ready: pyproject.toml setup.py requirements.lock agent_runtime/kernel/_
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
+# xterm.js, for the dashboard's terminal. `make lab` and `make dev` go on without it; packages and browser tests need it.
+XTERM = $(PY) -m pyswarm.deploy.package.xterm
+.PHONY: xterm
+xterm: build
+	@command -v npm > /dev/null || deploy/install-prerequisites.sh npm
+	@$(XTERM)
+
 # `build` installs what a node and a lab need. This adds what tests, benchmarks and lint need.
 .PHONY: dev
 dev: build $(VENV)/.ready-for-tests
 	@$(PY) proto/generate.py
 	@$(PY) -m compileall -q tests
+	@$(XTERM) --optional
 
 $(VENV)/.ready-for-tests: requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py '[dev]' > $(VENV)/dev.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/dev.lock
 	@touch $@
 
-# moto and cfn-lint, which replace AWS in long tests.
-.PHONY: cloud-mocks
-cloud-mocks: dev $(VENV)/.ready-for-clouds
+# What only long tests need: Playwright, and moto and cfn-lint, which replace AWS.
+.PHONY: long-prerequisites
+long-prerequisites: test-prerequisites xterm $(VENV)/.ready-for-long-tests
 
-$(VENV)/.ready-for-clouds: requirements.lock | $(VENV)/.ready-for-tests
+$(VENV)/.ready-for-long-tests: requirements.lock | $(VENV)/.ready-for-tests
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r requirements.lock
 	@touch $@
 
 # A wheel, a pure wheel for macOS and Windows, an sdist, and for each of PYTHONS a tarball and a .deb, in dist/: docs/guides/installing.md.
 PYTHONS ?= $(abspath $(PY))
 .PHONY: package
-package: build $(VENV)/.ready-for-packages
+package: build xterm $(VENV)/.ready-for-packages
 	@deploy/install-prerequisites.sh binutils
 	@$(PY) -m pyswarm.deploy.package $(PYTHONS)
 
@@ -67,6 +75,7 @@ WORKERS ?= 2
 .PHONY: lab lab-down
 lab: build
 	@deploy/install-prerequisites.sh --lab
+	@$(XTERM) --optional
 	@pyswarm lab up --managers $(MANAGERS) --workers $(WORKERS)
 
 lab-down: build
@@ -88,7 +97,7 @@ test: test-prerequisites
 	@$(PYTEST) -q $(PARALLEL) tests -m "not long"
 
 # Tests that take more than about two seconds, and most end-to-end tests. CI runs them.
-test-long: test-prerequisites cloud-mocks
+test-long: long-prerequisites
 	@$(PYTEST) -q $(PARALLEL) tests -m "long and not thorough"
 
 test-quick: test-prerequisites
@@ -111,6 +120,11 @@ test-upgrade: test-prerequisites
 .PHONY: test-identity
 test-identity: test-prerequisites
 	@$(PYTEST) -q tests/e2e/identity/*.py $(OPTIONS)
+
+# Remote exec, statistics, the dashboard, metrics and autoscaling on labs, with the real psql, Chromium and Prometheus.
+.PHONY: test-operations
+test-operations: long-prerequisites
+	@$(PYTEST) -q tests/e2e/operations/*.py $(OPTIONS)
 
 # Both simulators with new seeds, and both modes of the nemesis in full: about half an hour.
 .PHONY: test-thorough
@@ -172,7 +186,7 @@ vm-test: test-prerequisites
 
 # `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/guides/cloud-machines.md.
 .PHONY: cloud-test
-cloud-test: test-prerequisites cloud-mocks
+cloud-test: long-prerequisites
 	@deploy/install-prerequisites.sh binutils mmdebstrap qemu-system-x86 openssh-client
 	@$(PYTEST) -q -s tests/cloud $(OPTIONS)
 
@@ -183,8 +197,8 @@ test-package: test-prerequisites package
 	@deploy/install-prerequisites.sh mmdebstrap
 	@PYSWARM_PACKAGES=$(CURDIR)/dist PYTHONS="$(PYTHONS)" $(PYTEST) -q tests/package tests/vm/test_package.py $(OPTIONS)
 
-test-package-short: test-prerequisites
-	@$(PYTEST) -q tests/package -k "checksums or copy-deb"
+test-package-short: test-prerequisites xterm
+	@$(PYTEST) -q tests/package -k "checksums or copy-deb or data_files"
 
 # The test suites of crun, runc and podman, run on our runtime, and Docker commands compared with runc.
 SUITES ?= crun runc podman docker
@@ -255,6 +269,11 @@ bench-overload: dev
 bench-rotation: dev
 	@$(PY) tests/bench/rotation.py $(OPTIONS)
 
+# Remote exec, compared with a local one and with plain gRPC; the cost of usage samples.
+.PHONY: bench-operations
+bench-operations: test-prerequisites
+	@$(PY) tests/bench/operations.py $(OPTIONS)
+
 # Everyday commands, compared with Docker's CLI on the same node.
 .PHONY: bench-cli
 bench-cli: test-prerequisites
@@ -308,4 +327,4 @@ lock:
 
 .PHONY: clean
 clean:
-	rm -rf $(VENV) build dist *.egg-info proto/_version.py proto/v1/*_pb2.py proto/v1/*_pb2.pyi proto/v1/*_pb2_grpc.py proto/v1/*_pb2_grpc.pyi
+	rm -rf $(VENV) build dist cli/dashboard/terminal/xterm *.egg-info proto/_version.py proto/v1/*_pb2.py proto/v1/*_pb2.pyi proto/v1/*_pb2_grpc.py proto/v1/*_pb2_grpc.pyi
