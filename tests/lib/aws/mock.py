@@ -1,4 +1,4 @@
-"""A local AWS mock: moto (`make cloud-mocks`) behind a proxy that adds what moto lacks or does not check.
+"""A local AWS mock: moto (`make long-prerequisites`) behind a proxy that adds what moto lacks or does not check.
 
 The proxy runs CloudFormation (stacks.py), holds terminated machines for their lifecycle hook, reports made-up quotas
 and prices, and checks the signature and the policy of each call that a role makes.
@@ -81,7 +81,7 @@ def aws_mock(host: str = "127.0.0.1") -> Iterator["AwsMock"]:
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as moto:
         try:
             port = moto.stdout.readline()
-            assert port, "moto does not start; `make cloud-mocks` installs it"
+            assert port, "moto does not start; `make long-prerequisites` installs it"
             mock = AwsMock(host, int(port))
             with served(mock.front):
                 yield mock
