@@ -13,6 +13,7 @@ from pyswarm.manager.api.images import ClusterImagesServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.api.overview import OverviewServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.api.root_rotation import RootRotationsServicer
@@ -90,6 +91,7 @@ def build_servicers(
     )
     shared: list[AddServicer] = [
         audit.add_to_server,
+        OverviewServicer(store, engine, clock).add_to_server,
         lambda s: ca_pb2_grpc.add_CAStatusServicer_to_server(CAStatusServicer(store, signer), s),
         lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
         lambda s: layers_pb2_grpc.add_ClusterImagesServicer_to_server(images, s),

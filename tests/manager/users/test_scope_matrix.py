@@ -24,7 +24,7 @@ from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Secret, Service
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import logs_pb2, networks_pb2, types_pb2
+from pyswarm.proto.v1 import logs_pb2, networks_pb2, overview_pb2, types_pb2
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
 pytestmark = pytest.mark.long
@@ -85,6 +85,8 @@ READS: dict[str, Callable[[Stack], Message]] = {
     "Control.Watch": lambda s: pb.WatchRequest(after_version=s.service.version - 1, service_id=s.service.id),
     "Control.PlanStack": Stack.deployment,
     "Networks.ListNetworks": lambda _: networks_pb2.ListNetworksRequest(),
+    "Overview.GetOverview": lambda _: overview_pb2.GetOverviewRequest(),
+    "Overview.ListTaskPage": lambda s: overview_pb2.ListTaskPageRequest(stack=s.name),
 }
 """In scope, the response shows the stack."""
 
@@ -117,6 +119,7 @@ WRITES: dict[str, Callable[[Stack], Message]] = {
 NEED_NODES: dict[str, Callable[[Stack], Message]] = {
     "Control.RebalanceServices": lambda s: pb.RebalanceServicesRequest(ids=[s.service.id]),
     "Logs.SubscribeLogs": lambda s: logs_pb2.SubscribeLogsRequest(service_ids=[s.service.id]),
+    "Overview.GetRestriction": lambda s: overview_pb2.GetRestrictionRequest(service_id=s.service.id),
 }
 """In scope, they succeed with nothing to do, since no task runs. Out of scope, they must fail."""
 
