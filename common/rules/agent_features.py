@@ -20,6 +20,9 @@ FREE_HOST_PORTS: Final = "free-host-ports"
 ROOT_ROTATION: Final = "root-rotation"
 """The agent follows a rotation of the root CA. No task needs this; a rotation needs it of every node."""
 
+USAGE_SAMPLES: Final = "usage-samples"
+"""The agent sends usage samples. No task needs this; statistics use it to explain missing figures."""
+
 
 def required_features(revision: Revision) -> tuple[str, ...]:
     templates = (SPEC_TEMPLATES,) * has_templates(revision.task_template.container_spec)

@@ -13,6 +13,8 @@ class MeanUsage(Struct, frozen=True, gc=False):
     memory_bytes: int
     cpu_pressure: float | None = None
     """The share of time, from 0 to 1, in which a process waited for a CPU; None if the node cannot measure it."""
+    latest_cpu_cores: float | None = None
+    """The CPU usage in the newest sample alone."""
 
 
 class UsageSource(Protocol):

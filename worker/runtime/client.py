@@ -12,6 +12,7 @@ from pyswarm.proto.v1 import runtime_pb2_grpc
 from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 CREATE_SECONDS = 60.0
+STATS_SECONDS = 5.0
 STOP_MARGIN_SECONDS = 30.0
 """Given to a stop on top of the grace period: for SIGKILL and cleaning up."""
 EXEC_MARGIN_SECONDS = 90.0
@@ -38,6 +39,11 @@ class RuntimeClient:
         request = pb.PullImageRequest(reference=reference, login=to_message(login, pb.RegistryLogin))
         async for progress in self.stub.PullImage(request):
             yield progress
+
+    async def stats(self, container_ids: Sequence[str]) -> Sequence[pb.ContainerStats]:
+        """Return the counters and pressure of these containers, or of all running ones if none is named."""
+        request = pb.GetStatsRequest(ids=container_ids, pressure=True)
+        return (await self.stub.GetStats(request, timeout=STATS_SECONDS)).stats
 
     async def images(self) -> list[pb.Image]:
         return list((await self.stub.ListImages(pb.ListImagesRequest())).images)

@@ -30,6 +30,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.usage.collector import UsageCollector
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
 from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
 from pyswarm.proto.rpc.identity import Caller
@@ -85,6 +86,9 @@ class Dispatcher:
         self.networks = NetworkWatch(clock=clock, wake=self._wake)
         self.images = ImageWatch(store=store, writer=writer, clock=clock, wake=self._wake)
         self.trust = TrustSync(writer=writer, clock=clock)
+        self.usage = UsageCollector(
+            store=store, clock=clock, heartbeat_period_seconds=lambda: self.nodes.period_seconds
+        )
         self._rotation_notices = WakeQueue(self._notify, per_second=ROTATION_NOTICES_PER_SECOND)
         self._by_node: dict[str, set[Callable[[WakeReason], None]]] = {}
         self._session_listeners: dict[str, set[Callable[[], None]]] = {}
@@ -110,6 +114,7 @@ class Dispatcher:
                 group.create_task(self._notify_all(), name="session-notifier")
                 group.create_task(self.networks.run(), name="network-watch")
                 group.create_task(self.images.run(), name="image-watch")
+                group.create_task(self.usage.run(), name="usage-history")
         finally:
             try:
                 async for node_id in in_batches(tuple(self._session_listeners), at_once=SESSIONS_ENDED_PER_YIELD):

@@ -162,6 +162,8 @@ class Session:
     def _take_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
         self._dispatcher.nodes.identities.wake(self._caller.node_id)
         self._dispatcher.nodes.clocks.note_time(self._caller.node_id, request.time)
+        if usage := request.usage:
+            self._dispatcher.usage.receive(self._caller.node_id, usage)
         if request.HasField("conditions"):
             self._dispatcher.nodes.node_writer.report_conditions(
                 self._caller.node_id, conditions_in(request.conditions)

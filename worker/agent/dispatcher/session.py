@@ -7,6 +7,8 @@ statuses and a COMPLETE set. The timeouts are defined in `common/heartbeat_timin
 
 The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat. A
 machine that is rejected as a clone of another node drops the tasks that it found on its disk.
+
+Each usage sample is sent once in a session, with the next heartbeat or report, and never causes a message.
 """
 
 import asyncio
@@ -107,10 +109,14 @@ class Sessions:
         problems: GetProblems | None = None,
         layers_port: int = 0,
         conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
+        usage: Callable[[], bytes] = bytes,
         instance: Instance | None = None,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
-        """`wait_until_ready` returns once a session may be opened. `conditions` is called often and must not block."""
+        """`wait_until_ready` returns once a session may be opened. `conditions` is called often and must not block.
+
+        `usage` returns the latest usage sample, as the same object until there is a newer one.
+        """
         self._clock = clock
         self._jumps = JumpDetector(clock)
         self._time_sent_at = 0.0
@@ -119,6 +125,8 @@ class Sessions:
         """Its id, and how many heartbeats and reports were sent in it."""
         self._conditions = conditions
         self._sent_conditions: tuple[NodeCondition, ...] = ()
+        self._usage = usage
+        self._sent_usage = b""
         self._network_problems = problems
         self._pool = pool
         self._agent = agent
@@ -142,6 +150,11 @@ class Sessions:
         self._unanswered = 0
         """Heartbeats that were not answered since one last was in good time."""
         self._is_heartbeat_in_flight = False
+
+    @property
+    def period_seconds(self) -> float:
+        """The heartbeat period; 0 until the first session."""
+        return self._period_seconds
 
     async def run(self) -> None:
         attempt = refusals = 0
@@ -252,7 +265,7 @@ class Sessions:
         description, instance = self._describe(), self._instance
         if instance is not None:
             description = replace(description, instance_id=instance.id)
-        self._sent_conditions = ()
+        self._sent_conditions, self._sent_usage = (), b""
         opening = pb.OpenSessionRequest(
             description=to_message(description, types_pb2.NodeDescription),
             addr=self._addr,
@@ -331,9 +344,8 @@ class Sessions:
             if wait > 0 and conditions is None:
                 await asyncio.sleep(wait if self._conditions is None else min(wait, CONDITIONS_POLL_SECONDS))
                 continue  # a report may have been answered meanwhile
-            stream.send(
-                pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions, time=self._time_if_due()))
-            )
+            heartbeat = pb.HeartbeatRequest(conditions=conditions, time=self._time_if_due(), usage=self._new_usage())
+            stream.send(pb.SessionRequest(heartbeat=heartbeat))
             self._record_response(await self._heartbeat_response(stream))
 
     def _changed_conditions(self) -> pb.NodeConditions | None:
@@ -342,6 +354,11 @@ class Sessions:
             return None
         self._sent_conditions = conditions
         return pb.NodeConditions(conditions=[to_message(each, types_pb2.NodeCondition) for each in conditions])
+
+    def _new_usage(self) -> bytes:
+        """Return the latest usage sample unless it was sent in this session. The caller sends it."""
+        previous, self._sent_usage = self._sent_usage, self._usage()
+        return b"" if self._sent_usage is previous else self._sent_usage
 
     def _time_if_due(self) -> float:
         """Return the wall time if the leader should get it again, else 0. The caller sends it."""
@@ -416,6 +433,7 @@ class Sessions:
             statuses = await self._reporter.take(start_seconds=start_seconds)
             try:
                 message = _reports_message(statuses, self._changed_conditions(), self._time_if_due())
+                message.reports.usage = self._new_usage()
                 began = asyncio.get_running_loop().time()
                 stream.send(message)
                 response = await self._reports_response(stream)

@@ -1,0 +1,84 @@
+"""The packed form of tasks' usage in a `NodeSample`, and how often samples are taken (pure).
+
+A task is one row of little-endian 32-bit floats, so the leader can join rows as bytes and sum whole columns.
+The row is part of the protocol: further figures need a field of their own in `NodeSample`.
+"""
+
+import struct
+import sys
+from array import array
+from collections.abc import Mapping
+from itertools import islice
+from typing import Final, NamedTuple
+
+from pyswarm.proto.v1 import usage_pb2 as pb
+
+MEAN_SECONDS: Final = 30.0
+"""The window of the `mean_` figures."""
+
+SAMPLE_BYTES_MAX: Final = 512 * 1024
+SAMPLE_TASKS_MAX: Final = 5_000
+"""The leader drops a larger sample. So many tasks fit into one; an agent leaves out any further ones."""
+
+_PERIOD_SECONDS_MIN: Final = 5.0
+
+
+class TaskRow(NamedTuple):
+    """`has_network` and `has_pressure` are 1 or 0, so their sums count the tasks that have these figures."""
+
+    cpu_cores: float = 0.0
+    memory_bytes: float = 0.0
+    has_network: float = 0.0
+    received_bytes_per_second: float = 0.0
+    sent_bytes_per_second: float = 0.0
+    has_pressure: float = 0.0
+    cpu_pressure: float = 0.0
+    memory_pressure: float = 0.0
+    io_pressure: float = 0.0
+    oom_kills: float = 0.0
+    cpu_limit_cores: float = 0.0
+    memory_limit_bytes: float = 0.0
+    mean_cpu_cores: float = 0.0
+    mean_memory_bytes: float = 0.0
+    mean_cpu_pressure: float = 0.0
+
+
+ROW_WIDTH: Final = len(TaskRow._fields)
+_ROW: Final = struct.Struct(f"<{ROW_WIDTH}f")
+ROW_BYTES: Final = _ROW.size
+
+FIGURE_MAX: Final = float(2**44)
+_VALID_HIGH_BYTES: Final = bytes(range(0x56))
+"""A float's last byte has its sign and most of its exponent. These give the values from 0 to below 2**45."""
+
+
+def sample_period_seconds(heartbeat_period_seconds: float) -> float:
+    """Samples travel with heartbeats, which are further apart in a large cluster."""
+    return max(_PERIOD_SECONDS_MIN, heartbeat_period_seconds)
+
+
+def pack_sample(machine: pb.MachineUsage, *, mean_cpu_cores: float, rows: Mapping[str, TaskRow]) -> bytes:
+    """Return a serialized `NodeSample`. `rows` are by task id."""
+    task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
+    packed = b"".join([_ROW.pack(*[min(max(0.0, figure), FIGURE_MAX) for figure in rows[id]]) for id in task_ids])
+    sample = pb.NodeSample(
+        machine=machine, mean_cpu_cores=mean_cpu_cores, task_ids=" ".join(task_ids), task_rows=packed
+    )
+    return sample.SerializeToString()
+
+
+def are_valid_rows(packed: bytes) -> bool:
+    """Whether these are whole rows without a negative, huge, infinite or NaN figure."""
+    return len(packed) % ROW_BYTES == 0 and not packed[3::4].translate(None, _VALID_HIGH_BYTES)
+
+
+def unpack_row(packed: bytes | bytearray, index: int) -> TaskRow:
+    return TaskRow._make(_ROW.unpack_from(packed, index * ROW_BYTES))
+
+
+def unpack_columns(packed: bytes | bytearray) -> "dict[str, array[float]]":
+    """Return the figures of all rows by the name of their field in `TaskRow`."""
+    figures = array("f", packed)
+    if sys.byteorder == "big":
+        figures.byteswap()
+    return {name: figures[position::ROW_WIDTH] for position, name in enumerate(TaskRow._fields)}

@@ -1,0 +1,106 @@
+"""The leader's memory of usage: holds each node's latest sample, and sums them for the history and on request.
+
+Receiving a sample only stores its bytes. One summary serves all readers for a time that grows with its cost, so that
+summing takes a bounded share of a core however many clients watch.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from time import perf_counter
+from typing import Final, TypeVar
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.common.usage_rows import SAMPLE_BYTES_MAX, TaskRow, sample_period_seconds, unpack_columns
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.usage.history import STEP_SECONDS, History
+from pyswarm.manager.usage.oom_kills import OomKillCounter
+from pyswarm.manager.usage.port import MeanUsage
+from pyswarm.manager.usage.samples import Moment, Received
+from pyswarm.manager.usage.summary import ServiceSummary, Steps, Summary, summarize
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+SLICE_SECONDS: Final = 0.004
+
+REUSE_SECONDS_PER_TASK: Final = 0.0001
+"""How long a summary is reused, up to one period: 15 s for 150,000 tasks, and next to no time in a small cluster."""
+
+
+class UsageCollector:
+    """Implements `UsageSource`. Lives for one term of leadership."""
+
+    def __init__(self, *, store: Store, clock: Clock, heartbeat_period_seconds: Callable[[], float]) -> None:
+        self.history = History()
+        self.oom_kills = OomKillCounter()
+        self._store = store
+        self._clock = clock
+        self._heartbeat_period_seconds = heartbeat_period_seconds
+        self._started_at = clock.monotonic()
+        self._samples: dict[str, Received] = {}
+        self._summary: Summary | None = None
+        self._summing = asyncio.Lock()
+        self._invalid_node_ids: set[str] = set()
+
+    def receive(self, node_id: str, packed: bytes) -> None:
+        """Store a node's serialized `NodeSample`. An oversized one is stored empty, which is invalid."""
+        self._samples[node_id] = Received(packed if len(packed) <= SAMPLE_BYTES_MAX else b"", self._clock.monotonic())
+
+    async def run(self) -> None:
+        """Record the history until cancelled."""
+        while True:
+            await asyncio.sleep(STEP_SECONDS)
+            summary = await self.summary()
+            await run_sliced(self.history.record(self._store.view, summary))
+            nodes = self._store.view.tables.of("node")
+            self._samples = {id: received for id, received in self._samples.items() if id in nodes}
+
+    async def summary(self) -> Summary:
+        async with self._summing:
+            snapshot, now = self._store.view, self._clock.monotonic()
+            period_seconds = sample_period_seconds(self._heartbeat_period_seconds())
+            reuse_seconds = min(snapshot.count("task") * REUSE_SECONDS_PER_TASK, period_seconds)
+            if self._summary is None or now - self._summary.moment.monotonic >= reuse_seconds:
+                self._summary = None  # or two would be in memory
+                moment = Moment(self._clock.now(), now, now - self._started_at, period_seconds)
+                summary = await run_sliced(summarize(snapshot, self._samples, moment))
+                await run_sliced(self.oom_kills.count(snapshot, summary))
+                for node_id in summary.invalid_node_ids - self._invalid_node_ids:
+                    log.warning("ignoring a node's usage samples: they are malformed or too large", node=node_id)
+                self._summary, self._invalid_node_ids = summary, summary.invalid_node_ids
+            return self._summary
+
+    async def mean_usage(self, service_id: str) -> Mapping[str, MeanUsage]:
+        service = (await self.summary()).services.get(service_id)
+        return {} if service is None else await run_sliced(_means(service))
+
+
+async def run_sliced(steps: Steps[T]) -> T:
+    """Run all steps, and let the event loop do other work after every `SLICE_SECONDS`."""
+    pause_at = perf_counter() + SLICE_SECONDS
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        if perf_counter() >= pause_at:
+            await asyncio.sleep(0)
+            pause_at = perf_counter() + SLICE_SECONDS
+
+
+def _means(service: ServiceSummary) -> Steps[dict[str, MeanUsage]]:
+    means = {}
+    for start, rows in service.chunks():
+        columns = unpack_columns(rows)
+        for index, row in enumerate(map(TaskRow, *columns.values()), start):
+            means[service.sampled[index].id] = MeanUsage(
+                cpu_cores=row.mean_cpu_cores,
+                memory_bytes=int(row.mean_memory_bytes),
+                cpu_pressure=min(row.mean_cpu_pressure, 1.0) if row.has_pressure else None,
+                latest_cpu_cores=row.cpu_cores,
+            )
+        yield
+    return means

@@ -1,0 +1,89 @@
+"""A node's sample as it was received, its validation, and why a node has none (pure). Nodes are not trusted."""
+
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from pyswarm.common.rules.agent_features import USAGE_SAMPLES
+from pyswarm.common.usage_rows import FIGURE_MAX, ROW_BYTES, are_valid_rows
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.v1 import usage_pb2 as pb
+
+RECENT_PERIODS: Final = 3
+"""A sample that is older than so many periods counts as missing."""
+
+_DOWN: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
+
+
+class Received(NamedTuple):
+    """A serialized `NodeSample`, and the monotonic time of its arrival."""
+
+    packed: bytes
+    at: float
+
+
+class Moment(NamedTuple):
+    """When samples are judged. `leading_seconds`: for how long this leader has collected them."""
+
+    wall: float
+    monotonic: float
+    leading_seconds: float
+    period_seconds: float
+
+    @property
+    def recent_seconds(self) -> float:
+        return RECENT_PERIODS * self.period_seconds
+
+
+class Sample(NamedTuple):
+    """`offsets` has the position of each task's row in `rows`, by task id."""
+
+    machine: pb.MachineUsage
+    mean_cpu_cores: float
+    offsets: dict[str, int]
+    rows: bytes
+
+
+def is_usable(node: Node, received: Received, moment: Moment) -> bool:
+    return node.status.state not in _DOWN and moment.monotonic - received.at <= moment.recent_seconds
+
+
+def decode_sample(packed: bytes) -> Sample | None:
+    """Return None if any part of the sample is malformed."""
+    try:
+        message = pb.NodeSample.FromString(packed)
+    except DecodeError:
+        return None
+    machine, rows, task_ids = message.machine, message.task_rows, message.task_ids
+    count = task_ids.count(" ") + 1 if task_ids else 0
+    if not message.HasField("machine") or count * ROW_BYTES != len(rows) or not are_valid_rows(rows):
+        return None
+    pressure, disk = machine.pressure, machine.disk
+    # Written so that NaN fails.
+    if not (
+        0 <= machine.cpu_cores <= FIGURE_MAX
+        and 0 <= message.mean_cpu_cores <= FIGURE_MAX
+        and 0 <= pressure.cpu <= 1
+        and 0 <= pressure.memory <= 1
+        and 0 <= pressure.io <= 1
+        and disk.used_bytes <= disk.total_bytes
+    ):
+        return None
+    # A copy: the part would keep the whole message alive, and pass unknown fields on to clients.
+    machine.DiscardUnknownFields()
+    machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
+    offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))
+    return Sample(machine_copy, message.mean_cpu_cores, offsets, rows)
+
+
+def why_node_is_missing(node: Node, received: Received | None, moment: Moment) -> pb.MissingReason.ValueType:
+    """Return the reason for a node without a usable sample."""
+    if node.status.state in _DOWN:
+        return pb.MISSING_REASON_NODE_DOWN
+    is_new = min(moment.leading_seconds, moment.wall - node.updated_at) <= moment.recent_seconds
+    if received is None and USAGE_SAMPLES not in node.description.features:
+        # Features are not stored until all managers are upgraded, and an agent may be about to send its first sample.
+        return pb.MISSING_REASON_PENDING if is_new else pb.MISSING_REASON_OLD_AGENT
+    is_invalid = received is not None and is_usable(node, received, moment)
+    return pb.MISSING_REASON_PENDING if is_new and not is_invalid else pb.MISSING_REASON_STALE

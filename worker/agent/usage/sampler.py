@@ -1,0 +1,130 @@
+"""Take a sample of the node and its tasks in every period, and hold the latest for the session to send.
+
+What cannot be read is left out of the sample, and the rest is still sent.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from pyswarm.common.dedicated_thread import run_in_dedicated_thread
+from pyswarm.common.log import get_logger
+from pyswarm.common.usage_rows import TaskRow, pack_sample, sample_period_seconds
+from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.v1 import runtime_pb2, usage_pb2
+from pyswarm.worker.agent.usage.machine import read_disk, read_machine
+from pyswarm.worker.agent.usage.rates import (
+    Reading,
+    container_reading,
+    cpu_cores,
+    extend_window,
+    machine_usage,
+    task_row,
+)
+
+log = get_logger(__name__)
+
+FIRST_SAMPLE_SECONDS: Final = 1.0
+"""Between the first two readings after the agent's start."""
+
+DISK_WAIT_SECONDS: Final = 1.0
+
+GetStats = Callable[[Sequence[str]], Awaitable[Sequence[runtime_pb2.ContainerStats]]]
+"""Returns the counters of these containers, or of all running ones if none is named. Raises SwarmError."""
+
+
+class UsageSampler:
+    """`containers` returns the running containers of tasks by id, which is also the task's."""
+
+    def __init__(
+        self,
+        *,
+        containers: Callable[[], Mapping[str, runtime_pb2.Container]],
+        get_stats: GetStats,
+        data_directory: Path,
+        heartbeat_period_seconds: Callable[[], float],
+    ) -> None:
+        self._containers = containers
+        self._get_stats = get_stats
+        self._data_directory = data_directory
+        self._heartbeat_period_seconds = heartbeat_period_seconds
+        self._machine: tuple[Reading, ...] = ()
+        self._tasks: dict[str, tuple[Reading, ...]] = {}
+        self._disk_read: asyncio.Task[usage_pb2.DiskSpace | None] | None = None
+        self._failing: set[str] = set()
+        self._latest = b""
+
+    def latest(self) -> bytes:
+        """Return the serialized `NodeSample`, the same object until there is a newer one; empty if there is none."""
+        return self._latest
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            await self._sample(group)
+            await asyncio.sleep(FIRST_SAMPLE_SECONDS)
+            while True:
+                self._latest = await self._sample(group)
+                await asyncio.sleep(sample_period_seconds(self._heartbeat_period_seconds()))
+
+    async def _sample(self, group: asyncio.TaskGroup) -> bytes:
+        disk, rows = await self._sample_disk(group), await self._sample_tasks()
+        try:
+            self._machine = extend_window(self._machine, read_machine(asyncio.get_running_loop().time()))
+        except OSError as error:
+            self._warn_once("machine", error)
+            return b""
+        self._failing.discard("machine")
+        if len(self._machine) < 2:
+            return b""
+        mean_cpu_cores = cpu_cores(self._machine[0], self._machine[-1])
+        return pack_sample(machine_usage(self._machine, disk), mean_cpu_cores=mean_cpu_cores, rows=rows)
+
+    async def _sample_tasks(self) -> dict[str, TaskRow]:
+        containers = self._containers()
+        try:
+            all_stats = await self._read_containers(list(containers)) if containers else ()
+        except SwarmError as error:
+            self._warn_once("tasks", error)
+            return {}
+        self._failing.discard("tasks")
+        now = asyncio.get_running_loop().time()
+        earlier, self._tasks = self._tasks, {}
+        rows = {}
+        for stats in all_stats:
+            # A container that has stopped meanwhile comes without any figure, not even its memory limit.
+            if (container := containers.get(stats.id)) is not None and stats.memory_limit_bytes:
+                window = extend_window(earlier.get(stats.id, ()), container_reading(container, stats, at=now))
+                self._tasks[stats.id] = window
+                if len(window) > 1:
+                    rows[stats.id] = task_row(window, container, oom_kills=stats.oom_kills)
+        return rows
+
+    async def _read_containers(self, ids: Sequence[str]) -> Sequence[runtime_pb2.ContainerStats]:
+        try:
+            return await self._get_stats(ids)
+        except NotFound:  # one of them has just been removed
+            return await self._get_stats(())
+
+    async def _sample_disk(self, group: asyncio.TaskGroup) -> usage_pb2.DiskSpace | None:
+        """A file system that hangs keeps one thread, and gives no figure until it answers."""
+        if self._disk_read is None or self._disk_read.done():
+            self._disk_read = group.create_task(self._read_disk(), name="disk-usage")
+        await asyncio.wait({self._disk_read}, timeout=DISK_WAIT_SECONDS)
+        return self._disk_read.result() if self._disk_read.done() else None
+
+    async def _read_disk(self) -> usage_pb2.DiskSpace | None:
+        try:
+            disk = await run_in_dedicated_thread(partial(read_disk, self._data_directory), name="disk-usage")
+        except (OSError, RuntimeError) as error:  # RuntimeError: no thread can be started
+            self._warn_once("disk", error)
+            return None
+        self._failing.discard("disk")
+        return disk
+
+    def _warn_once(self, subject: str, error: Exception) -> None:
+        if subject not in self._failing:
+            self._failing.add(subject)
+            log.warning("failed to read resource usage; statistics will lack it", of=subject, reason=str(error))
