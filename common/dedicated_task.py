@@ -1,4 +1,4 @@
-"""Run a coroutine in a dedicated task, so that catching its task group's errors cannot lose a cancellation."""
+"""Run coroutines in dedicated tasks, so that catching a task group's errors cannot lose a cancellation."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -22,3 +22,21 @@ async def run_in_dedicated_task(do: Callable[[], Awaitable[None]], *, name: str)
         group.create_task(work(), name=name)
     if failures:
         raise failures.pop()
+
+
+async def run_together(*jobs: Callable[[], Awaitable[None]]) -> None:
+    """Run the jobs concurrently until all have returned. The first error cancels the others and is raised as it is."""
+    failures: list[Exception] = []
+
+    async def work(job: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await job()
+        except Exception as failure:  # noqa: BLE001 - it is raised again by who waits
+            failures.append(failure)
+            for task in tasks:
+                task.cancel()
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(work(job)) for job in jobs]
+    if failures:
+        raise failures[0]

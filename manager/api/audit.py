@@ -50,10 +50,10 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
         self._consensus = consensus
         self._clock = clock
         self._open_channel = open_channel
-        self._recorder = Recorder(
+        self.recorder = Recorder(
             auditor=auditor, store=store, writer=writer, consensus=consensus, open_channel=open_channel
         )
-        self.interceptor = AuditInterceptor(self._recorder)
+        self.interceptor = AuditInterceptor(self.recorder)
 
     def add_to_server(self, server: Any) -> None:
         audit_pb2_grpc.add_AuditServicer_to_server(self, server)
@@ -120,7 +120,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
     # -- recording
 
     async def CommitRecord(self, request: pb.CommitAuditRecordRequest, context: Any) -> pb.CommitAuditRecordResponse:
-        await self._recorder.commit(shorten(request.action), shorten(request.object))
+        await self.recorder.commit(shorten(request.action), shorten(request.object))
         return pb.CommitAuditRecordResponse()
 
     async def RecordEngineRequest(
@@ -133,7 +133,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
             operation = Operation(action, object)
             self._auditor.record_refusal(current_caller(), _RECORD_ENGINE_REQUEST, operation, request.refusal)
         elif (user := current_user()) is None or user.spec.role is UserRole.ADMIN:
-            await self._recorder.record(action, object)
+            await self.recorder.record(action, object)
         else:
             raise PermissionDenied(f"{action} needs an admin", remedy="Ask an admin to make this request.")
         return pb.CommitAuditRecordResponse()

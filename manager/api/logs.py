@@ -3,8 +3,8 @@
 A client's subscription names tasks. The broker notifies each node that has some of them (over the node's
 `ListenSubscriptions` stream), the node publishes, and the broker forwards the lines. It runs on the leader and persists
 nothing: when leadership is lost, streams end and clients subscribe again. A slow client applies backpressure only to
-the nodes that publish to it. The node's stream also carries the queries of `needs.py`, because a second stream per node
-would double the leader's stream count.
+the nodes that publish to it. The node's stream also carries the queries of `needs.py` and the invitations of
+`manager/relay`, because a second stream per node would double the leader's stream count.
 """
 
 import asyncio
@@ -127,6 +127,8 @@ class LogBroker:
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
         self._path_query_nodes: set[str] = set()
         """Listeners that support path queries. An older node would mistake one for a subscription."""
+        self._relay_nodes: set[str] = set()
+        """Listeners that support relayed streams."""
         self.questions = PathQueries(self._send_path_query, entropy)
 
     # -- the client's side
@@ -230,6 +232,16 @@ class LogBroker:
     def _send_path_query(self, node_id: str, question: needs_pb2.PathQuery) -> bool:
         return node_id in self._path_query_nodes and self._send(node_id, pb.LogSubscription(question=question))
 
+    def is_listening(self, node_id: str) -> bool:
+        return node_id in self._listeners
+
+    def can_relay(self, node_id: str) -> bool:
+        return node_id in self._relay_nodes
+
+    def invite(self, node_id: str, invitation: pb.RelayInvitation) -> bool:
+        """Ask a node to dial a manager; return whether the request is on its way."""
+        return self.can_relay(node_id) and self._send(node_id, pb.LogSubscription(relay=invitation))
+
     def end_all(self) -> None:
         """End every stream after leadership is lost, so that clients and nodes reconnect to the new leader.
 
@@ -242,7 +254,9 @@ class LogBroker:
 
     # -- the node's side
 
-    async def listen(self, node_id: str, *, answers_paths: bool = False) -> AsyncIterator[pb.LogSubscription]:
+    async def listen(
+        self, node_id: str, *, answers_paths: bool = False, answers_relays: bool = False
+    ) -> AsyncIterator[pb.LogSubscription]:
         """Yield the node's subscription instructions. A second call by the same node ends the first."""
         if (old := self._listeners.get(node_id)) is not None:
             self._drop(node_id, old)
@@ -251,6 +265,8 @@ class LogBroker:
         self._listeners[node_id] = instructions
         if answers_paths:
             self._path_query_nodes.add(node_id)
+        if answers_relays:
+            self._relay_nodes.add(node_id)
         self._resubscribe(node_id)
         try:
             while (instruction := await instructions.get()) is not None:
@@ -277,6 +293,7 @@ class LogBroker:
         listener.put_nowait(None)
         self._listeners.pop(node_id, None)
         self._path_query_nodes.discard(node_id)
+        self._relay_nodes.discard(node_id)
         for subscription in self._subscriptions.values():
             if node_id in subscription.publishing:
                 subscription.add_note(_note(self._store.view, node_id, "has lost its connection: logs may be missing"))
@@ -300,6 +317,8 @@ class LogBroker:
                 await subscription.put(line)
             if message.done:
                 self._has_published(subscription, node_id)
+                if subscription.options.until_exit and not subscription.publishing and not subscription.awaited:
+                    subscription.end()
 
     def _has_published(self, subscription: _Subscription, node_id: str) -> None:
         subscription.publishing.discard(node_id)
@@ -363,7 +382,9 @@ class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
     async def ListenSubscriptions(
         self, request: pb.ListenSubscriptionsRequest, context: Any
     ) -> AsyncIterator[pb.LogSubscription]:
-        async for instruction in self._broker.listen(current_caller().node_id, answers_paths=request.answers_paths):
+        async for instruction in self._broker.listen(
+            current_caller().node_id, answers_paths=request.answers_paths, answers_relays=request.answers_relays
+        ):
             yield instruction
 
     async def PublishLogs(

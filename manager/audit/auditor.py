@@ -93,8 +93,11 @@ class Auditor:
 
     def on_write_refused(self, snapshot: Snapshot, changes: Sequence[Change], error: SwarmError) -> None:
         if (call := current_call.get()) is not None:
+            self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)
+
+    def on_operation_refused(self, operation: Operation, error: SwarmError) -> None:
+        if (call := current_call.get()) is not None:
             call.recorded_refusal = error
-            operation = describe_write(snapshot, changes, _write_action(call.method))
             self.record_refusal(current_caller(), call.method, operation, error.message)
 
     def on_refused(self, caller: Caller | None, method: str, error: SwarmError) -> None:

@@ -44,7 +44,7 @@ _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 _OF_ANY_KIND: Final = frozenset({"", "payload"})
 """Nouns that the written object's kind replaces."""
 
-_DERIVED_KINDS: Final = frozenset({"revision", "task", "home"})
+_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "scale"})
 """Objects that follow from the others in the same write."""
 
 _UNLISTED_FIELDS: Final = frozenset(

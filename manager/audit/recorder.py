@@ -61,6 +61,10 @@ class Recorder:
             )
         return None
 
+    def record_refusal(self, action: str, object: str, error: SwarmError) -> None:
+        """Record that the current caller was refused, with the object that the gate's own record would lack."""
+        self._auditor.on_operation_refused(Operation(action, object), error)
+
     async def commit(self, action: str, object: str) -> None:
         """Commit a record of the current caller on this manager, which must lead. Raises as `Writer.write`."""
         if not can_replicate_records(self._store.view):

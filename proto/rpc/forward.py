@@ -114,6 +114,11 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         leads, _ = self._leadership()
         return handler if leads else self._forwarding_handler(details.method, handler)
 
+    async def call_leader(self, method: str, handler: Any, request: bytes, context: Any) -> bytes:
+        """Make a unary leader-only call in the name of the caller being served. On the leader, `handler` serves it."""
+        response: bytes = await self._unary_handler(method, handler).unary_unary(request, context)
+        return response
+
     async def follow(self, leaders: AsyncIterator[str | None]) -> None:
         """Give up the calls under way to a manager that is no longer taken for the leader, until `leaders` ends.
 

@@ -1,6 +1,6 @@
 """Publish the logs of this node's tasks to the managers that subscribe to them.
 
-Path queries arrive on the same stream and are passed to `path_queries.py`.
+Path queries and invitations to relayed streams arrive on the same stream, and go to `path_queries.py` and `relay/`.
 """
 
 import asyncio
@@ -17,6 +17,7 @@ from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
 from pyswarm.worker.agent.log_reading import ContainerWaiter, read_log
 from pyswarm.worker.agent.path_queries import PathQueryHandler
+from pyswarm.worker.agent.relay.dialer import RelayDialer
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -31,13 +32,16 @@ BATCH_LINES_MAX = 500
 class LogPublisher:
     """Listens for subscriptions and serves each in a task of its own."""
 
-    def __init__(self, *, pool: ManagerPool, runtime: RuntimePort, has_contact: asyncio.Event) -> None:
+    def __init__(
+        self, *, pool: ManagerPool, runtime: RuntimePort, has_contact: asyncio.Event, relay: RelayDialer | None = None
+    ) -> None:
         """`has_contact` is set while this node has a session; without one it gets no subscriptions."""
         self._pool = pool
         self._runtime = runtime
         self._has_contact = has_contact
         self._arrivals = ContainerWaiter(runtime)
         self._paths = PathQueryHandler()
+        self._relay = relay
 
     async def run(self) -> None:
         """Listen until cancelled; when the connection is lost, subscriptions end and managers ask again."""
@@ -53,10 +57,14 @@ class LogPublisher:
     async def _listen(self) -> None:
         serving: dict[str, set[asyncio.Task[None]]] = {}
         stub = logs_pb2_grpc.LogBrokerStub(self._pool.channel())
+        request = pb.ListenSubscriptionsRequest(answers_paths=True, answers_relays=self._relay is not None)
         async with asyncio.TaskGroup() as group:
             arrivals = group.create_task(self._arrivals.run(), name="log-arrivals")
             try:
-                async for subscription in stub.ListenSubscriptions(pb.ListenSubscriptionsRequest(answers_paths=True)):
+                async for subscription in stub.ListenSubscriptions(request):
+                    if subscription.HasField("relay") and self._relay is not None:
+                        self._relay.invite(subscription.relay.address, subscription.relay.stream_id)
+                        continue
                     if subscription.HasField("question"):
                         group.create_task(self._paths.answer(subscription.question, stub), name="answer-paths")
                         continue

@@ -1,0 +1,10 @@
+"""Relay exec, attach, cp, top and port forwards between clients and agents. docs/reference/relay.md has the design.
+
+servicer.py     the gRPC handlers; the other modules are imported at the first call
+relay.py        the relaying manager's side of a call, from the request to the last output
+streams.py      one stream's state, and the table of open streams with its limits
+budget.py       the token bucket that bounds the CPU time spent on relaying (pure)
+authorizer.py   the leader's side: resolve, check, record, and invite the node
+targets.py      which task a target means (pure)
+permissions.py  who may do what in a task, and the audit action (pure)
+"""

@@ -1,0 +1,79 @@
+"""Decide whether a caller may enter a task, and name the operation for the audit log (pure).
+
+Stack scopes are applied earlier: the target is resolved in the part of the cluster that the caller sees.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from pyswarm.manager.access.rights import Rights
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import InvalidArgument, PermissionDenied
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.v1 import relay_pb2 as pb
+
+PORTS_MAX: Final = 64
+_PORT_NUMBERS: Final = range(1, 65536)
+
+
+class OperationRule(NamedTuple):
+    """Without an `audit_action`, the operation only lists processes: viewers may use it, and it is not recorded.
+
+    With `any_task`, a service with several tasks is a valid target.
+    """
+
+    audit_action: str = ""
+    any_task: bool = False
+
+
+_RULES: Final[Mapping[str, OperationRule]] = {
+    "exec": OperationRule("task.exec", any_task=True),
+    "attach": OperationRule("task.attach"),
+    "stat_file": OperationRule("task.stat-file"),
+    "read_files": OperationRule("task.copy-from"),
+    "write_files": OperationRule("task.copy-to"),
+    "forward": OperationRule("task.port-forward", any_task=True),
+    "top": OperationRule(),
+}
+
+
+def rule_of_request(request: pb.RelayRequest) -> OperationRule:
+    """Raises InvalidArgument for a request that can never work."""
+    operation = request.WhichOneof("operation") or ""
+    if operation not in _RULES:
+        raise InvalidArgument(
+            "the request names no operation on a task", remedy=f"Set one of {', '.join(_RULES)} in RelayRequest."
+        )
+    if operation == "exec" and not request.exec.args:
+        raise InvalidArgument("no command given", remedy="Name the program to execute in the task.")
+    ports = request.forward.ports
+    if operation == "forward" and not (0 < len(ports) <= PORTS_MAX and all(port in _PORT_NUMBERS for port in ports)):
+        raise InvalidArgument(
+            "the ports to forward are not valid", remedy=f"Name 1 to {PORTS_MAX} ports between 1 and 65535."
+        )
+    return _RULES[operation]
+
+
+def check_permitted(rights: Rights, snapshot: Snapshot, task: Task, request: pb.RelayRequest) -> None:
+    """Raise PermissionDenied unless the caller may make this request of a visible task. `snapshot` is the whole one."""
+    action = rule_of_request(request).audit_action
+    if rights.is_admin or not action:
+        return
+    if rights.role < UserRole.OPERATOR:
+        raise PermissionDenied(f"{action} needs the role operator", remedy="Ask an operator or an admin to do it.")
+    if request.exec.privileged:
+        raise PermissionDenied("a privileged exec needs an admin", remedy="Leave out --privileged, or ask an admin.")
+    service = snapshot.service(task.service_id)
+    if service is None:
+        raise PermissionDenied(
+            f"the service of task {task.id} was removed, so {action} needs an admin", remedy="Ask an admin to do it."
+        )
+    # As in access/checks.py: a cluster without operators does not pay for these rules' memory.
+    from pyswarm.manager.access.services import ServiceRules
+
+    if (cause := next(ServiceRules(rights, snapshot).of_touching(service), None)) is not None:
+        raise PermissionDenied(
+            f"{action} in service {service.spec.name} needs an admin: {cause.message}",
+            remedy="Whoever enters a task gains its access. Ask an admin to do it; you can still read its logs.",
+        )

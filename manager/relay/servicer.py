@@ -1,0 +1,137 @@
+"""The Relay and RelayAgent services.
+
+Their handlers are registered by hand, because streams are passed on as bytes. The rest of the package is imported at
+the first call: a manager that relays nothing does not pay for its memory.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
+
+import grpc
+
+from pyswarm.common.entropy import Entropy
+from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.audit.recorder import Recorder
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, OutcomeUnknown, Reason, Unavailable
+from pyswarm.proto.rpc.forward import LeaderForwarder
+from pyswarm.proto.rpc.handlers import ReportedRefusal
+from pyswarm.proto.rpc.relay import STREAM_ID_KEY
+from pyswarm.proto.v1 import relay_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.manager.relay.authorizer import Authorizer
+    from pyswarm.manager.relay.relay import Relay
+
+_AUTHORIZE: Final = "/pyswarm.v1.Relay/Authorize"
+
+
+class RelayServicer:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        consensus: Consensus,
+        broker: LogBroker,
+        recorder: Recorder,
+        forwarder: LeaderForwarder,
+        entropy: Entropy,
+    ) -> None:
+        self._store = store
+        self._consensus = consensus
+        self._broker = broker
+        self._recorder = recorder
+        self._forwarder = forwarder
+        self._entropy = entropy
+        self._authorize_handler = grpc.unary_unary_rpc_method_handler(
+            self.Authorize, pb.AuthorizeRelayRequest.FromString, pb.RelayedTask.SerializeToString
+        )
+
+    def add_to_server(self, server: Any) -> None:
+        for_clients: dict[str, Any] = {
+            "Open": grpc.stream_stream_rpc_method_handler(self.Open),
+            "ListProcesses": grpc.unary_unary_rpc_method_handler(
+                self.ListProcesses, pb.TopTaskRequest.FromString, pb.TopTaskResponse.SerializeToString
+            ),
+            "Authorize": self._authorize_handler,
+        }
+        for_agents: dict[str, Any] = {
+            "ReceiveInput": grpc.unary_stream_rpc_method_handler(self.ReceiveInput),
+            "SendOutput": grpc.stream_unary_rpc_method_handler(self.SendOutput),
+        }
+        server.add_generic_rpc_handlers(
+            [
+                grpc.method_handlers_generic_handler("pyswarm.v1.Relay", for_clients),
+                grpc.method_handlers_generic_handler("pyswarm.v1.RelayAgent", for_agents),
+            ]
+        )
+
+    @property
+    def relayed_bytes(self) -> int:
+        """The bytes relayed in both directions since this manager started."""
+        return self._relay.relayed_bytes if "_relay" in vars(self) else 0
+
+    async def query_storage(self, node_id: str, query: bytes) -> bytes:
+        """Return a node's answer to a request of node_storage.proto. For leader-only methods, which check the rights.
+
+        Raises NotFound, Unavailable (the node is down), FailedPrecondition (it is too old), or the node's own error.
+        """
+        return await self._relay.query_storage(query, lambda id: self._authorizer.invite_node(id, node_id))
+
+    async def Open(self, requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
+        async with aclosing(self._relay.open(aiter(requests), partial(self._ask_leader, context))) as outputs:
+            async for output in outputs:
+                yield output
+
+    async def ListProcesses(self, request: pb.TopTaskRequest, context: Any) -> pb.TopTaskResponse:
+        return await self._relay.list_processes(request.target, partial(self._ask_leader, context))
+
+    async def Authorize(self, request: pb.AuthorizeRelayRequest, _context: Any) -> pb.RelayedTask:
+        return await self._authorizer.authorize(request.stream_id, request.request)
+
+    async def ReceiveInput(self, _request: bytes, context: Any) -> AsyncIterator[bytes]:
+        async with aclosing(self._relay.inputs_for_agent(_stream_id(context))) as inputs:
+            async for message in inputs:
+                yield message
+
+    async def SendOutput(self, requests: AsyncIterator[bytes], context: Any) -> bytes:
+        await self._relay.take_outputs(_stream_id(context), requests)
+        return pb.SendRelayOutputResponse().SerializeToString()
+
+    async def _ask_leader(self, context: Any, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
+        """The agent gets the request from this manager, and only after this succeeds: a failure has started nothing."""
+        encoded = pb.AuthorizeRelayRequest(stream_id=stream_id, request=request).SerializeToString()
+        try:
+            response = await self._forwarder.call_leader(_AUTHORIZE, self._authorize_handler, encoded, context)
+        except ReportedRefusal as refusal:
+            if refusal.error.reason != Reason.UNKNOWN_METHOD:
+                raise
+            raise FailedPrecondition(
+                "the leader runs an older version of pyswarm, which cannot reach into tasks on other nodes",
+                remedy="Upgrade all managers. Until then, run the command on the task's node.",
+            ) from refusal.error
+        except NoLeader as error:
+            remedy = f"{NoLeader.remedy} `pyswarm container exec` on the task's node needs no quorum."
+            raise NoLeader(error.message, remedy=remedy) from error
+        except OutcomeUnknown as error:
+            raise Unavailable(error.message, remedy="Nothing was started in the task. Try again.") from error
+        return pb.RelayedTask.FromString(response)
+
+    @cached_property
+    def _relay(self) -> "Relay":
+        from pyswarm.manager.relay.relay import Relay
+
+        return Relay(store=self._store, consensus=self._consensus, entropy=self._entropy)
+
+    @cached_property
+    def _authorizer(self) -> "Authorizer":
+        from pyswarm.manager.relay.authorizer import Authorizer
+
+        return Authorizer(store=self._store, consensus=self._consensus, broker=self._broker, recorder=self._recorder)
+
+
+def _stream_id(context: Any) -> str:
+    return str(dict(context.invocation_metadata()).get(STREAM_ID_KEY, ""))

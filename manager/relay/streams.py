@@ -1,0 +1,132 @@
+"""The state of one relayed stream, and a manager's table of open streams with its limits.
+
+Three calls share a stream: the client's, and the agent's one for each direction. The client's call owns it.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from typing import Final, Literal
+
+from pyswarm.common.entropy import Entropy
+from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError, Unavailable
+from pyswarm.proto.rpc.identity import check_caller, current_caller
+from pyswarm.proto.v1 import relay_pb2 as pb
+
+STREAMS_MAX: Final = 256
+STREAMS_PER_USER_MAX: Final = 64
+
+Direction = Literal["input", "output"]
+_DIRECTIONS: Final = 2
+
+
+class Stream:
+    """Created in the client's call. `inputs` are the serialized messages for the agent that follow the request."""
+
+    def __init__(self, stream_id: str, request: pb.RelayRequest, inputs: AsyncIterator[bytes] | None) -> None:
+        self.id = stream_id
+        self.request = request
+        self.inputs = inputs
+        self.task = pb.RelayedTask()
+        self.is_answered = asyncio.Event()
+        """Set when the agent has made both of its calls, or the stream is closed."""
+        self.is_closed = asyncio.Event()
+        self.failure: SwarmError | None = None
+        self._client_context = copy_context()
+        self._is_assigned = asyncio.Event()
+        self._claimed: set[Direction] = set()
+        self._outputs: asyncio.Queue[bytes | None] = asyncio.Queue(1)
+
+    def assign(self, task: pb.RelayedTask) -> None:
+        """Let the task's node claim the stream."""
+        self.task = task
+        self._is_assigned.set()
+
+    async def claim(self, direction: Direction, node_id: str) -> None:
+        """Raise NotFound unless this is the invited node's first call for that direction."""
+        # The node may be faster than the leader's response, which names it.
+        await self._is_assigned.wait()
+        if self.is_closed.is_set() or node_id != self.task.node_id or direction in self._claimed:
+            raise unknown_stream()
+        self._claimed.add(direction)
+        if len(self._claimed) == _DIRECTIONS:
+            self.is_answered.set()
+
+    def check_client(self) -> None:
+        """Raise if the client has lost its rights. For the agent's calls, whose own caller is the node."""
+        self._client_context.run(check_caller)
+
+    async def put_output(self, message: bytes) -> None:
+        await self._outputs.put(message)
+
+    async def next_output(self) -> bytes:
+        """Raises the stream's failure, after the output that arrived before it."""
+        if not (self.is_closed.is_set() and self._outputs.empty()) and (message := await self._outputs.get()):
+            return message
+        raise self.failure or self.broken()
+
+    def close(self, failure: SwarmError | None = None) -> None:
+        """End the stream in all its calls. The first failure is the one that the client gets."""
+        if self.is_closed.is_set():
+            return
+        self.failure = failure
+        for event in (self.is_closed, self._is_assigned, self.is_answered):
+            event.set()
+        with suppress(asyncio.QueueFull):
+            self._outputs.put_nowait(None)
+
+    def broken(self, cause: str = "its agent stopped or lost the connection") -> Unavailable:
+        name = self.task.node_name
+        return Unavailable(
+            f"the stream from node {name} broke: {cause}",
+            remedy=f"What you started may still be running. `pyswarm why {name}` shows the node's state.",
+        )
+
+
+class StreamTable:
+    def __init__(self, entropy: Entropy) -> None:
+        self._entropy = entropy
+        self._streams: dict[str, Stream] = {}
+        self._counts: Counter[str] = Counter()
+        """Open streams by user id; "" stands for root."""
+
+    def __len__(self) -> int:
+        return len(self._streams)
+
+    @contextmanager
+    def opened(self, request: pb.RelayRequest, inputs: AsyncIterator[bytes] | None = None) -> Iterator[Stream]:
+        """Hold a stream of the current caller. Raises ResourceExhausted."""
+        user_id = current_caller().user_id
+        self._check_limits(user_id)
+        stream = Stream(self._entropy.new_id(), request, inputs)
+        self._streams[stream.id] = stream
+        self._counts[user_id] += 1
+        try:
+            yield stream
+        finally:
+            stream.close()
+            del self._streams[stream.id]
+            self._counts -= Counter([user_id])
+
+    async def claim(self, stream_id: str, direction: Direction) -> Stream:
+        """Return the stream for the calling node. Raises NotFound, the same for every kind of wrong id."""
+        stream = self._streams.get(stream_id)
+        if stream is None:
+            raise unknown_stream()
+        await stream.claim(direction, current_caller().node_id)
+        return stream
+
+    def _check_limits(self, user_id: str) -> None:
+        remedy = "Close some exec sessions or forwarded connections, or connect to another manager."
+        if self._counts[user_id] >= STREAMS_PER_USER_MAX:
+            raise ResourceExhausted(
+                f"you have {STREAMS_PER_USER_MAX} streams open on this manager, the limit for one user", remedy=remedy
+            )
+        if len(self._streams) >= STREAMS_MAX:
+            raise ResourceExhausted(f"this manager already relays {STREAMS_MAX} streams, its limit", remedy=remedy)
+
+
+def unknown_stream() -> NotFound:
+    return NotFound("this manager has no such stream for this node: its client has gone, or its id was used")

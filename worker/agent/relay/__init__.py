@@ -1,0 +1,10 @@
+"""The agent's side of relayed streams: exec, attach, cp, top and port forwards for clients of a manager.
+
+The node opens no port: it dials the manager that the leader names. docs/reference/relay.md has the design.
+
+    dialer.py       takes invitations and holds the connections to managers; imports the rest on first use
+    stream.py       the two calls of one stream, and its end marker
+    outbox.py       combines waiting output into larger messages
+    operations.py   maps a request to the runtime's calls
+    connections.py  one TCP connection of a port forward, inside the task's network namespace
+"""

@@ -1,0 +1,105 @@
+"""Dial the managers that wait for a relayed stream, and serve each stream in a task of its own.
+
+Streams use connections of their own, so that heartbeats never queue behind their data. They do not depend on the
+session either, and so survive a change of leader.
+"""
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import grpc.aio
+
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
+from pyswarm.proto.rpc.client import open_channel
+from pyswarm.proto.rpc.tls import Certificates, Source, certificates_of, channel_credentials
+
+log = get_logger(__name__)
+
+INVITATIONS_QUEUED_MAX: Final = 1024
+
+IDLE_SECONDS: Final = 30.0
+"""An unused connection is closed after one to two such periods. Until then, further streams save the TLS handshake."""
+
+_Key = tuple[str, Certificates]
+"""A manager's address, and the certificates shown to it: after a renewal, new streams get a new connection."""
+
+
+@dataclass
+class _Connection:
+    channel: grpc.aio.Channel
+    open_streams: int = 0
+    was_used: bool = True
+
+
+class RelayDialer:
+    """`runtime` is a channel to the runtime. `allows_privileged` is the node policy's `privileged`."""
+
+    def __init__(self, certificates: Source, *, runtime: grpc.aio.Channel, allows_privileged: bool) -> None:
+        self._certificates = certificates
+        self._runtime = runtime
+        self._allows_privileged = allows_privileged
+        self._invitations: asyncio.Queue[tuple[str, str]] = asyncio.Queue(INVITATIONS_QUEUED_MAX)
+        self._connections: dict[_Key, _Connection] = {}
+
+    def invite(self, address: str, stream_id: str) -> None:
+        """Serve a stream of the manager at `address` soon."""
+        try:
+            self._invitations.put_nowait((address, stream_id))
+        except asyncio.QueueFull:
+            log.warning("ignoring a relayed stream: too many are waiting", manager=address)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                address, stream_id = await self._invitations.get()
+                group.create_task(self._serve(group, address, stream_id), name="relayed-stream")
+
+    async def _serve(self, group: asyncio.TaskGroup, address: str, stream_id: str) -> None:
+        try:
+            await self._serve_on_connection(group, (address, certificates_of(self._certificates)), stream_id)
+        except NotFound:
+            log.debug("the client of a relayed stream has gone", manager=address)
+        except SwarmError as error:
+            log.warning("a relayed stream failed", manager=address, reason=error.message)
+
+    async def _serve_on_connection(self, group: asyncio.TaskGroup, key: _Key, stream_id: str) -> None:
+        # Not at the top: a node that nobody enters does not pay for their memory.
+        from pyswarm.worker.agent.relay.operations import Operations
+        from pyswarm.worker.agent.relay.stream import serve_stream
+
+        address, certificates = key
+        connection = self._connections.get(key)
+        if connection is None:
+            channel = open_channel(address, channel_credentials(lambda: certificates))
+            connection = self._connections[key] = _Connection(channel)
+            group.create_task(self._close_when_idle(key, connection), name="relay-connection")
+        operations = Operations(
+            self._runtime, allows_privileged=self._allows_privileged, dial_again=partial(self.invite, address)
+        )
+        connection.open_streams += 1
+        try:
+            await serve_stream(connection.channel, stream_id, operations.perform)
+        except Unreachable:
+            # gRPC fails all calls at once while it waits to reconnect, even if the manager is back.
+            self._forget(key, connection)
+            raise
+        finally:
+            connection.open_streams -= 1
+            connection.was_used = True
+
+    async def _close_when_idle(self, key: _Key, connection: _Connection) -> None:
+        try:
+            while connection.open_streams or connection.was_used:
+                connection.was_used = False
+                await asyncio.sleep(IDLE_SECONDS)
+        finally:
+            self._forget(key, connection)
+            await connection.channel.close(None)
+
+    def _forget(self, key: _Key, connection: _Connection) -> None:
+        if self._connections.get(key) is connection:
+            del self._connections[key]

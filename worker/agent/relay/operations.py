@@ -1,0 +1,178 @@
+"""Carry out a relayed request with the runtime's calls. The manager has checked the caller.
+
+The agent sets the container itself and accepts only those of tasks: standalone containers stay with the node's root.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Final
+
+import grpc.aio
+
+from pyswarm.common.dedicated_task import run_together
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from pyswarm.proto.v1 import relay_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
+from pyswarm.worker.agent.relay.connections import forward_connection
+from pyswarm.worker.agent.relay.outbox import Outbox
+
+_FOREVER_SECONDS: Final = 10.0 * 365 * 86400
+"""A unary call without a deadline would get the default one."""
+
+_HAS_PROCESS: Final = (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
+
+Inputs = AsyncIterator[pb.RelayInput]
+
+
+class Operations:
+    """`dial_again` serves another stream of the same manager, given its id."""
+
+    def __init__(
+        self, runtime: grpc.aio.Channel, *, allows_privileged: bool, dial_again: Callable[[str], None]
+    ) -> None:
+        self._runtime = runtime
+        self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
+        self._allows_privileged = allows_privileged
+        self._dial_again = dial_again
+
+    async def perform(self, request: pb.RelayRequest, inputs: Inputs, outbox: Outbox) -> None:
+        """Return when the operation is complete. Raises SwarmError."""
+        operation = request.WhichOneof("operation")
+        if operation == "storage_query":
+            from pyswarm.worker.agent.node_storage import answer_storage_query
+
+            await outbox.put_data("data", await answer_storage_query(self._runtime, request.storage_query))
+            return
+        container = await self._running_container(request.target)
+        match operation:
+            case "exec":
+                self._check_policy(request.exec)
+                request.exec.container = container.id
+                call = self._stub.ExecContainer(_exec_inputs(runtime_pb2.ExecInput(start=request.exec), inputs))
+                await _copy_process_output(call, outbox, is_detached=request.exec.detach)
+            case "attach":
+                request.attach.container = container.id
+                call = self._stub.AttachContainer(_exec_inputs(runtime_pb2.ExecInput(attach=request.attach), inputs))
+                await _copy_process_output(call, outbox, is_detached=False)
+            case "stat_file":
+                request.stat_file.id = container.id
+                await outbox.put(pb.RelayOutput(stat=await self._stub.StatFile(request.stat_file)))
+            case "read_files":
+                request.read_files.id = container.id
+                await self._read_files(request.read_files, outbox)
+            case "write_files":
+                request.write_files.id = container.id
+                await self._write_files(request.write_files, inputs)
+            case "top":
+                processes = await self._stub.TopContainer(runtime_pb2.ContainerId(id=container.id))
+                await outbox.put(pb.RelayOutput(processes=processes))
+            case "forward":
+                await self._serve_forward(container, inputs)
+            case "connect":
+                await forward_connection(container, request.connect.port, inputs, outbox)
+            case _:
+                raise FailedPrecondition(
+                    "the task's node does not know this operation", remedy="Upgrade pyswarm on that node."
+                )
+
+    async def _running_container(self, task_id: str) -> runtime_pb2.Container:
+        try:
+            container = await self._stub.GetContainer(runtime_pb2.ContainerId(id=task_id))
+        except NotFound as error:
+            raise _not_running(task_id) from error
+        if not task_id or container.config.labels.get("pyswarm.task") != task_id:
+            raise PermissionDenied(f"container {task_id} is not a task", remedy="Run the command as root on its node.")
+        if container.state not in _HAS_PROCESS:
+            raise _not_running(task_id)
+        return container
+
+    def _check_policy(self, config: runtime_pb2.ExecConfig) -> None:
+        if config.privileged and not self._allows_privileged:
+            raise PermissionDenied(
+                "the task's node does not allow privileged processes in services",
+                remedy="Leave out --privileged, or run `pyswarm container exec --privileged` as root on that node.",
+            )
+
+    async def _read_files(self, request: runtime_pb2.FileRequest, outbox: Outbox) -> None:
+        call = self._stub.ReadFiles(request)
+        try:
+            async for chunk in call:
+                await outbox.put_data("data", chunk.data)
+        finally:
+            call.cancel()
+
+    async def _write_files(self, first: runtime_pb2.WriteFilesRequest, inputs: Inputs) -> None:
+        is_truncated = False
+
+        async def requests() -> AsyncIterator[runtime_pb2.WriteFilesRequest]:
+            nonlocal is_truncated
+            yield first
+            async for message in inputs:
+                if message.input.close:
+                    return
+                yield runtime_pb2.WriteFilesRequest(data=message.input.data)
+            is_truncated = True
+            # An exception makes gRPC cancel the call. Returning would make the runtime unpack what it has.
+            raise _truncated_archive()
+
+        try:
+            await self._stub.WriteFiles(requests())
+        except Unavailable as error:
+            if is_truncated:
+                raise _truncated_archive() from error
+            raise
+
+    async def _serve_forward(self, container: runtime_pb2.Container, inputs: Inputs) -> None:
+        """Dial for each connection that the manager announces. Raises FailedPrecondition when the task ends."""
+
+        async def dial_connections() -> None:
+            async for message in inputs:
+                self._dial_again(message.connection_id)
+
+        async def wait_for_exit() -> None:
+            await self._stub.WaitContainer(runtime_pb2.ContainerId(id=container.id), timeout=_FOREVER_SECONDS)
+            name = container.config.labels.get("pyswarm.task.name", container.id)
+            raise FailedPrecondition(f"task {name} has ended", remedy="Start the forward again to get another task.")
+
+        await run_together(dial_connections, wait_for_exit)
+
+
+async def _exec_inputs(first: runtime_pb2.ExecInput, inputs: Inputs) -> AsyncIterator[runtime_pb2.ExecInput]:
+    yield first
+    async for message in inputs:
+        yield message.input
+
+
+async def _copy_process_output(call: Any, outbox: Outbox, *, is_detached: bool) -> None:
+    """The exit status is the runtime's last message, after both outputs have ended, and the outbox keeps the order."""
+    is_complete = False
+    try:
+        async for output in call:
+            kind = output.WhichOneof("kind")
+            is_complete = is_detached or kind == "end"
+            if kind in ("stdout", "stderr"):
+                await outbox.put_data(kind, getattr(output, kind))
+            else:
+                await outbox.put(pb.RelayOutput(output=output))
+    except Unavailable as error:
+        raise _no_exit_status(error.message) from error
+    finally:
+        call.cancel()
+    if not is_complete:
+        raise _no_exit_status("it ended the call")
+
+
+def _no_exit_status(cause: str) -> Unavailable:
+    return Unavailable(
+        f"the runtime on the task's node gave no exit status: {cause}",
+        remedy="What you started may still be running. Check that before you run the command again.",
+    )
+
+
+def _not_running(task_id: str) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"the container of task {task_id} is not running", remedy=f"`pyswarm why {task_id}` shows the task's state."
+    )
+
+
+def _truncated_archive() -> InvalidArgument:
+    return InvalidArgument("the archive ended early, so nothing was written", remedy="Copy the files again.")
