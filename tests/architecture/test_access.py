@@ -66,8 +66,13 @@ def test_a_method_declares_which_users_may_call_it(method: MethodDescriptor) -> 
 
 def test_a_viewer_may_call_only_read_only_methods() -> None:
     others = {name for name, rule in rules().items() if rule.user is UserRole.VIEWER and not rule.only_looks}
-    # The first writes only the audit log. The second reads, but has never been marked so.
-    assert others <= {"/pyswarm.v1.Audit/RecordEngineRequest", "/pyswarm.v1.Control/Events"}
+    # The first writes only the audit log. The second reads, but has never been marked so. The third lets a viewer
+    # only list processes (manager/relay/permissions.py).
+    assert others <= {
+        "/pyswarm.v1.Audit/RecordEngineRequest",
+        "/pyswarm.v1.Control/Events",
+        "/pyswarm.v1.Relay/Authorize",
+    }
 
 
 def test_no_user_may_call_what_root_may_not() -> None:
@@ -87,7 +92,16 @@ def test_workers_may_call_only_methods_for_their_own_node_or_service_discovery()
         for m in every_method()
         if "worker" in m.GetOptions().Extensions[options_pb2.access].roles
     }
-    assert for_workers == {"CA", "ClusterImages", "Discovery", "Dispatcher", "Layers", "LogBroker", "Networks"}
+    assert for_workers == {
+        "CA",
+        "ClusterImages",
+        "Discovery",
+        "Dispatcher",
+        "Layers",
+        "LogBroker",
+        "Networks",
+        "RelayAgent",
+    }
 
 
 def test_the_runtime_can_be_reached_on_its_own_socket_only() -> None:
