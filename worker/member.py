@@ -33,6 +33,7 @@ from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.dispatcher.session import Sessions
 from pyswarm.worker.agent.left_behind import LeftBehindCheck
 from pyswarm.worker.agent.logs import LogPublisher
+from pyswarm.worker.agent.relay.dialer import RelayDialer
 from pyswarm.worker.agent.role import NodeRole, RoleState
 from pyswarm.worker.agent.tasks.journal import Journal
 from pyswarm.worker.conditions.exits import report_exits
@@ -151,7 +152,12 @@ class ClusterMember:
         self._left_behind = LeftBehindCheck(
             certificates=self._credentials.certificates, managers=lambda: self._pool.addresses, clock=SYSTEM_CLOCK
         )
-        self._logs = LogPublisher(pool=self._pool, runtime=self._runtime, has_contact=self._contact.connected)
+        self._relay = RelayDialer(
+            paths.certificates, runtime=runtime.channel, allows_privileged=declared.allowance.privileged
+        )
+        self._logs = LogPublisher(
+            pool=self._pool, runtime=self._runtime, has_contact=self._contact.connected, relay=self._relay
+        )
         self._has_reported_session = False
 
     async def run(self) -> None:
@@ -164,6 +170,7 @@ class ClusterMember:
                 group.create_task(self._sessions.run(), name="sessions")
                 group.create_task(self._credentials.run(), name="credentials")
                 group.create_task(self._logs.run(), name="logs")
+                group.create_task(self._relay.run(), name="relay")
                 group.create_task(self._role.run(), name="role")
                 group.create_task(self._monitor.run(), name="conditions")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
