@@ -27,6 +27,9 @@ from pyswarm.proto.errors import FailedPrecondition
 FORMAT: Final = 3
 """What this version reads and writes."""
 
+AUDIT_FORMAT: Final = 3
+"""The format from which entries may carry audit records."""
+
 SINCE: Final[Mapping[str, int]] = {
     **{kind.record.__name__: kind.since for kind in KINDS if kind.since > 1},
     "ClusterSpec.data_path_port": 2,
