@@ -130,6 +130,6 @@ def test_an_unsupported_key_is_rejected_by_name(key: str) -> None:
 def test_the_tested_keys_are_the_known_keys() -> None:
     assert {*CARRIED_OUT, *IGNORED, *REFUSED} == SERVICE.all_keys - OURS - OF_THE_SPECIFICATION
     assert SERVICE.all_keys > OF_THE_SPECIFICATION
-    compose_only = DEPLOY.all_keys - {"schedule", "move_config", "volume_policy"}
+    compose_only = DEPLOY.all_keys - {"schedule", "move_config", "volume_policy", "autoscale"}
     assert DEPLOY_CARRIED_OUT.keys() == compose_only
     assert {"version", "services", "networks", "volumes", "secrets", "configs"} <= TOP.all_keys

@@ -21,10 +21,10 @@ from pyswarm.common.node.node_record import NodeRecord, Role, to_json
 from pyswarm.common.values.logins import password_login
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
 from pyswarm.manager.operations.services import create_service
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import STACK_LABEL, Service
-from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, ReplicatedMode, ServiceMode
+from pyswarm.proto.model.objects import STACK_LABEL, Scale, Service
+from pyswarm.proto.model.spec import Autoscale, ContainerSpec, HealthConfig, ReplicatedMode, ServiceMode
 from pyswarm.proto.paths import NodePaths
 
 Json = dict[str, Any]
@@ -90,6 +90,27 @@ async def cluster(paths: NodePaths) -> AsyncIterator[Cluster]:
         manager.add(with_overlay(a_node("n1")), with_overlay(a_node("n2"), 2))
         async with running_engine(paths) as engine:
             yield Cluster(engine, manager)
+
+
+async def test_dockers_clients_see_an_autoscaled_count_and_cannot_change_or_drop_it(cluster: Cluster) -> None:
+    autoscale = Autoscale(2, 20, nano_cpus=10**8)
+    spec = replace(a_service_spec(replicas=3), autoscale=autoscale)
+    cluster.manager.write(*create_service(cluster.manager.snapshot, spec, new_id=lambda: "s1").changes)
+    cluster.manager.write(Update(replace(cluster.manager.snapshot.find(Scale, "s1"), replicas=6)))
+    shown = (await cluster.get("/services/web"))["Spec"]
+    assert shown["Mode"] == (await cluster.get("/services"))[0]["Spec"]["Mode"] == {"Replicated": {"Replicas": 6}}
+
+    def with_count(replicas: int, **more: Any) -> Json:
+        return {**shown, "Mode": {"Replicated": {"Replicas": replicas}}, **more}
+
+    scaled = await cluster.update("/services/web", with_count(9))
+    assert (scaled.status, b"--no-autoscale" in scaled.body) == (400, True)
+    redeployed = await cluster.update("/services/web", with_count(3))
+    assert redeployed.json["Warnings"] == ["the replica count 3 is ignored: web is autoscaled, and has 6 now"]
+    assert (await cluster.update("/services/web", with_count(6, Labels={"a": "1"}))).json == {"Warnings": None}
+    assert (await cluster.update("/services/web", with_count(5, Labels={"a": "2"}))).status == 200
+    assert cluster.runs("web", 6).spec == replace(spec, labels={"a": "2"})
+    assert (await cluster.get("/services/web"))["Spec"]["Mode"] == {"Replicated": {"Replicas": 6}}
 
 
 async def test_an_update_with_an_unchanged_spec_writes_nothing(cluster: Cluster) -> None:

@@ -31,6 +31,7 @@ from pyswarm.common.node_config import parse as node_settings
 from pyswarm.common.pki import external_ca, invitation, join_token, pem_files, unlock_key
 from pyswarm.common.specs import (
     affinity,
+    autoscale,
     canary,
     constraint,
     device_text,
@@ -66,6 +67,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import ExternalCA
 from pyswarm.proto.model.spec import (
+    Autoscale,
     ClusterSpec,
     ConfigSpec,
     ContainerSpec,
@@ -223,6 +225,8 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/pki/unlock_key.py:parse_unlock_key": unlock_key.parse_unlock_key,
     "common/specs/affinity.py:parse_affinity": affinity.parse_affinity.__wrapped__,
     "common/specs/affinity.py:with_stack_name": lambda text: affinity.with_stack_name(text, stack="s", services=()),
+    "common/specs/autoscale.py:parse_autoscale": autoscale.parse_autoscale,
+    "common/specs/autoscale.py:with_setting": lambda text: autoscale.with_setting(Autoscale(), "cpu", f"{text}%"),
     "common/specs/canary.py:parse_canary": lambda text: [*canary.canary_problems("update", canary.parse_canary(text))],
     "common/values/resolv_conf.py:parse_nameservers": parse_nameservers,
     "common/values/shell_words.py:split_words": _words,
